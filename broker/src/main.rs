@@ -63,7 +63,7 @@ enum Command {
     Groups(GroupsArgs),
     /// List and describe transactional ids
     Transactions(TransactionsArgs),
-    /// Show the brokers, the controller and the partitions that are not well
+    /// Show the state of a cluster, move replicas, and take brokers out of service
     Cluster(ClusterArgs),
     /// Show and alter settings of brokers and topics, and log levels
     Configs(ConfigsArgs),

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use chronik_core::metadata::config::broker_value_of;
+use chronik_core::metadata::record::FEATURE_LEVEL;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
@@ -261,6 +262,17 @@ fn log_startup_summary(
     let current = wal.mode.load();
     tracing::info!("WAL flush mode {} ({})", current.mode, current.reason);
     tracing::info!("default WAL profile {}", broker_value_of(&image, "chronik.wal.profile"));
+    if image.feature_level() < FEATURE_LEVEL {
+        tracing::info!(
+            "the cluster has feature level {}. `chronik cluster upgrade` raises it to {FEATURE_LEVEL}, after which older versions cannot run it",
+            image.feature_level()
+        );
+    }
+    if image.brokers().len() > 1 && config.seeds.is_empty() {
+        tracing::warn!(
+            "add the other brokers to controller.quorum.bootstrap.servers: if this one lost its disk, it would found a second cluster"
+        );
+    }
     if recovered_bytes > 0 {
         tracing::info!("recovered {} KiB from the write-ahead log", recovered_bytes.div_ceil(1024));
     }

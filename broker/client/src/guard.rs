@@ -55,6 +55,13 @@ const DESCRIBE_LOG_DIRS: &[Shape] = &[
         Fixed(8),
     ]),
 ];
+/// A result for each partition of each topic.
+const PARTITION_RESULTS: Shape = List(&[Text, List(&[Fixed(4), Fixed(2), Text])]);
+const ALTER_REASSIGNMENTS: &[Shape] = &[Fixed(4), Fixed(2), Text, PARTITION_RESULTS];
+const LIST_REASSIGNMENTS: &[Shape] =
+    &[Fixed(4), Fixed(2), Text, List(&[Text, List(&[Fixed(4), Ints, Ints, Ints])])];
+const ELECT_LEADERS: &[Shape] = &[Fixed(4), Fixed(2), PARTITION_RESULTS];
+const ERROR_ONLY: &[Shape] = &[Fixed(4), Fixed(2), Text];
 const PRODUCE: &[Shape] = &[
     List(&[Text, List(&[Fixed(4), Fixed(2), Fixed(8), Fixed(8), Fixed(8), List(&[Fixed(4), Text]), Text])]),
     Fixed(4),
@@ -223,6 +230,13 @@ fn check(api: ApiKey, body: &Bytes) -> Result<(), &'static str> {
         ApiKey::DescribeTransactions => DESCRIBE_TRANSACTIONS,
         ApiKey::DescribeCluster => DESCRIBE_CLUSTER,
         ApiKey::DescribeQuorum => DESCRIBE_QUORUM,
+        ApiKey::AlterPartitionReassignments => ALTER_REASSIGNMENTS,
+        ApiKey::ListPartitionReassignments => LIST_REASSIGNMENTS,
+        ApiKey::ElectLeaders => ELECT_LEADERS,
+        ApiKey::UnregisterBroker
+        | ApiKey::UpdateFeatures
+        | ApiKey::AddRaftVoter
+        | ApiKey::RemoveRaftVoter => ERROR_ONLY,
         _ => return Err("a response of unknown structure"),
     };
     structure(&mut body.as_ref(), shape)

@@ -17,6 +17,7 @@ mod error;
 mod groups;
 mod guard;
 mod quorum;
+mod reassignments;
 mod records;
 mod transactions;
 
@@ -30,6 +31,7 @@ pub use connection::{Connection, RequestVersion};
 pub use error::{ClientError, Refusal, error_name};
 pub use groups::{CommittedOffset, Group, GroupEpochs, GroupMember, ListedGroup, MemberProgress};
 pub use quorum::{Members, Quorum, QuorumReplica};
+pub use reassignments::{Move, Reassignment};
 pub use records::{Acks, Fetched, Position};
 pub use transactions::{ListedTransaction, Transaction};
 

@@ -1,8 +1,15 @@
-//! The state of a cluster: all brokers, also those that do not serve, and the metadata quorum (KIP-595, KIP-1073).
+//! The members of a cluster: all brokers, also those that do not serve (KIP-1073), the metadata quorum (KIP-595, KIP-853), and
+//! the features that they agree on (KIP-584).
 
 use kafka_protocol::messages::describe_quorum_request::{PartitionData as RequestedPartition, TopicData};
 use kafka_protocol::messages::describe_quorum_response::{Node, ReplicaState};
-use kafka_protocol::messages::{ApiKey, DescribeClusterRequest, DescribeQuorumRequest};
+use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
+use kafka_protocol::messages::{
+    AddRaftVoterRequest, ApiKey, DescribeClusterRequest, DescribeQuorumRequest, RemoveRaftVoterRequest,
+    UnregisterBrokerRequest, UpdateFeaturesRequest,
+};
+use kafka_protocol::protocol::StrBytes;
+use uuid::Uuid;
 
 use super::admin::first;
 use super::cluster::{Broker, Client, address, topic_name};
@@ -38,6 +45,8 @@ pub struct Quorum {
 pub struct QuorumReplica {
     /// The node's id: that of a broker, or of a controller of its own.
     pub id: i32,
+    /// The id of its disk.
+    pub directory: Uuid,
     /// Whether it votes.
     pub votes: bool,
     /// How many entries of the leader's log it does not have yet; `None` if the leader does not know.
@@ -88,6 +97,7 @@ impl Client {
         let end = all().find(|replica| replica.replica_id == leader).map(|replica| replica.log_end_offset);
         let replica = |replica: &ReplicaState, votes| QuorumReplica {
             id: replica.replica_id.0,
+            directory: replica.replica_directory_id,
             votes,
             lag: end.filter(|_| replica.log_end_offset >= 0).map(|end| (end - replica.log_end_offset).max(0)),
             address: response.nodes.iter().find(|node| node.node_id == replica.replica_id).and_then(listener),
@@ -96,6 +106,60 @@ impl Client {
         let observers = partition.observers.iter().map(|observer| replica(observer, false));
         let replicas = voters.chain(observers).collect();
         Ok(Quorum { leader: leader.0, committed: partition.high_watermark, replicas })
+    }
+
+    /// Makes a member of the quorum a voter, or an observer.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `DUPLICATE_VOTER`.
+    pub async fn set_voter(&mut self, member: &QuorumReplica, votes: bool) -> Result<(), ClientError> {
+        let (id, directory) = (member.id, member.directory);
+        let (verb, code, message) = if votes {
+            let request = AddRaftVoterRequest::default()
+                .with_cluster_id(None)
+                .with_timeout_ms(i32::try_from(self.timeout().as_millis()).unwrap_or(i32::MAX));
+            let response =
+                self.call_controller(&request.with_voter_id(id).with_voter_directory_id(directory)).await?;
+            ("add", response.error_code, response.error_message)
+        } else {
+            let request = RemoveRaftVoterRequest::default().with_cluster_id(None);
+            let response =
+                self.call_controller(&request.with_voter_id(id).with_voter_directory_id(directory)).await?;
+            ("remove", response.error_code, response.error_message)
+        };
+        Ok(check(code, message.as_deref(), || format!("{verb} voter {id}"))?)
+    }
+
+    /// Removes a broker that has stopped from the cluster.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn unregister_broker(&mut self, id: i32) -> Result<(), ClientError> {
+        let response =
+            self.call_controller(&UnregisterBrokerRequest::default().with_broker_id(id.into())).await?;
+        Ok(check(response.error_code, response.error_message.as_deref(), || {
+            format!("unregister broker {id}")
+        })?)
+    }
+
+    /// Raises the level of a feature, or only checks that this is possible.
+    ///
+    /// # Errors
+    /// [`ClientError`], `INVALID_UPDATE_VERSION` if a broker does not support the level.
+    pub async fn upgrade_feature(
+        &mut self,
+        name: &str,
+        level: i16,
+        validate_only: bool,
+    ) -> Result<(), ClientError> {
+        let update = FeatureUpdateKey::default()
+            .with_feature(StrBytes::from_string(name.to_owned()))
+            .with_max_version_level(level);
+        let request = UpdateFeaturesRequest::default().with_feature_updates(vec![update]);
+        let response = self.call_controller(&request.with_validate_only(validate_only)).await?;
+        Ok(check(response.error_code, response.error_message.as_deref(), || {
+            format!("raise {name} to {level}")
+        })?)
     }
 }
 

@@ -58,7 +58,8 @@ impl Access {
     }
 }
 
-fn read_token(path: &Path) -> Result<Vec<u8>, String> {
+/// The token in a file.
+pub fn read_token(path: &Path) -> Result<Vec<u8>, String> {
     let unusable = |why: String| format!("the token file {} cannot be used: {why}", path.display());
     let file = std::fs::File::open(path).map_err(|e| unusable(e.to_string()))?;
     let mut token = Vec::new();

@@ -4,8 +4,11 @@
 //! the reasons for a negative result. A client must not treat an error as permission, for example to restart a broker.
 
 mod access;
+mod failure;
 mod health;
+mod maintenance;
 mod restart;
+mod routes;
 mod time;
 mod views;
 
@@ -16,12 +19,13 @@ use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
-use axum::extract::{DefaultBodyLimit, Path, RawQuery, Request, State};
+use axum::extract::{Path, RawQuery, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use axum::{Extension, Json, Router};
+use chronik_core::controller::BrokerRequest;
 use chronik_core::ids::BrokerId;
 use chronik_core::{group, txn};
 use hyper::server::conn::http1;
@@ -32,9 +36,11 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-pub use access::{Access, Denied};
+pub use access::{Access, Denied, read_token};
+pub use failure::Failure;
 pub use health::Health;
-pub use restart::{PostRestartResponse, PreRestartResponse};
+pub use maintenance::{LeaseHolder, LeaseResponse, Progress};
+pub use restart::{AffectedPartition, DiskLossResponse, PostRestartResponse, PreRestartResponse};
 pub use views::{Cluster, Identity, PartitionCounts};
 
 use crate::api::Broker;
@@ -62,6 +68,13 @@ pub struct Admin {
     pub access: Access,
     /// Set once the broker has started; `/v1` responds with 503 until then.
     pub broker: OnceLock<Arc<Broker>>,
+}
+
+impl Admin {
+    fn started(&self) -> Result<&Arc<Broker>, Failure> {
+        let why = "the broker is starting; /readyz reports its progress";
+        self.broker.get().ok_or_else(|| Failure::new(StatusCode::SERVICE_UNAVAILABLE, why))
+    }
 }
 
 /// Serves until `stop` resolves, then closes the remaining connections.
@@ -111,13 +124,7 @@ async fn accept(
 struct Peer(SocketAddr);
 
 fn router(admin: Arc<Admin>) -> Router {
-    let v1 = Router::new()
-        .route("/v1/identity", get(identity))
-        .route("/v1/cluster", get(cluster))
-        .route("/v1/brokers/{id}/pre-restart", get(pre_restart))
-        .route("/v1/brokers/{id}/post-restart", get(post_restart))
-        .route("/v1/config/check", post(config_check).layer(DefaultBodyLimit::max(CONFIG_BYTES_MAX)))
-        .layer(middleware::from_fn_with_state(admin.clone(), check_access));
+    let v1 = routes::v1().layer(middleware::from_fn_with_state(admin.clone(), check_access));
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -129,7 +136,7 @@ fn router(admin: Arc<Admin>) -> Router {
 }
 
 fn error(status: StatusCode, why: &str) -> Response {
-    (status, Json(json!({ "error": why }))).into_response()
+    Failure::new(status, why).into_response()
 }
 
 async fn check_access(
@@ -202,47 +209,60 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
     }
 }
 
-fn starting() -> Response {
-    error(StatusCode::SERVICE_UNAVAILABLE, "the broker is starting; /readyz reports its progress")
+async fn identity(State(admin): State<Arc<Admin>>) -> Result<Json<Identity>, Failure> {
+    Ok(Json(Identity::of(admin.started()?)))
 }
 
-async fn identity(State(admin): State<Arc<Admin>>) -> Response {
-    admin.broker.get().map_or_else(starting, |broker| Json(Identity::of(broker)).into_response())
+async fn cluster(State(admin): State<Arc<Admin>>) -> Result<Json<Cluster>, Failure> {
+    Ok(Json(Cluster::of(admin.started()?)))
 }
 
-async fn cluster(State(admin): State<Arc<Admin>>) -> Response {
-    admin.broker.get().map_or_else(starting, |broker| Json(Cluster::of(broker)).into_response())
+/// The result of `of` for one broker, or 404 if it is not registered.
+fn for_broker<T>(id: &str, of: impl FnOnce(BrokerId) -> Option<T>) -> Result<Json<T>, Failure> {
+    id.parse().ok().map(BrokerId).and_then(of).map(Json).ok_or_else(|| Failure::no_broker(id))
 }
 
-/// Responds with the result of `of` for one broker, or 404 if it is not registered.
-fn respond_for_broker<T: serde::Serialize>(
-    admin: &Admin,
-    id: &str,
-    of: impl FnOnce(&Broker, BrokerId, Vec<String>) -> Option<T>,
-) -> Response {
-    let Some(broker) = admin.broker.get() else { return starting() };
-    let response = id.parse().ok().and_then(|id| of(broker, BrokerId(id), admin.health.waiting_for()));
-    match response {
-        Some(response) => Json(response).into_response(),
-        None => error(StatusCode::NOT_FOUND, &format!("no broker {id:?} is registered")),
-    }
-}
-
-async fn pre_restart(State(admin): State<Arc<Admin>>, Path(id): Path<String>) -> Response {
-    let Some(broker) = admin.broker.get() else { return starting() };
+async fn pre_restart(
+    State(admin): State<Arc<Admin>>,
+    Path(id): Path<String>,
+) -> Result<Json<PreRestartResponse>, Failure> {
+    let broker = admin.started()?;
     let quorum = broker.metadata.quorum().await;
-    respond_for_broker(&admin, &id, |broker, id, unready| {
-        PreRestartResponse::of(broker, &quorum, id, unready)
-    })
+    for_broker(&id, |id| PreRestartResponse::of(broker, &quorum, id, admin.health.waiting_for()))
 }
 
-async fn post_restart(State(admin): State<Arc<Admin>>, Path(id): Path<String>) -> Response {
-    respond_for_broker(&admin, &id, PostRestartResponse::of)
+async fn post_restart(
+    State(admin): State<Arc<Admin>>,
+    Path(id): Path<String>,
+) -> Result<Json<PostRestartResponse>, Failure> {
+    let broker = admin.started()?;
+    for_broker(&id, |id| PostRestartResponse::of(broker, id, admin.health.waiting_for()))
+}
+
+async fn disk_loss_safe(
+    State(admin): State<Arc<Admin>>,
+    Path(id): Path<String>,
+) -> Result<Json<DiskLossResponse>, Failure> {
+    let broker = admin.started()?;
+    // A disk is deleted on this answer, so it must not come from old metadata.
+    maintenance::ask(broker, BrokerRequest::CatchUp).await?;
+    let quorum = broker.metadata.quorum().await;
+    for_broker(&id, |id| DiskLossResponse::of(broker, &quorum, id))
+}
+
+/// Whether a broker would start with a configuration.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+struct ConfigCheck {
+    errors: Vec<String>,
+    valid: bool,
 }
 
 /// Checks whether this broker would start with a configuration, without applying it.
 async fn config_check(State(admin): State<Arc<Admin>>, body: Result<Bytes, BytesRejection>) -> Response {
-    let Some(broker) = admin.broker.get().cloned() else { return starting() };
+    let broker = match admin.started() {
+        Ok(broker) => broker.clone(),
+        Err(starting) => return starting.into_response(),
+    };
     let body = match body {
         Ok(body) => body,
         Err(rejected) if rejected.status() == StatusCode::PAYLOAD_TOO_LARGE => {
@@ -266,7 +286,7 @@ async fn config_check(State(admin): State<Arc<Admin>>, body: Result<Bytes, Bytes
             if more > 0 {
                 errors.push(format!("and {more} more"));
             }
-            Json(json!({ "valid": valid, "errors": errors })).into_response()
+            Json(ConfigCheck { errors, valid }).into_response()
         }
         Err(e) => error(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
     }

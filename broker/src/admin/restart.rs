@@ -1,13 +1,16 @@
-//! `GET /v1/brokers/{id}/pre-restart` and `/post-restart`. The decisions are made in core; this formats them as JSON.
+//! `GET /v1/brokers/{id}/pre-restart`, `/post-restart` and `/disk-loss-safe`. Core decides; this formats them as JSON.
 
-use chronik_core::controller::{AffectedList, PostRestart, PreRestart, Quorum, post_restart, pre_restart};
+use chronik_core::controller::{
+    AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
+};
 use chronik_core::ids::BrokerId;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::api::Broker;
 
 /// Whether this broker can be stopped now.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PreRestartResponse {
     pub broker_id: i32,
@@ -22,15 +25,18 @@ pub struct PreRestartResponse {
     pub unavoidable_count: usize,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AffectedPartition {
     pub topic: String,
     pub partition: i32,
     pub reason: String,
+    /// In a decommission: about how much of it has to be copied.
+    #[serde(default, rename = "bytesLeft", skip_serializing_if = "Option::is_none")]
+    pub bytes_left: Option<u64>,
 }
 
 /// Whether this broker has caught up after a restart.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PostRestartResponse {
     pub broker_id: i32,
@@ -40,11 +46,39 @@ pub struct PostRestartResponse {
     pub waiting_for: Vec<String>,
 }
 
-fn list(affected: AffectedList) -> Vec<AffectedPartition> {
+/// Whether this broker's disk can be given up without a loss.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskLossResponse {
+    pub broker_id: i32,
+    pub safe: bool,
+    /// The first hundred partitions that are in sync on no other broker.
+    pub blocking: Vec<AffectedPartition>,
+    pub blocking_count: usize,
+    /// Why the metadata quorum needs this disk.
+    pub reasons: Vec<String>,
+}
+
+impl DiskLossResponse {
+    /// `None` if `id` is not registered.
+    pub fn of(broker: &Broker, quorum: &Quorum, id: BrokerId) -> Option<DiskLossResponse> {
+        let (blocking, reason) = disk_loss(&broker.metadata.image(), quorum, id)?;
+        Some(DiskLossResponse {
+            broker_id: id.0,
+            safe: blocking.count == 0 && reason.is_none(),
+            blocking_count: blocking.count,
+            blocking: list(blocking),
+            reasons: Vec::from_iter(reason),
+        })
+    }
+}
+
+pub(super) fn list(affected: AffectedList) -> Vec<AffectedPartition> {
     let one = |a: chronik_core::controller::Affected| AffectedPartition {
         topic: a.topic.to_string(),
         partition: a.partition,
         reason: a.reason,
+        bytes_left: None,
     };
     affected.partitions.into_iter().map(one).collect()
 }

@@ -1,3 +1,4 @@
+use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -221,4 +222,98 @@ async fn a_prober_can_wait_until_the_broker_is_ready() {
     let waiting = tokio::spawn(async move { ask(address, "GET /readyz?wait HTTP/1.1").await });
     Health::CONDITIONS.iter().for_each(|c| admin.health.met(c));
     assert!(waiting.await.unwrap().starts_with("HTTP/1.1 200"));
+}
+
+async fn call(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, Value) {
+    let head =
+        format!("{} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {}", method.to_uppercase(), body.len());
+    let answer = send(address, &format!("{head}\r\n\r\n{body}")).await;
+    (answer[9..12].parse().unwrap(), serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap())
+}
+
+/// Whether a value has the described types, all required members, and no others than are described.
+fn conforms(api: &Value, schema: &Value, value: &Value) -> bool {
+    if let Some(reference) = schema["$ref"].as_str() {
+        return conforms(api, api.pointer(&reference[1..]).unwrap(), value);
+    }
+    let list = |name: &str| schema[name].as_array().into_iter().flatten();
+    let is = |kind: &str| schema["type"] == kind || list("type").any(|listed| listed == kind);
+    list("anyOf").any(|schema| conforms(api, schema, value))
+        || match value {
+            Value::Null => is("null"),
+            Value::Bool(_) => is("boolean"),
+            Value::Number(number) => is("number") || is("integer") && !number.is_f64(),
+            Value::String(_) => is("string"),
+            Value::Array(items) => {
+                is("array") && items.iter().all(|item| conforms(api, &schema["items"], item))
+            }
+            Value::Object(members) => {
+                is("object")
+                    && list("required").all(|name| members.contains_key(name.as_str().unwrap()))
+                    && members.iter().all(|(name, value)| conforms(api, &schema["properties"][name], value))
+            }
+        }
+}
+
+async fn with_broker() -> (SocketAddr, crate::api::testing::Fixture) {
+    let ((address, admin), fixture) = (start(None).await, crate::api::testing::Fixture::new().await);
+    fixture.create_topic("a", 1).await;
+    let _ = admin.broker.set(fixture.broker.clone());
+    (address, fixture)
+}
+
+const LEASE: &str = "/v1/disruption-lease";
+const HOLDER: &str = r#"{"operationId":"test","ttl":60}"#;
+
+#[tokio::test]
+async fn every_call_responds_as_the_openapi_description_says() {
+    let (address, _fixture) = with_broker().await;
+    let (_, api) = call(address, "get", "/v1/openapi.json", "").await;
+    let paths = api["paths"].as_object().unwrap();
+    assert_eq!(paths.len(), 10);
+    for (path, described) in paths {
+        for method in ["get", "put", "post", "delete"] {
+            let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
+            let url = format!("{}?lease={lease}", path.replace("{id}", "1"));
+            let (status, body) =
+                call(address, method, &url, if method == "post" { HOLDER } else { "" }).await;
+            if described[method].is_null() {
+                assert_eq!(status, 405, "{method} {path}");
+                continue;
+            }
+            // The only broker cannot be decommissioned.
+            let (expected, response) = if method == "put" && path.ends_with("decommission") {
+                (409, "default")
+            } else {
+                (200, "200")
+            };
+            let schema = &described[method]["responses"][response]["content"]["application/json"]["schema"];
+            assert!(status == expected && conforms(&api, schema, &body), "{method} {path}: {status} {body}");
+            assert!(!conforms(&api, schema, &json!({ "other": 1 })));
+        }
+    }
+}
+
+#[tokio::test]
+async fn operations_need_the_current_lease() {
+    let (address, _fixture) = with_broker().await;
+    let lease =
+        call(address, "post", LEASE, &format!("\u{feff}{HOLDER}\r\n")).await.1["number"].as_u64().unwrap();
+    let drain = |id: &str, lease: u64| format!("/v1/brokers/{id}/drain?lease={lease}");
+    for (method, path, body, status, words) in [
+        ("post", LEASE, r#"{"operationId":"other","ttl":60}"#, 409, "holds the disruption lease"),
+        ("post", LEASE, r#"{"operationId":"test","ttl":0}"#, 400, "ttl must be from 1"),
+        ("post", LEASE, r#"{"ttl":1}"#, 400, "missing field `operationId`"),
+        ("put", "/v1/brokers/1/drain", "", 400, "?lease=NUMBER"),
+        ("put", &drain("1", lease - 1), "", 409, "not the number of the current"),
+        ("put", &drain("9", lease), "", 404, "not registered"),
+        ("get", &drain("x", lease), "", 404, "no broker"),
+        ("put", &drain("1", lease), "", 200, r#""done":true"#),
+        ("get", "/v1/cluster", "", 200, r#""draining":true"#),
+        ("get", "/v1/brokers/1/disk-loss-safe", "", 200, "the only voter"),
+        ("get", "/v1/brokers/1/disk-loss-safe", "", 200, r#""blockingCount":1"#),
+    ] {
+        let answer = call(address, method, path, body).await;
+        assert!(answer.0 == status && answer.1.to_string().contains(words), "{method} {path}: {answer:?}");
+    }
 }

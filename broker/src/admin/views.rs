@@ -2,14 +2,16 @@
 
 use chronik_core::metadata::config::broker_value_of;
 use chronik_core::metadata::image::NO_LEADER;
+use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{MetadataImage, PartitionImage};
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::time::rfc3339;
 use crate::api::Broker;
 
 /// `GET /v1/identity`: the identity of this broker, its version and its setup.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Identity {
     pub broker_id: i32,
@@ -17,6 +19,8 @@ pub struct Identity {
     pub disk_uuid: String,
     pub wal_disk_uuid: String,
     pub version: &'static str,
+    /// The newest feature level that this version supports.
+    pub supported_feature_level: u16,
     pub wal_engine: String,
     pub wal_engine_reason: String,
     pub flush_mode: String,
@@ -36,7 +40,7 @@ pub struct Identity {
 }
 
 /// `GET /v1/cluster`: the cluster according to this broker's metadata.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Cluster {
     pub cluster_id: String,
@@ -52,28 +56,33 @@ pub struct Cluster {
     pub produce_refused: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterBroker {
     pub id: i32,
     pub epoch: i64,
     pub fenced: bool,
+    pub draining: bool,
+    pub cordoned: bool,
+    pub decommissioning: bool,
     pub rack: Option<String>,
     pub disk_uuid: String,
     /// `NAME://host:port` of each advertised listener.
     pub listeners: Vec<String>,
 }
 
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PartitionCounts {
     pub total: usize,
-    /// Fewer in-sync replicas than replicas.
+    /// Fewer in-sync replicas than replicas, without those that are being added.
     pub under_replicated: usize,
     /// Too few in-sync replicas for `min.insync.replicas`: acks=all is refused.
     pub under_min_isr: usize,
     /// Without a leader, or with one that is fenced.
     pub offline: usize,
+    /// Their replicas are being moved.
+    pub reassigning: usize,
     /// Partitions that this broker does not serve because records were lost. Its log names them.
     pub fenced: i64,
 }
@@ -89,6 +98,7 @@ impl Identity {
             disk_uuid: identity.disk_uuid.to_string(),
             wal_disk_uuid: identity.wal_disk_uuid.to_string(),
             version: env!("CARGO_PKG_VERSION"),
+            supported_feature_level: FEATURE_LEVEL,
             wal_engine: identity.wal_engine.clone(),
             wal_engine_reason: identity.wal_engine_reason.clone(),
             flush_mode: wal.mode.flush.to_string(),
@@ -113,6 +123,9 @@ impl Cluster {
             id: b.broker_id.0,
             epoch: b.broker_epoch.0,
             fenced: b.fenced,
+            draining: b.maintenance.draining,
+            cordoned: image.is_cordoned(b.broker_id),
+            decommissioning: b.maintenance.decommissioning,
             rack: b.rack.clone(),
             disk_uuid: b.disk_uuid.to_string(),
             listeners: b.listeners.iter().map(|l| format!("{}://{}:{}", l.name, l.host, l.port)).collect(),
@@ -143,7 +156,8 @@ impl PartitionCounts {
         for topic in image.topics() {
             counts.total += topic.partitions.len();
             for p in &topic.partitions {
-                counts.under_replicated += usize::from(p.isr.len() < p.replicas.len());
+                counts.under_replicated += usize::from(p.isr.len() < p.original().len());
+                counts.reassigning += usize::from(p.reassignment.is_some());
                 counts.under_min_isr += usize::from(p.isr.len() < topic.min_in_sync(p));
                 counts.offline += usize::from(offline(p));
             }

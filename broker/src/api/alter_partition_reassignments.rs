@@ -1,6 +1,6 @@
 //! AlterPartitionReassignments (45): moves partitions to other brokers (KIP-455).
 
-use chronik_core::controller::check_reassignment;
+use chronik_core::controller::{ControllerError, Reassign, reassign};
 use chronik_core::ids::BrokerId;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ApiKey,
 };
 
+use super::alter_configs::CHANGE_MS;
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
@@ -21,35 +22,40 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let nothing = AlterPartitionReassignmentsResponse::default();
         return request.reply(&nothing.with_error_message(Some(text(""))));
     }
-    let image = request.broker.metadata.image();
-    // Version 0 has no such field, and allows a change.
-    let factor_may_change = body.allow_replication_factor_change;
-    let topics = body.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.into_iter().map(|partition| {
-            let target: Option<Vec<BrokerId>> =
-                partition.replicas.map(|replicas| replicas.into_iter().map(|id| BrokerId(id.0)).collect());
-            let number = partition.partition_index;
-            let checked =
-                check_reassignment(&image, &topic.name, number, target.as_deref(), factor_may_change);
-            let result = ReassignablePartitionResponse::default()
-                .with_partition_index(number)
-                .with_error_message(None);
-            match checked {
-                Ok(()) => result,
-                Err(e) => {
-                    request.broker.metrics.error(API.key as i16, e.code.code());
-                    result.with_error_code(e.code.code()).with_error_message(Some(text(e.message)))
-                }
-            }
-        });
-        let partitions = partitions.collect();
-        ReassignableTopicResponse::default().with_name(topic.name).with_partitions(partitions)
+    let requested = body.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|partition| Reassign {
+            topic: topic.name.to_string(),
+            partition: partition.partition_index,
+            target: partition.replicas.as_ref().map(|ids| ids.iter().map(|id| BrokerId(id.0)).collect()),
+        })
     });
-    let response = AlterPartitionReassignmentsResponse::default()
-        .with_allow_replication_factor_change(factor_may_change)
-        .with_error_message(None)
-        .with_responses(topics.collect());
-    request.reply(&response)
+    let requested: Vec<Reassign> = requested.collect();
+    let broker = request.broker.clone();
+    request.later(async move {
+        // Version 0 has no such field, and allows a change.
+        let factor_may_change = body.allow_replication_factor_change;
+        let response = AlterPartitionReassignmentsResponse::default()
+            .with_allow_replication_factor_change(factor_may_change);
+        let outcome = |result: Result<(), ControllerError>| broker.error_fields(API.key, result);
+        let decided = broker.change(CHANGE_MS, move |image| reassign(image, &requested, factor_may_change));
+        let mut results = match decided.await {
+            Ok(results) => results.into_iter().map(outcome),
+            Err(e) => {
+                let (code, message) = outcome(Err(e));
+                return response.with_error_code(code).with_error_message(message);
+            }
+        };
+        let topics = body.topics.into_iter().map(|topic| {
+            let partitions = topic.partitions.iter().zip(&mut results).map(|(partition, (code, message))| {
+                ReassignablePartitionResponse::default()
+                    .with_partition_index(partition.partition_index)
+                    .with_error_code(code)
+                    .with_error_message(message)
+            });
+            ReassignableTopicResponse::default().with_partitions(partitions.collect()).with_name(topic.name)
+        });
+        response.with_error_message(None).with_responses(topics.collect())
+    })
 }
 
 #[cfg(test)]
@@ -70,7 +76,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_current_assignment_is_accepted_in_every_version() {
+    async fn requests_are_validated_in_every_version() {
         let fixture = Fixture::new().await;
         fixture.create_topic("a", 1).await;
         let cases: [(Option<&[i32]>, i16); 4] =

@@ -1,7 +1,8 @@
 //! ApiVersions (18): returns the served APIs from the table, and the finalized features (KIP-584). Also
 //! receives the client's name and version (KIP-511).
 
-use chronik_core::metadata::record::CLIENT_METRICS_LEVEL;
+use chronik_core::controller::FEATURE_NAME;
+use chronik_core::metadata::record::{CLIENT_METRICS_LEVEL, FEATURE_LEVEL};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
@@ -10,7 +11,7 @@ use super::{Api, Close, Reply, Request, TABLE, text};
 
 pub const API: Api = Api { key: ApiKey::ApiVersions, min: 0, max: 4, serve: super::Serve::Call(serve) };
 
-/// A feature, its lowest supported level in Kafka, and its level, which is fixed for each version of Chronik.
+/// A feature, its lowest supported level in Kafka, and its level. Those of Kafka are fixed for each version of Chronik.
 type Feature = (&'static str, i16, i16);
 /// What tools take for the version of the cluster: Kafka 4.3 (`4.3-IV0`). In Kafka, it is also the format of
 /// the metadata; Chronik's own has another number.
@@ -37,8 +38,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         // Only the first name and version of a connection are kept.
         let _ = request.conn.software.set((name, version));
     }
-    response.api_keys = advertised(request.broker.metadata.image().feature_level()).map(row).collect();
-    let response = with_features(response, request.head.version);
+    let level = request.broker.metadata.image().feature_level();
+    response.api_keys = advertised(level).map(row).collect();
+    let response = with_features(response, request.head.version, level);
     request.reply(&response)
 }
 
@@ -60,7 +62,11 @@ fn advertised(feature_level: u16) -> impl Iterator<Item = &'static Api> {
 }
 
 /// Adds the features. Older versions of the response omit them.
-pub(super) fn with_features(response: ApiVersionsResponse, version: i16) -> ApiVersionsResponse {
+pub(super) fn with_features(
+    response: ApiVersionsResponse,
+    version: i16,
+    feature_level: u16,
+) -> ApiVersionsResponse {
     let supported = |(name, min, level): Feature| {
         SupportedFeatureKey::default().with_name(text(name)).with_min_version(min).with_max_version(level)
     };
@@ -70,12 +76,14 @@ pub(super) fn with_features(response: ApiVersionsResponse, version: i16) -> ApiV
             .with_min_version_level(level)
             .with_max_version_level(level)
     };
-    let features = [METADATA_VERSION, GROUP_VERSION, TRANSACTION_VERSION];
+    let features = |own: u16| {
+        [METADATA_VERSION, GROUP_VERSION, TRANSACTION_VERSION, (FEATURE_NAME, 1, own.cast_signed())]
+    };
     let known = |(_, min, _): &Feature| *min > 0 || version >= LEVEL_0_FROM;
     response
-        .with_supported_features(features.into_iter().filter(known).map(supported).collect())
-        .with_finalized_features_epoch(0)
-        .with_finalized_features(features.map(finalized).to_vec())
+        .with_supported_features(features(FEATURE_LEVEL).into_iter().filter(known).map(supported).collect())
+        .with_finalized_features_epoch(feature_level.into())
+        .with_finalized_features(features(feature_level).map(finalized).to_vec())
 }
 
 fn row(api: &Api) -> ApiVersion {

@@ -8,6 +8,8 @@ use chronik_core::controller::ControllerError;
 use chronik_core::ids::DiskUuid;
 use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::ApiKey;
+use kafka_protocol::protocol::StrBytes;
 
 use super::fetch::FetchSessions;
 use crate::config::Config;
@@ -80,6 +82,13 @@ impl Broker {
     /// A partition of which this broker has a replica, for consumers.
     pub fn local_replica(&self, topic: &TopicImage, index: i32) -> Result<LocalReplica<'_>, ResponseError> {
         LocalReplica::find(self.config.broker_id, &*self.logs, topic, index)
+    }
+
+    /// The error code and message for a response. An error is counted.
+    pub fn error_fields(&self, api: ApiKey, result: Result<(), ControllerError>) -> (i16, Option<StrBytes>) {
+        let Err(e) = result else { return (0, None) };
+        self.metrics.error(api as i16, e.code.code());
+        (e.code.code(), Some(super::text(e.message)))
     }
 
     /// Changes the metadata, and waits for the change for at most `timeout_ms`. After a timeout the change

@@ -1,6 +1,5 @@
 //! DescribeLogDirs (35): returns the size of each partition and of the disk (KIP-113, KIP-827).
 
-use chronik_core::ids::TopicIdPartition;
 use chronik_core::metadata::TopicImage;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_log_dirs_response::{
@@ -40,7 +39,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 result.with_error_code(code)
             }
         };
-        LogDir(DescribeLogDirsResponse::default().with_results(vec![result]))
+        let is_cordoned = broker.metadata.image().is_cordoned(broker.config.broker_id);
+        LogDir { response: DescribeLogDirsResponse::default().with_results(vec![result]), is_cordoned }
     })
 }
 
@@ -66,7 +66,7 @@ fn topics(broker: &Broker, body: &DescribeLogDirsRequest) -> Vec<DescribeLogDirs
 
 fn describe(broker: &Broker, topic: &TopicImage, partitions: &[i32]) -> Option<DescribeLogDirsTopic> {
     let described = partitions.iter().filter_map(|index| {
-        let id = TopicIdPartition { topic_id: topic.id, partition: *index };
+        let id = broker.local_replica(topic, *index).ok()?.id;
         let size = broker.logs.appendable(id)?.size_bytes();
         let size = i64::try_from(size).unwrap_or(i64::MAX);
         Some(DescribeLogDirsPartition::default().with_partition_index(*index).with_partition_size(size))
@@ -82,6 +82,7 @@ mod tests {
 
     use super::super::testing::Fixture;
     use super::*;
+    use chronik_core::metadata::{ConfigResource, MetadataRecord};
 
     #[tokio::test]
     async fn the_directory_is_described_in_every_version() {
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_directory_is_never_cordoned() {
+    async fn version_5_says_whether_the_directory_is_cordoned() {
         let fixture = Fixture::with(&[("chronik.data.dir", "/nowhere")]).await;
         // All topics, and no tagged fields.
         let described = fixture.call_raw(API.key as i16, 5, Bytes::from_static(&[0, 0])).await.unwrap();
@@ -106,6 +107,13 @@ mod tests {
         expected.extend([255; 16]);
         expected.extend([0, 0, 0]);
         assert_eq!(described, expected);
+
+        let resource = ConfigResource::Broker(fixture.broker.config.broker_id);
+        let cordon =
+            MetadataRecord::Config { resource, name: "cordoned.log.dirs".into(), value: Some("*".into()) };
+        fixture.broker.metadata.change(|_| Ok((vec![cordon.clone()], ()))).await.unwrap();
+        let described = fixture.call_raw(API.key as i16, 5, Bytes::from_static(&[0, 0])).await.unwrap();
+        assert_eq!(described, [&expected[..expected.len() - 3], &[1, 0, 0]].concat());
     }
 
     #[tokio::test]

@@ -58,6 +58,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod produce;
+mod raft_voters;
 pub mod relay;
 mod request;
 mod sync_group;
@@ -154,6 +155,8 @@ pub static TABLE: &[Api] = &[
     describe_quorum::API,
     update_features::API,
     unregister_broker::API,
+    raft_voters::ADD,
+    raft_voters::REMOVE,
     telemetry::GET,
     telemetry::PUSH,
 ];
@@ -224,6 +227,8 @@ pub fn name(key: ApiKey) -> &'static str {
         ApiKey::UnregisterBroker => "UnregisterBroker",
         ApiKey::GetTelemetrySubscriptions => "GetTelemetrySubscriptions",
         ApiKey::PushTelemetry => "PushTelemetry",
+        ApiKey::AddRaftVoter => "AddRaftVoter",
+        ApiKey::RemoveRaftVoter => "RemoveRaftVoter",
         _ => "Other",
     }
 }

@@ -117,24 +117,28 @@ impl Decodable for Markers {
 }
 
 /// The description of a broker's only log directory. Since version 5 it says whether the directory is
-/// cordoned, that is, gets no new partitions (KIP-1066), which it never is.
-pub struct LogDir(pub DescribeLogDirsResponse);
+/// cordoned, that is, gets no new partitions (KIP-1066).
+pub struct LogDir {
+    pub response: DescribeLogDirsResponse,
+    pub is_cordoned: bool,
+}
 
 const CORDONED: i16 = 5;
 
 impl Encodable for LogDir {
-    /// The new field, a zero, comes before the two zeros that end the directory and the response.
+    /// The new field comes before the two zeros that end the directory and the response.
     fn encode<B: ByteBufMut>(&self, buf: &mut B, version: i16) -> Result<()> {
-        debug_assert_eq!(self.0.results.len(), 1);
-        self.0.encode(buf, version.min(CORDONED - 1))?;
+        debug_assert_eq!(self.response.results.len(), 1);
+        self.response.encode(buf, version.min(CORDONED - 1))?;
         if version >= CORDONED {
-            buf.put_u8(0);
+            buf.seek(buf.offset() - 2);
+            buf.put_slice(&[u8::from(self.is_cordoned), 0, 0]);
         }
         Ok(())
     }
 
     fn compute_size(&self, version: i16) -> Result<usize> {
-        Ok(self.0.compute_size(version.min(CORDONED - 1))? + usize::from(version >= CORDONED))
+        Ok(self.response.compute_size(version.min(CORDONED - 1))? + usize::from(version >= CORDONED))
     }
 }
 

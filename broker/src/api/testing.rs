@@ -150,6 +150,7 @@ impl Fixture {
                 topic_id: topic.id,
                 partition,
                 replicas: Some(vec![BrokerId(leader)]),
+                reassignment: None,
                 isr: Some(vec![BrokerId(leader)]),
                 elr: None,
                 leader: Some(BrokerId(leader)),
@@ -184,6 +185,7 @@ impl Fixture {
             listeners: vec![listener],
             rack: None,
             damaged: Default::default(),
+            log_dir: None,
         };
         let store = &self.broker.metadata;
         let epoch = store.change(|image| register_broker(image, &registration)).await.unwrap().unwrap();
@@ -243,6 +245,7 @@ impl Fixture {
             listeners: disk.listeners.clone(),
             rack: None,
             damaged: Default::default(),
+            log_dir: None,
         };
         let store = &self.broker.metadata;
         store.change(|image| register_broker(image, &registration)).await.unwrap();

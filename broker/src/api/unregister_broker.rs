@@ -5,7 +5,7 @@ use chronik_core::ids::BrokerId;
 use kafka_protocol::messages::{ApiKey, UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use super::alter_configs::CHANGE_MS;
-use super::{Api, Close, Reply, Request, text};
+use super::{Api, Close, Reply, Request};
 
 pub const API: Api =
     Api { key: ApiKey::UnregisterBroker, min: 0, max: 0, serve: super::Serve::Controller(serve) };
@@ -28,9 +28,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 Err(e) => break Err(e),
             }
         };
-        let Err(e) = removed else { return response.with_error_message(None) };
-        broker.metrics.error(API.key as i16, e.code.code());
-        response.with_error_code(e.code.code()).with_error_message(Some(text(e.message)))
+        let (code, message) = broker.error_fields(API.key, removed);
+        response.with_error_code(code).with_error_message(message)
     })
 }
 

@@ -1,14 +1,18 @@
 //! UpdateFeatures (57): changes the levels of the cluster's features (KIP-584).
 //!
-//! In Chronik the levels are fixed. Requests are validated as in Kafka, and succeed only if they do not
-//! change a level.
+//! Only `chronik.version` can be raised. Requests for Kafka's features are validated as in Kafka, and succeed only if they do
+//! not change a level.
 
+use chronik_core::controller::{ControllerError, FEATURE_NAME, raise_level};
+use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::update_features_response::UpdatableFeatureResult;
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, UpdateFeaturesRequest, UpdateFeaturesResponse};
 
+use super::alter_configs::CHANGE_MS;
 use super::{Api, Close, Reply, Request, api_versions, text};
+use crate::controller::Controller;
 
 pub const API: Api =
     Api { key: ApiKey::UpdateFeatures, min: 0, max: 2, serve: super::Serve::Controller(serve) };
@@ -27,33 +31,60 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     if version == 0 {
         updates.iter_mut().for_each(|update| update.upgrade_type = UPGRADE);
     }
-    let broker_id = request.broker.config.broker_id.0;
-    let rejected = updates.iter().find_map(|update| {
-        let why = check(update, broker_id).err()?;
-        let (level, feature) = (update.max_version_level, &update.feature);
-        Some(format!("Invalid update version {level} for feature {feature}. {why}"))
-    });
-    let mut response = UpdateFeaturesResponse::default();
-    if let Some(why) = rejected {
-        let code = ResponseError::InvalidUpdateVersion.code();
-        request.broker.metrics.error(API.key as i16, code);
-        let why =
-            format!("The update failed for all features since the following feature had an error: {why}");
-        response = response.with_error_code(code).with_error_message(Some(text(why)));
-    } else if version < WITHOUT_RESULTS_FROM {
-        let result = |update: FeatureUpdateKey| {
-            UpdatableFeatureResult::default()
-                .with_feature(update.feature)
-                .with_error_message(Some(text("NONE")))
+    let broker = request.broker.clone();
+    request.later(async move {
+        let (wanted, controller) = (updates.clone(), broker.metadata.controller());
+        let decided =
+            broker.change(CHANGE_MS, move |image| match decide(image, &wanted, controller.as_deref()) {
+                Ok(records) if !body.validate_only => (records, Ok(())),
+                checked => (Vec::new(), checked.map(drop)),
+            });
+        let mut response = UpdateFeaturesResponse::default();
+        if let Err(e) = decided.await.flatten() {
+            (response.error_code, response.error_message) = broker.error_fields(API.key, Err(e));
+        } else if version < WITHOUT_RESULTS_FROM {
+            let result = |update: FeatureUpdateKey| {
+                UpdatableFeatureResult::default()
+                    .with_feature(update.feature)
+                    .with_error_message(Some(text("NONE")))
+            };
+            response.results = updates.into_iter().map(result).collect();
+        }
+        response
+    })
+}
+
+fn decide(
+    image: &MetadataImage,
+    updates: &[FeatureUpdateKey],
+    controller: Option<&Controller>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let mut records = Vec::new();
+    for update in updates {
+        let (level, feature) = (update.max_version_level, update.feature.as_str());
+        let rejected = |why: String| {
+            let why = format!(
+                "The update failed for all features since the following feature had an error: Invalid update version {level} for feature {feature}. {why}"
+            );
+            ControllerError::new(ResponseError::InvalidUpdateVersion, why)
         };
-        response.results = updates.into_iter().map(result).collect();
+        check(image, update).map_err(rejected)?;
+        if feature == FEATURE_NAME {
+            let raised = raise_level(image, level.unsigned_abs(), |id| controller?.feature_level(image, id));
+            records = raised.map_err(|e| rejected(e.message))?;
+        }
     }
-    request.reply(&response)
+    Ok(records)
 }
 
 /// Validates one change against the features that ApiVersions advertises.
-fn check(update: &FeatureUpdateKey, broker_id: i32) -> Result<(), String> {
-    let known = api_versions::with_features(ApiVersionsResponse::default(), api_versions::LEVEL_0_FROM);
+fn check(image: &MetadataImage, update: &FeatureUpdateKey) -> Result<(), String> {
+    let known = api_versions::with_features(
+        ApiVersionsResponse::default(),
+        api_versions::LEVEL_0_FROM,
+        image.feature_level(),
+    );
+    let broker_id = image.local().broker_id;
     let level = update.max_version_level;
     if !UPGRADE_TYPES.contains(&update.upgrade_type) {
         return Err("The controller does not support the given upgrade type.".to_string());
@@ -82,6 +113,7 @@ fn check(update: &FeatureUpdateKey, broker_id: i32) -> Result<(), String> {
         (std::cmp::Ordering::Greater, kind) if kind != UPGRADE => {
             Err("Can't downgrade to a newer version.".to_string())
         }
+        _ if update.feature.as_str() == FEATURE_NAME => Ok(()),
         _ => Err(format!("This version runs at level {current} only.")),
     }
 }
@@ -122,6 +154,8 @@ mod tests {
             ("metadata.version", 31, 1, "Local controller 1 only supports versions 7-30"),
             ("metadata.version", 29, 2, "runs at level 30 only"),
             ("share.version", 1, 1, "Local controller 1 does not support this feature."),
+            ("chronik.version", 2, 2, "a level cannot be lowered"),
+            ("chronik.version", 99, 1, "only supports versions 1-"),
             ("foo", 0, 3, "not found"),
         ] {
             let response: UpdateFeaturesResponse = fixture.call(2, &ask(feature, level, upgrade_type)).await;

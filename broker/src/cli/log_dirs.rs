@@ -84,7 +84,7 @@ fn show(broker: i32, dir: &LogDir, exact: bool, out: &mut impl Write) -> Result<
 }
 
 /// A size in a suitable unit.
-fn readable(bytes: u64) -> String {
+pub(super) fn readable(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     if bytes < 1024 {
         return format!("{bytes} B");

@@ -7,6 +7,7 @@ use chronik_client::{Client, ClientError, ConfigSource, NewTopic, Position, Reso
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::cluster::plan::{MoveOptions, resize_topic};
 use super::{Server, Steady, Table, count, find_topic, key_value, runtime};
 
 /// List, create, describe, alter and delete topics
@@ -74,7 +75,9 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Add partitions to a topic, or change its settings
+    /// Add partitions to a topic, or change its settings or its number of replicas
+    #[command(mut_group("MoveOptions", |group| group.requires("replication_factor")))]
+    #[command(mut_arg("dry_run", |arg| arg.conflicts_with_all(["partitions", "config", "reset"])))]
     Alter {
         #[command(flatten)]
         topic: Name,
@@ -87,6 +90,11 @@ enum Command {
         /// Reset a setting to its default
         #[arg(long, value_name = "NAME", alias = "delete-config")]
         reset: Vec<String>,
+        /// New number of replicas; new ones are copied while the topic is in use
+        #[arg(long, short, value_parser = clap::value_parser!(u16).range(1..))]
+        replication_factor: Option<u16>,
+        #[command(flatten)]
+        moves: MoveOptions,
     },
     /// Delete a topic and its records
     Delete {
@@ -139,9 +147,9 @@ async fn execute(client: &mut Client, command: Command, out: &mut impl Write) ->
         Command::Describe { topic, all, json } => {
             describe(client, &String::from(topic), all, json, out).await
         }
-        Command::Alter { topic, partitions, config, reset } => {
-            if partitions.is_none() && config.is_empty() && reset.is_empty() {
-                bail!("nothing to alter: use --partitions, --config or --reset");
+        Command::Alter { topic, partitions, config, reset, replication_factor, moves } => {
+            if partitions.is_none() && replication_factor.is_none() && config.is_empty() && reset.is_empty() {
+                bail!("nothing to alter: use --partitions, --replication-factor, --config or --reset");
             }
             let topic = String::from(topic);
             let set = config.into_iter().map(|(name, value)| (name, Some(value)));
@@ -158,6 +166,9 @@ async fn execute(client: &mut Client, command: Command, out: &mut impl Write) ->
             if let Some(partitions) = partitions {
                 client.create_partitions(&topic, partitions).await?;
                 writeln!(out, "{topic} now has {}.", count(partitions, "partition"))?;
+            }
+            if let Some(factor) = replication_factor {
+                resize_topic(client, &topic, factor.into(), &moves, out).await?;
             }
             Ok(())
         }

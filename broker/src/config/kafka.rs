@@ -160,7 +160,6 @@ const TABLE: &[(&str, Meaning)] = &[
         "remote.log.storage.system.enable",
         Asks { nothing: &["false"], instead: "all records stay on the disk of the broker; remove the key" },
     ),
-    ("cordoned.log.dirs", Asks { nothing: &[], instead: "there is only one data directory; remove the key" }),
     (
         "group.share.enable",
         Asks { nothing: &["false"], instead: "there are no share groups; remove the key" },

@@ -76,6 +76,7 @@ impl Key {
                     format!("a whole number from {min} to {max}, or {default}")
                 }
                 Check::Replicas => "PARTITION:BROKER, several separated by commas, or *".to_string(),
+                Check::Directories => "* or the data directory".to_string(),
                 Check::FormatVersion => "a version of Kafka from 0.11.0 on".to_string(),
                 Check::WalProfileName => "the name of a WAL profile".to_string(),
             },

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use chronik_core::ids::BrokerId;
 use chronik_core::metadata::LocalConfig;
 use chronik_core::metadata::config::table::broker_setting;
-use chronik_core::metadata::config::{ConfigError as SettingError, groups};
+use chronik_core::metadata::config::{CORDONED, ConfigError as SettingError, check_cordoned, groups};
 use chronik_core::wal::profile::{self, WalProfile};
 use thiserror::Error;
 
@@ -527,6 +527,10 @@ impl Config {
                 self.wal_dir = self.raw.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
                 if [&dir, &self.wal_dir].contains(&&self.metadata_dir) {
                     reject("chronik.metadata.dir", "must be a directory of its own".to_string());
+                }
+                if let Err(SettingError::BadValue { why, .. }) = check_cordoned(&values.get(CORDONED).0, &dir)
+                {
+                    reject(CORDONED, why);
                 }
                 self.data_dir = dir;
             }

@@ -3,6 +3,7 @@
 //! Every broker sends heartbeats to the active controller. That one knows by them who is there ([`Sessions`]), asks those that
 //! are silent, and writes to the metadata what follows: who is fenced, who no longer is, and who leads.
 
+mod lease;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use chronik_core::controller::{ControllerError, HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
 use chronik_core::ids::{BrokerEpoch, BrokerId};
+use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use tokio::sync::{Notify, watch};
@@ -72,6 +74,7 @@ impl Controller {
             answer: watch::Sender::new(None),
             is_full: OnceLock::new(),
         });
+        metadata.control().spawn(lease::expire(Arc::downgrade(&metadata)));
         let Some(peers) = metadata.peers().cloned() else { return controller };
         let _ = peers.services().controller.set(Arc::downgrade(&controller));
         let weak = Arc::downgrade(&controller);
@@ -191,6 +194,11 @@ impl Controller {
         self.with_sessions(|sessions| sessions.in_doubt(&image, restarted, steady_ms())).flatten()
     }
 
+    /// As [`Sessions::feature_level`], on the active controller.
+    pub fn feature_level(&self, image: &MetadataImage, id: BrokerId) -> Option<u16> {
+        self.with_sessions(|sessions| sessions.feature_level(image, id)).flatten()
+    }
+
     /// Asks brokers whose heartbeats are missing whether they are there. After the death of a process, its port refuses
     /// connections at once.
     async fn look_for_silent(&self, peers: &Arc<Peers>) {
@@ -221,7 +229,13 @@ impl Controller {
         let metadata_offset = self.metadata.applied_offset();
         let is_full = phase == Phase::Serving && self.is_full.get().is_some_and(|is_full| is_full());
         let phase = if is_full { Phase::Full } else { phase };
-        let heartbeat = Heartbeat { broker_id: self.broker_id, broker_epoch, metadata_offset, phase };
+        let heartbeat = Heartbeat {
+            broker_id: self.broker_id,
+            broker_epoch,
+            metadata_offset,
+            phase,
+            feature_level: FEATURE_LEVEL,
+        };
         let controller = self.metadata.leader().ok_or("there is none")?;
         if controller == self.broker_id {
             return self.heartbeat(heartbeat).map_err(|e| e.to_string());

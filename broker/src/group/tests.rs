@@ -156,6 +156,7 @@ async fn nothing_is_written_that_replicas_are_missing_for() {
                 topic_id: topic.id,
                 partition: 0,
                 replicas: Some((1..=count).map(BrokerId).collect()),
+                reassignment: None,
                 isr: None,
                 elr: None,
                 leader: None,

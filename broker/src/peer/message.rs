@@ -6,6 +6,7 @@ use bytes::Bytes;
 use chronik_core::controller::{
     BrokerAnswer, BrokerRequest, ControllerError, Heartbeat, HeartbeatAnswer, Join, Quorum,
 };
+use chronik_core::ids::TopicIdPartition;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::Purpose;
@@ -37,6 +38,8 @@ pub enum PeerRequest {
     CatchUp(CatchUp),
     /// For coordinators of transactional ids, and leaders of partitions.
     Transactions(batches::Batch),
+    /// Asks for the sizes of the broker's replicas. From feature level 3 on.
+    Sizes(Vec<TopicIdPartition>),
 }
 
 /// The answer to a [`PeerRequest`].
@@ -51,6 +54,8 @@ pub enum PeerResponse {
     Heartbeat(Result<HeartbeatAnswer, ControllerError>),
     Transactions(batches::Answers),
     Replicated(Answers),
+    /// In bytes, in the order of the request.
+    Sizes(Vec<u64>),
     /// The response for the client, and the offset of the metadata at which it is true.
     Relayed {
         response: Blob,
@@ -70,7 +75,7 @@ impl PeerRequest {
             PeerRequest::Heartbeat(_) => Purpose::Heartbeat,
             PeerRequest::Replicate(_) => Purpose::Replication,
             PeerRequest::CatchUp(_) => Purpose::CatchUp,
-            PeerRequest::Transactions(_) | PeerRequest::Relay(_) => Purpose::Clients,
+            PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

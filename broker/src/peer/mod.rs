@@ -6,7 +6,8 @@
 //! for clients' requests are served by the workers, all others by [the control thread](crate::control).
 //!
 //! To add a request: a variant of [`PeerRequest`] (and of [`PeerResponse`], unless the answer is
-//! [`PeerResponse::Done`]), and its arm in [`Services::answer`]. Others then call it with [`Peers::call`].
+//! [`PeerResponse::Done`]), and its arm in [`Services::answer`]. Others then call it with [`Peers::call`], once
+//! the cluster has a feature level at which all brokers know it.
 
 mod client;
 mod frame;

@@ -9,7 +9,7 @@ use super::{Introduction, PeerRequest, PeerResponse};
 use crate::api::{Broker, relay};
 use crate::controller::Controller;
 use crate::quorum::MetadataStore;
-use crate::replication::Replication;
+use crate::replication::{Replication, progress};
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -85,6 +85,9 @@ impl Services {
             }
             PeerRequest::Transactions(batch) => {
                 self.broker()?.txn.serve(caller.broker_id, batch).await.map(PeerResponse::Transactions)
+            }
+            PeerRequest::Sizes(partitions) => {
+                Ok(PeerResponse::Sizes(progress::local_sizes(&*self.broker()?, &partitions)))
             }
             PeerRequest::Relay(request) => relay::answer(self.broker()?, caller.broker_id, *request).await,
         }

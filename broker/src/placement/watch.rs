@@ -274,6 +274,7 @@ mod tests {
             listeners: Vec::new(),
             rack: None,
             damaged: Default::default(),
+            log_dir: None,
         };
         let broker_epoch =
             metadata.change(|image| register_broker(image, &registration)).await.unwrap().unwrap();

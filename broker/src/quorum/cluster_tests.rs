@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::controller::{BrokerAnswer, BrokerRequest, ControllerError, Join, Registration};
 use chronik_core::ids::{BrokerId, DiskUuid, TopicId, Uuid};
+use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Listener, LocalConfig, MetadataImage, MetadataRecord, SecurityProtocol};
 use kafka_protocol::error::ResponseError;
 use tokio::net::TcpListener;
@@ -97,7 +98,13 @@ impl Node {
         let peers = Peers::new(me, Handle::current(), PeerMetrics::default());
         let serving = tokio::spawn(peers.clone().serve(listener));
         if let Some(seed) = seed.filter(|_| is_new) {
-            let join = Join { cluster_id: None, broker_id, disk_uuid, address: address.to_string() };
+            let join = Join {
+                feature_level: FEATURE_LEVEL,
+                cluster_id: None,
+                broker_id,
+                disk_uuid,
+                address: address.to_string(),
+            };
             let seeds = [seed.peers().me().address.clone()];
             let (cluster_id, generation) = join_cluster(&peers, &seeds, &join).await.unwrap();
             assert_eq!(cluster_id, self.cluster_id);
@@ -133,6 +140,7 @@ impl Node {
             }],
             rack: None,
             damaged: Default::default(),
+            log_dir: None,
         };
         let registered = store.request(BrokerRequest::Register(registration)).await.unwrap();
         let BrokerAnswer::Registered(epoch) = registered else { panic!("{registered:?}") };
@@ -226,6 +234,7 @@ async fn a_cluster_survives_the_loss_of_its_controller() {
     // A broker whose disk was lost takes its place with another one, but not while it still runs.
     let replaced = (next + 1) % 3;
     let join = Join {
+        feature_level: FEATURE_LEVEL,
         cluster_id: None,
         broker_id: BrokerId(nodes[replaced].id),
         disk_uuid: DiskUuid(Uuid::from_u128(40)),
@@ -381,6 +390,7 @@ async fn trap_a_controller_that_is_deposed_while_it_decides_decides_again() {
 async fn a_founder_takes_nobody_until_it_is_sure_to_go_on() {
     let [founder] = cluster().await;
     let join = Join {
+        feature_level: FEATURE_LEVEL,
         cluster_id: None,
         broker_id: BrokerId(2),
         disk_uuid: DiskUuid(Uuid::from_u128(2)),

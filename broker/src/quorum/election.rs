@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::log::LogStore;
+use super::members::committed_voters;
 use super::network::{QuorumRequest, QuorumResponse, send};
 use super::types::{LogId, NodeId, Raft, broker_id};
 use crate::peer::Peers;
@@ -85,6 +86,14 @@ pub async fn run(raft: Raft, me: NodeId, log: LogStore, peers: Option<Arc<Peers>
             sleep(LEASE).await;
             continue;
         }
+        if is_successor(&raft, me, leader) {
+            tracing::info!("the active controller no longer votes: voting for a new one");
+            if raft.trigger().elect().await.is_err() {
+                return;
+            }
+            sleep(ROUND).await;
+            continue;
+        }
         let has_ended_before = ended.is_some() && ended == leader;
         if !has_ended_before || !has_ended(peers.as_ref(), leader, &LOOKS[..1]).await {
             ended = None;
@@ -120,6 +129,17 @@ pub async fn run(raft: Raft, me: NodeId, log: LogStore, peers: Option<Arc<Peers>
         // Not exactly when others ask, either.
         sleep(ROUND / 2 + up_to(ROUND)).await;
     }
+}
+
+/// Whether this voter has to depose a leader that is no voter any more, which openraft would let go on.
+fn is_successor(raft: &Raft, me: NodeId, leader: Option<NodeId>) -> bool {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow();
+    let known = committed_voters(&metrics).zip(leader);
+    // After a start, the voters may be those of long ago.
+    let is_current = metrics.last_applied.is_some_and(|last| last.leader_id.term == metrics.current_term);
+    is_current
+        && known.is_some_and(|(voters, leader)| !voters.contains(&leader) && voters.first() == Some(&me))
 }
 
 /// Logs who is the active controller, where there is a choice.

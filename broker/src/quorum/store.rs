@@ -34,6 +34,7 @@ use super::types::{Applied, Membership, NodeId, Raft, Voter, broker_id as broker
 use super::waiting::Waiting;
 use super::wal::{MemoryWal, MetaWal, Replayed};
 use super::{election, members};
+use crate::controller::Controller;
 use crate::peer::{Introduction, PEER_LISTENER, PeerRequest, PeerResponse, Peers};
 
 /// If the only voter does not become leader within this time, the start fails.
@@ -622,9 +623,7 @@ impl MetadataStore {
         if let BrokerRequest::Register(registration) = request {
             // Two may have joined at the same time.
             self.check_not_running(registration.broker_id, registration.disk_uuid).await?;
-            let peers = self.peers.as_ref();
-            let controller = peers.and_then(|peers| peers.services().controller.get()?.upgrade());
-            if let Some(other) = controller.and_then(|it| it.in_doubt(registration.broker_id)) {
+            if let Some(other) = self.controller().and_then(|it| it.in_doubt(registration.broker_id)) {
                 return Err(not_controller(format!("It is not known yet whether broker {other} is there")));
             }
         }
@@ -706,6 +705,11 @@ impl MetadataStore {
     /// The other brokers; `None` if this one has no peer listener.
     pub fn peers(&self) -> Option<&Arc<Peers>> {
         self.peers.as_ref()
+    }
+
+    /// What this broker knows of the others by their heartbeats; `None` without a peer listener.
+    pub fn controller(&self) -> Option<Arc<Controller>> {
+        self.peers.as_ref()?.services().controller.get()?.upgrade()
     }
 
     /// Index of the last metadata log entry applied here.

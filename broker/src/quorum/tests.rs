@@ -368,6 +368,7 @@ async fn producer_ids_are_never_allocated_twice() {
             listeners: Vec::new(),
             rack: None,
             damaged: Default::default(),
+            log_dir: None,
         };
         store.change(|image| register_broker(image, &request)).await.unwrap();
         for _ in 0..1_500 {

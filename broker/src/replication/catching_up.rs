@@ -2,17 +2,19 @@
 //! of their own. So gigabytes delay neither the records of replicas that are in sync, nor heartbeats.
 //!
 //! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. For all others,
-//! this broker works half of the time at most. Of several partitions, the leader completes those first that lack the least.
+//! this broker works half of the time at most, and keeps to its [`Throttle`]s. Of several partitions,
+//! the leader completes those first that lack the least.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerId, TopicIdPartition};
-use chronik_core::replication::{Answer, Fetch};
+use chronik_core::replication::{Answer, Fetch, Throttle};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{CatchUp, Replication};
+use super::{CatchUp, Replication, lock};
+use crate::clock::steady_ms;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::storage::news::News;
 use crate::storage::replica::Appended;
@@ -24,6 +26,8 @@ const PARTITIONS_MAX: usize = 2_000;
 /// How long to wait for the flush of what was fetched, which holds back everything else that is behind.
 const FLUSH_LIMIT: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How often a throttle that is used up is checked.
+const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
 
 /// Runs until it is aborted.
 pub async fn catch_up(replication: Arc<Replication>) {
@@ -41,16 +45,29 @@ pub async fn catch_up(replication: Arc<Replication>) {
 impl Replication {
     /// Fetches some records. Returns whether producers wait for them.
     async fn fetch_behind(&self, behind: &Arc<News>, partitions_max: &mut usize) -> bool {
+        let image = self.metadata.image();
+        let throttles = {
+            let mut throttles = lock(&self.throttles);
+            throttles.refill(&image, steady_ms());
+            throttles.clone()
+        };
         let lacking = |id| {
             let (leader, is_urgent) = self.logs.get(id)?.is_behind()?;
-            Some((!is_urgent, id, leader))
+            let throttle = Throttle::of_follower(&image, id);
+            Some(((!is_urgent, !throttles.allows(throttle), throttle), id, leader))
         };
         let mut waiting: Vec<_> = behind.take().into_iter().filter_map(lacking).collect();
         waiting.sort_unstable();
-        let Some((first_can_wait, _, leader)) = waiting.first().copied() else { return true };
+        let Some((first_rank, _, leader)) = waiting.first().copied() else { return true };
+        let (can_wait, is_used_up, throttle) = first_rank;
+        if is_used_up {
+            waiting.into_iter().for_each(|(_, id, _)| behind.add(id));
+            sleep(THROTTLED_PAUSE).await;
+            return false;
+        }
         let (mut fetches, mut asked) = (Vec::new(), HashSet::new());
-        for (can_wait, id, its_leader) in waiting {
-            if (can_wait, its_leader) != (first_can_wait, leader) || fetches.len() == *partitions_max {
+        for (rank, id, its_leader) in waiting {
+            if (rank, its_leader) != (first_rank, leader) || fetches.len() == *partitions_max {
                 behind.add(id);
             } else if let Some(fetch) =
                 self.logs.get(id).and_then(|partition| partition.next_fetch(leader, true))
@@ -70,6 +87,7 @@ impl Replication {
         let (mut written, is_answered) = (Vec::new(), !answers.is_empty());
         for (id, _, answer) in answers {
             asked.remove(&id);
+            lock(&self.throttles).spend(throttle, answer.record_bytes());
             let Some(partition) = self.logs.get(id) else { continue };
             match partition.fetch_answered(answer) {
                 Ok(Appended::Records) => written.push(id),
@@ -88,7 +106,7 @@ impl Replication {
         asked.into_iter().for_each(|id| if is_answered { behind.add(id) } else { behind.add_later(id) });
         let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
         let _ = timeout(FLUSH_LIMIT, flushed).await;
-        !first_can_wait
+        !can_wait
     }
 
     async fn ask_behind(

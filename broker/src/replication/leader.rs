@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerEpoch, BrokerId, Offset, TopicIdPartition, Uuid};
-use chronik_core::replication::{Answer, Fetch, Found};
+use chronik_core::replication::{Answer, Fetch, Found, Throttle};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Answers, CatchUp, Question, Replication, lock};
@@ -280,6 +280,10 @@ impl Replication {
             false => to.from.max(log.log_start()),
         };
         let read = log.read_for_follower(from, bytes_max).await;
+        if read.is_err() && log.bounds(to.leader_epoch).is_none() {
+            // Another broker leads by now, and this log may have been truncated.
+            return Ok(None);
+        }
         let batches = read.inspect_err(|why| {
             tracing::warn!(partition = log.name(), "broker {} gets no records: {why}", follower.0);
         })?;
@@ -309,7 +313,7 @@ impl Replication {
     }
 
     /// Answers a follower that is behind, at once. Partitions that lack the least get their records first, since they can soon be
-    /// in sync, and others perhaps no answer.
+    /// in sync, and others perhaps no answer, as those whose throttle is used up.
     pub async fn answer_behind(
         &self,
         follower: BrokerId,
@@ -319,13 +323,20 @@ impl Replication {
             self.logs.get(*partition).map(|log| Reader(log).offsets().log_end - to.from)
         };
         fetches.sort_by_cached_key(lacks);
+        let image = self.metadata.image();
+        lock(&self.throttles).refill(&image, steady_ms());
         let (mut answers, mut left) = (Vec::new(), ANSWER_BYTES);
         for (partition, to) in fetches {
             if left == 0 {
                 break;
             }
+            let throttle = Throttle::of_leader(&image, partition);
+            if !lock(&self.throttles).allows(throttle) {
+                continue;
+            }
             if let Ok(Some(found)) = self.find((follower, broker_epoch), partition, &to, true, left).await {
                 let answer = Answer { to, found };
+                lock(&self.throttles).spend(throttle, answer.record_bytes());
                 left = left.saturating_sub(answer.record_bytes());
                 answers.push((partition, 0, answer));
             }

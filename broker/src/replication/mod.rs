@@ -21,6 +21,7 @@ mod follower;
 mod isr;
 mod leader;
 mod message;
+pub mod progress;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerEpoch, BrokerId};
+use chronik_core::replication::Throttles;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -55,6 +57,7 @@ pub struct Replication {
     sessions: Mutex<BTreeMap<BrokerId, Session>>,
     /// Replicas that were fenced may be in sync from now on.
     brokers_changed: Notify,
+    throttles: Mutex<Throttles>,
     tasks: Mutex<Tasks>,
 }
 
@@ -92,6 +95,7 @@ impl Replication {
             poll,
             sessions: Mutex::default(),
             brokers_changed: Notify::new(),
+            throttles: Mutex::default(),
             tasks: Mutex::default(),
         });
         let _ = peers.services().replication.set(Arc::downgrade(&replication));

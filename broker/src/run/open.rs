@@ -7,7 +7,11 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, bail};
 use chronik_core::controller::{BrokerAnswer, BrokerRequest, Join, Registration};
 use chronik_core::ids::{BrokerEpoch, Uuid};
-use chronik_core::metadata::{Changes, Listener as AdvertisedListener, MetadataImage, SecurityProtocol};
+use chronik_core::metadata::config::CORDONED;
+use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::metadata::{
+    Changes, Listener as AdvertisedListener, LogDir, MetadataImage, SecurityProtocol,
+};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -177,6 +181,10 @@ pub(super) async fn open(
         listeners: advertised,
         rack: rack.clone(),
         damaged: logs.damaged(),
+        log_dir: Some(LogDir {
+            path: config.data_dir.display().to_string(),
+            cordoned: config.value_of(CORDONED).is_some_and(|dirs| !dirs.trim().is_empty()),
+        }),
     };
     // Everything is recovered and may be served, as soon as the active controller knows that.
     let broker_epoch = register(&metadata, &seeds, registration).await?;
@@ -296,6 +304,7 @@ async fn join_seeds(
         broker_id: config.broker_id,
         disk_uuid: data.disk_uuid,
         address: peers.me().address.clone(),
+        feature_level: FEATURE_LEVEL,
     };
     let (cluster_id, generation) = join_cluster(peers, seeds, &join).await?;
     tracing::info!("joining cluster {cluster_id}");

@@ -138,7 +138,7 @@ impl LogManager {
     }
 
     /// Opens the partitions that the image assigns to this broker, with the recovered data. Recovered partitions that are
-    /// not in the image were deleted; their files are removed.
+    /// not in the image were deleted; their files are removed. Those that have moved away are discarded after the registration.
     pub(super) fn open(
         broker_id: BrokerId,
         disk: Arc<Disk>,
@@ -159,10 +159,11 @@ impl LogManager {
         manager.update_settings(image);
         let mut partitions = HashMap::new();
         for topic in image.topics() {
-            for id in manager.local_partitions(topic) {
+            for id in partition_ids(topic) {
                 let found = replayed.remove(&id);
                 let partition = match found {
                     Some(found) => manager.reopen(id, topic, found)?,
+                    None if !manager.has_replica(topic, id) => continue,
                     None => manager.create(id, topic, fence_unknown.clone().map(Closed::Fenced)),
                 };
                 // It gets its leader once this broker has registered, in a new epoch.
@@ -199,10 +200,12 @@ impl LogManager {
         self.disk.data_dir.join("topics").join(id.topic_id.to_string()).join(id.partition.to_string())
     }
 
-    /// The partitions of a topic of which this broker has a replica.
-    fn local_partitions(&self, topic: &TopicImage) -> Vec<TopicIdPartition> {
-        let here = topic.partitions.iter().enumerate().filter(|(_, p)| p.replicas.contains(&self.broker_id));
-        here.map(|(n, _)| TopicIdPartition { topic_id: topic.id, partition: n as i32 }).collect()
+    fn has_replica(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
+        topic.partition(id.partition).is_some_and(|p| p.replicas.contains(&self.broker_id))
+    }
+
+    fn has_others(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
+        topic.partition(id.partition).is_some_and(|p| p.replicas != [self.broker_id])
     }
 
     fn settings(&self, topic: &TopicImage) -> Settings {
@@ -222,7 +225,7 @@ impl LogManager {
             cleaned_to: 0,
         };
         let mut log = PartitionLog::empty(PRODUCERS_MAX);
-        if closed.is_some() && has_others(topic, id) {
+        if closed.is_some() && self.has_others(topic, id) {
             log.set_commit_limit(0);
             log.set_incomplete();
         }
@@ -238,7 +241,7 @@ impl LogManager {
         found: Replayed,
     ) -> Result<Arc<Partition>, OpenError> {
         let dir = self.dir_of(id);
-        let has_others = has_others(topic, id);
+        let has_others = self.has_others(topic, id);
         let found = if has_others { found.with_other_replicas() } else { found };
         let mut is_incomplete = found.is_incomplete;
         let mut segments = Segments::new(dir.clone(), found.segments);
@@ -287,10 +290,13 @@ impl LogManager {
         Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
     }
 
-    /// Makes this broker the leader of a partition, or a follower, according to the image.
+    /// Makes this broker the leader of a partition, a follower, or neither, according to the image.
     fn update_leadership(&self, partition: &Arc<Partition>, topic: &TopicImage) {
         let Some(image) = topic.partition(partition.id.partition) else { return };
-        if image.replicas.len() > 1 {
+        let had_others = partition.state().log.has_other_replicas();
+        if !image.replicas.contains(&self.broker_id) {
+            partition.discard(image.leader_epoch);
+        } else if image.replicas.len() > 1 || had_others {
             partition.decided(&self.links, image, topic.min_in_sync(image));
         } else if image.leader != self.broker_id {
             partition.resign();
@@ -306,28 +312,19 @@ impl LogManager {
         let mut map: Option<HashMap<TopicIdPartition, Arc<Partition>>> = None;
         let current = self.partitions.load_full();
         let mut created = Vec::new();
-        let mut add = |topic: &TopicImage, only: Option<i32>| {
-            for id in self.local_partitions(topic) {
-                if only.is_some_and(|n| n != id.partition) || current.contains_key(&id) {
-                    continue;
-                }
+        let of_new_topics = changes.topics_created.iter().flat_map(|topic| partition_ids(topic));
+        let others = changes.partitions_created.iter().chain(&changes.partitions_changed).copied();
+        for id in of_new_topics.chain(others).filter(|id| !current.contains_key(id)) {
+            if let Some(topic) = image.topic_by_id(id.topic_id).filter(|topic| self.has_replica(topic, id)) {
                 let partition = self.create(id, topic, None);
                 self.log_event(&partition, EntryKind::PartitionCreated);
                 created.push(partition.clone());
                 map.get_or_insert_with(|| current.as_ref().clone()).insert(id, partition);
             }
-        };
-        for topic in &changes.topics_created {
-            add(topic, None);
-        }
-        for id in &changes.partitions_created {
-            if let Some(topic) = image.topic_by_id(id.topic_id) {
-                add(topic, Some(id.partition));
-            }
         }
         let mut removed = Vec::new();
         for topic in &changes.topics_deleted {
-            for id in self.local_partitions(topic) {
+            for id in partition_ids(topic) {
                 let map = map.get_or_insert_with(|| current.as_ref().clone());
                 removed.extend(map.remove(&id));
             }
@@ -357,7 +354,7 @@ impl LogManager {
             false => changes.partitions_changed.iter().filter_map(|id| partitions.get(id)).for_each(update),
         }
         for topic in &changes.topic_configs_changed {
-            for partition in self.local_partitions(topic).iter().filter_map(|id| partitions.get(id)) {
+            for partition in partition_ids(topic).filter_map(|id| partitions.get(&id)) {
                 partition.set_settings(self.settings(topic));
                 // `min.insync.replicas` may be another.
                 update(partition);
@@ -366,6 +363,7 @@ impl LogManager {
     }
 
     fn update_settings(&self, image: &MetadataImage) {
+        self.links.draining.store(Arc::new(image.draining()));
         let live = LiveSettings::of(image);
         if **self.disk.live.load() != live {
             self.disk.live.store(Arc::new(live));
@@ -388,12 +386,12 @@ impl LogManager {
         });
     }
 
-    /// The partition, if this broker has a replica of it.
+    /// The partition, if this broker has a replica of it, or the empty log of one that has moved away.
     pub fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
         self.partitions.load().get(&id).cloned()
     }
 
-    /// All partitions of which this broker has a replica.
+    /// All such partitions.
     pub fn all(&self) -> Vec<Arc<Partition>> {
         self.partitions.load().values().cloned().collect()
     }
@@ -455,8 +453,8 @@ impl LogManager {
     }
 }
 
-fn has_others(topic: &TopicImage, id: TopicIdPartition) -> bool {
-    topic.partition(id.partition).is_some_and(|partition| partition.replicas.len() > 1)
+fn partition_ids(topic: &TopicImage) -> impl Iterator<Item = TopicIdPartition> {
+    (0..).take(topic.partitions.len()).map(|partition| TopicIdPartition { topic_id: topic.id, partition })
 }
 
 /// The recovered data of the partitions, without the write-ahead log itself.

@@ -3,12 +3,13 @@
 //!
 //! The role is locked before the state of the log.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use chronik_core::controller::IsrChange;
 use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
@@ -38,6 +39,8 @@ pub struct Links {
     pub behind: Arc<News>,
     /// Partitions led here that have another in-sync replica.
     pub controller: Arc<News>,
+    /// Brokers whose replicas are not proposed to the controller, unless they are needed.
+    pub draining: ArcSwap<BTreeSet<BrokerId>>,
 }
 
 impl Links {
@@ -112,7 +115,7 @@ impl Partition {
         self.assignment.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The controller has decided about this partition, which has several replicas.
+    /// The controller has decided about this partition, which has several replicas, or has had them.
     pub(super) fn decided(&self, links: &Arc<Links>, image: &PartitionImage, min_in_sync: usize) {
         let mut assignment = self.assignment();
         let (role, subscribers) = assignment
@@ -120,6 +123,33 @@ impl Partition {
             .map_or((Role::None, Vec::new()), |assignment| (assignment.role, assignment.subscribers));
         let (links, image) = (links.clone(), image.clone());
         self.take_role(assignment.insert(Assignment { links, image, min_in_sync, role, subscribers }));
+    }
+
+    /// The partition has no replica on this broker in this epoch: removes its records.
+    pub(super) fn discard(self: &Arc<Self>, epoch: LeaderEpoch) {
+        let mut assignment = self.assignment();
+        let subscribers = assignment.take().map(|last| last.subscribers);
+        self.paused_until_ms.store(0, Ordering::Relaxed);
+        let mut state = self.state();
+        let is_unused = subscribers.is_none() && state.log.leading().is_none();
+        let is_empty = state.log.log_end() == 0 && state.closed().is_none();
+        // Once is enough. A log that was just opened may be incomplete because of damage, but knows only older epochs.
+        let is_under_way =
+            state.log.is_truncating() || state.log.is_incomplete() && state.log.epoch() == epoch;
+        if is_unused && (is_empty || is_under_way) {
+            return;
+        }
+        match state.discard(epoch) {
+            Ok(waiting) => {
+                waiting.into_iter().for_each(|waiter| _ = waiter.send(Err(Unconfirmed::NotLeader)));
+                self.submit(EntryKind::Truncate, 0..0, epoch, 0, Bytes::new());
+                tracing::info!(partition = self.name(), "its replica has moved away, and is removed here");
+            }
+            Err(e) => tracing::error!(partition = self.name(), "cannot remove its replica: {e}"),
+        }
+        drop(state);
+        self.listeners.wake();
+        subscribers.iter().flatten().for_each(|other| other.add(self.id));
     }
 
     /// Leads or follows as decided, as soon as the log allows it.
@@ -379,7 +409,7 @@ impl Partition {
             self.paused_until_ms.fetch_max(now_ms + pause_ms, Ordering::Relaxed);
         }
         let is_incomplete = image.isr.len() < image.replicas.len();
-        if is_incomplete && leader.proposal(&state.log, now_ms, NEVER_MS).is_some() {
+        if is_incomplete && leader.proposal(&state.log, now_ms, NEVER_MS, &links.draining.load()).is_some() {
             links.controller.add(self.id);
         }
         self.commit(&mut state, role, subscribers);
@@ -412,10 +442,10 @@ impl Partition {
         epoch_of: impl Fn(BrokerId) -> BrokerEpoch,
     ) -> Option<(IsrProposal, IsrChange)> {
         let mut assignment = self.assignment();
-        let Assignment { role, subscribers, .. } = assignment.as_mut()?;
+        let Assignment { links, role, subscribers, .. } = assignment.as_mut()?;
         let Role::Leader { leader, followers } = role else { return None };
         let mut state = self.state();
-        let proposal = leader.proposal(&state.log, now_ms, lag_max_ms)?;
+        let proposal = leader.proposal(&state.log, now_ms, lag_max_ms, &links.draining.load())?;
         let epoch_of = |id: &BrokerId| followers.get(id).copied().unwrap_or_else(|| epoch_of(*id));
         let change = IsrChange {
             partition: self.id,
@@ -563,6 +593,7 @@ mod tests {
     /// This broker follows another one from now on.
     fn follow(partition: &Partition) -> PartitionImage {
         let image = PartitionImage {
+            reassignment: None,
             replicas: vec![BrokerId(1), LEADER],
             isr: vec![LEADER],
             elr: Vec::new(),

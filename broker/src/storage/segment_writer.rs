@@ -7,7 +7,7 @@
 //! of the WAL files are in use, or when the log has grown by most of the memory for recent records. Unless space is short,
 //! the writer pauses as long as it works.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -197,6 +197,17 @@ impl SegmentWriter {
         });
     }
 
+    /// Removes the obsolete files of truncated logs without their delay: new segments may get the same names.
+    fn remove_obsolete_of<'a>(&mut self, truncated: impl Iterator<Item = &'a Arc<Partition>>) {
+        let dirs: HashSet<PathBuf> = truncated.map(|p| p.on_disk().segments.dir().to_path_buf()).collect();
+        for (path, due) in &mut self.obsolete {
+            if path.parent().is_some_and(|dir| dirs.contains(dir)) {
+                *due = Instant::now();
+            }
+        }
+        self.remove_obsolete();
+    }
+
     /// Closes old segments, and deletes records that exceed the retention time or size.
     pub(super) fn apply_retention(&self) {
         let now = self.disk.now();
@@ -358,12 +369,15 @@ impl SegmentWriter {
         if let Err(e) = durable::reserve_space(&self.disk.data_dir, CHECKPOINT_FILE, bytes.len()) {
             tracing::debug!("cannot reserve space for the next checkpoint: {e}");
         }
+        self.obsolete.append(&mut self.released);
+        if self.truncating {
+            self.remove_obsolete_of(all.values().filter(|p| p.state().log.is_truncating()));
+        }
         for (id, state) in &checkpoint.partitions {
             if let Some(partition) = all.get(id) {
                 partition.checkpointed(state.truncated_at)?;
             }
         }
-        self.obsolete.append(&mut self.released);
         self.retention_checked = false;
         self.disk.wal.recycle(position);
         self.checkpointed = delivered;

@@ -175,6 +175,7 @@ impl TestStorage {
             topic_id: id.topic_id,
             partition: id.partition,
             replicas: Some(vec![BROKER, BrokerId(BROKER.0 + 1)]),
+            reassignment: None,
             isr: None,
             elr: None,
             leader: None,
@@ -461,6 +462,7 @@ impl TestStorage {
             listeners: Vec::new(),
             rack: None,
             damaged: Default::default(),
+            log_dir: None,
         };
         let (records, _) = register_broker(&self.image, &registration).unwrap();
         self.change(&records);

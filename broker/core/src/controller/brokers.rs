@@ -20,8 +20,10 @@ use super::replicas::{
     PART, all_partitions, elect_missing, is_active, partition_changes, with_isr, with_leader,
 };
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, TopicId, Uuid};
+use crate::metadata::config::CORDONED;
 use crate::metadata::image::PartitionImage;
-use crate::metadata::{BrokerRegistration, Listener, MetadataImage, MetadataRecord};
+use crate::metadata::record::MAINTENANCE_LEVEL;
+use crate::metadata::{BrokerRegistration, ConfigResource, Listener, LogDir, MetadataImage, MetadataRecord};
 
 /// The registration request of a broker that has started and has recovered its logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +40,8 @@ pub struct Registration {
     /// Partitions whose logs have lost records here. Their other replicas are to lead them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub damaged: BTreeMap<TopicId, Vec<i32>>,
+    #[serde(default)]
+    pub log_dir: Option<LogDir>,
 }
 
 /// Checks that the broker is registered with exactly this epoch.
@@ -164,6 +168,9 @@ pub fn register_broker(
         listeners: request.listeners.clone(),
         rack: request.rack.clone(),
     });
+    if let Some(dir) = request.log_dir.clone().filter(|_| image.feature_level() >= MAINTENANCE_LEVEL) {
+        records.push(MetadataRecord::LogDir { broker_id: id, broker_epoch, dir });
+    }
     if alone {
         records.push(MetadataRecord::UnfenceBroker { broker_id: id, broker_epoch });
     }
@@ -269,6 +276,11 @@ pub fn unregister_broker(
     }
     let disks = BTreeSet::from([broker.disk_uuid, broker.wal_disk_uuid]);
     records.extend(disks.into_iter().map(|disk_uuid| MetadataRecord::RetireDisk { disk_uuid }));
+    // A new broker with this id must get replicas.
+    let resource = ConfigResource::Broker(broker_id);
+    if image.config(&resource).is_some_and(|settings| settings.contains_key(CORDONED)) {
+        records.push(MetadataRecord::Config { resource, name: CORDONED.to_string(), value: None });
+    }
     records.push(MetadataRecord::UnregisterBroker { broker_id, broker_epoch: broker.broker_epoch });
     Ok((records, true))
 }

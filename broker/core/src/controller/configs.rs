@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 
-use super::{ControllerError, after};
+use super::{ControllerError, after, require_level};
 use crate::ids::BrokerId;
 use crate::metadata::config::client_metrics::{self, SubscriptionError};
 use crate::metadata::config::wal_profiles::{self, ProfileEdits};
 use crate::metadata::config::{
-    ConfigError, ConfigKind, MIN_IN_SYNC, Update, broker_value, broker_value_of, groups, table,
-    topic_fallbacks,
+    CORDONED, ConfigError, ConfigKind, MIN_IN_SYNC, Update, broker_value, broker_value_of, check_cordoned,
+    groups, table, topic_fallbacks,
 };
-use crate::metadata::record::CLIENT_METRICS_LEVEL;
+use crate::metadata::record::{CLIENT_METRICS_LEVEL, MAINTENANCE_LEVEL};
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 
 /// The operations of IncrementalAlterConfigs, with Kafka's numbers.
@@ -410,6 +410,17 @@ fn check(
     }
     let value = setting.check.check(name, value)?;
     wal_profiles::check_exists(image, name, &value)?;
+    if name == CORDONED {
+        let ConfigResource::Broker(id) = resource else {
+            return Err(invalid_request(format!(
+                "Cannot update these configs at default cluster level, broker id must be specified: [{name}]"
+            )));
+        };
+        require_level(image, MAINTENANCE_LEVEL, "Cordoning")?;
+        if let Some(dir) = image.broker(*id).and_then(|broker| broker.log_dir.as_ref()) {
+            check_cordoned(&value, dir.path.as_ref())?;
+        }
+    }
     Ok(value)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kafka_protocol::error::ResponseError;
 
 use super::ControllerError;
-use super::replicas::{is_active, partition_change, with_leader};
+use super::replicas::{is_active, is_in_service, partition_change, with_leader};
 use crate::metadata::image::{NO_LEADER, PartitionImage};
 use crate::metadata::{MetadataImage, MetadataRecord, TopicImage};
 
@@ -94,7 +94,7 @@ fn elect(
     let next = match election {
         ElectionType::Preferred => {
             let next = PartitionImage { leader: preferred, ..partition.clone() };
-            Some(next).filter(|next| next.isr.contains(&preferred) && is_active(image, preferred))
+            Some(next).filter(|next| next.isr.contains(&preferred) && is_in_service(image, preferred))
         }
         ElectionType::Unclean => {
             let next = with_leader(partition.clone(), |id| is_active(image, id));
@@ -174,6 +174,7 @@ mod tests {
             topic_id: away.topic("t").unwrap().id,
             partition: 0,
             replicas: None,
+            reassignment: None,
             isr: Some(vec![BrokerId(1), BrokerId(2)]),
             elr: None,
             leader: None,

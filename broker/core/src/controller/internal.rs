@@ -40,7 +40,8 @@ fn replication_factor(image: &MetadataImage, setting: &str) -> i16 {
         return 1;
     };
     let factor = value.parse().unwrap_or(1);
-    let brokers = image.brokers().values().filter(|broker| broker.is_active()).count();
+    let brokers =
+        image.brokers().values().filter(|b| b.is_active() && !image.is_cordoned(b.broker_id)).count();
     match source {
         ConfigSource::Default => factor.min(i16::try_from(brokers).unwrap_or(i16::MAX)).max(1),
         _ => factor,

@@ -78,6 +78,9 @@ fn change_isr(
             let message = format!("Broker {id} with epoch {epoch} is fenced, or has started again.");
             return reject(ResponseError::IneligibleReplica, message);
         }
+        if image.maintenance(*id).draining && !p.isr.contains(id) && p.isr.len() >= topic.min_in_sync(p) {
+            return reject(ResponseError::IneligibleReplica, format!("Broker {id} is being drained."));
+        }
     }
     // In the order of the replicas, so that equal sets are equal.
     let proposed = |id: &BrokerId| change.isr.iter().any(|(member, _)| member == id);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{ControllerError, Registration, register_broker};
 use crate::ids::{BrokerId, DiskUuid, Uuid};
 use crate::metadata::config::MIN_IN_SYNC;
-use crate::metadata::record::SEVERAL_BROKERS_LEVEL;
+use crate::metadata::record::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 
 /// The request of a broker whose disk does not belong to a cluster yet.
@@ -18,10 +18,13 @@ pub struct Join {
     pub disk_uuid: DiskUuid,
     /// Where other brokers reach it, as `HOST:PORT`.
     pub address: String,
+    /// The newest feature level that it supports.
+    #[serde(default = "super::features::unreported_level")]
+    pub feature_level: u16,
 }
 
 /// Gives a disk its generation, the same one for each request. The first broker that joins raises the feature level of a
-/// cluster that was founded by an older version.
+/// cluster that was founded by a version without clusters, as far as both brokers support it.
 ///
 /// # Errors
 /// When the disk or the broker id cannot be used.
@@ -40,6 +43,15 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         );
         return Err(ControllerError::new(ResponseError::DuplicateBrokerRegistration, why));
     }
+    if request.feature_level < image.feature_level() {
+        let why = format!(
+            "the cluster has feature level {}, but broker {} supports only up to {}: run a newer version",
+            image.feature_level(),
+            request.broker_id,
+            request.feature_level
+        );
+        return Err(ControllerError::new(ResponseError::UnsupportedVersion, why));
+    }
     // It will have to register with this disk, and had better know now if it cannot.
     let registration = Registration {
         cluster_id: image.cluster_id().to_string(),
@@ -50,6 +62,7 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         listeners: Vec::new(),
         rack: None,
         damaged: Default::default(),
+        log_dir: None,
     };
     register_broker(image, &registration)?;
 
@@ -63,7 +76,9 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
     })?;
     let mut records = Vec::new();
     if image.feature_level() < SEVERAL_BROKERS_LEVEL {
-        records.push(MetadataRecord::FeatureLevel { level: SEVERAL_BROKERS_LEVEL });
+        records.push(MetadataRecord::FeatureLevel {
+            level: request.feature_level.clamp(SEVERAL_BROKERS_LEVEL, FEATURE_LEVEL),
+        });
     }
     if generations.is_empty() {
         records.extend(share_min_in_sync(image));
@@ -100,6 +115,7 @@ mod tests {
     fn request(id: i32, disk: u128) -> Join {
         let address = "b:9095".to_string();
         Join {
+            feature_level: FEATURE_LEVEL,
             cluster_id: None,
             broker_id: BrokerId(id),
             disk_uuid: DiskUuid(Uuid::from_u128(disk)),
@@ -122,7 +138,7 @@ mod tests {
             assert_eq!(given, generation);
             image = apply(&image, &records);
         }
-        assert_eq!(image.feature_level(), SEVERAL_BROKERS_LEVEL);
+        assert_eq!(image.feature_level(), FEATURE_LEVEL);
         let restored = apply(&MetadataImage::empty(image.local().clone()), &image.to_records());
         assert_eq!(restored.disk_generations(), image.disk_generations());
     }

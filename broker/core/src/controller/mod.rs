@@ -7,9 +7,13 @@ mod brokers;
 mod configs;
 mod elections;
 mod error;
+mod features;
 mod internal;
 mod isr;
 mod joining;
+mod layout;
+mod lease;
+mod maintenance;
 mod placement;
 mod producer_ids;
 mod reassignments;
@@ -29,19 +33,25 @@ pub use configs::{
 };
 pub use elections::{Elected, ElectionType, elect_leaders};
 pub use error::ControllerError;
+pub use features::{FEATURE_NAME, raise_level, require_level};
 pub use internal::{create_internal_topic, internal_topic};
 pub use isr::{IsrChange, IsrResults, change_isrs};
 pub use joining::{Join, join};
+pub use layout::{Host, Layout};
+pub use lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};
+pub use maintenance::{MaintenanceRequest, Operation, Remaining, maintain, remaining};
 pub use producer_ids::{PRODUCER_ID_BLOCK, ProducerIdBlock, allocate_producer_ids};
-pub use reassignments::check_reassignment;
+pub use reassignments::{Reassign, reassign};
 pub use requests::{BrokerAnswer, BrokerRequest, decide};
-pub use restart::{Affected, AffectedList, PostRestart, PreRestart, Quorum, post_restart, pre_restart};
+pub use restart::{
+    Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
+};
 pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
 pub use topics::{
     CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
     check_topic_name, create_partitions, create_topics, delete_topics,
 };
-pub use voters::{Member, next_voters};
+pub use voters::{Member, VoterChange, choose_voters, is_usual, next_voters};
 
 use kafka_protocol::error::ResponseError;
 

@@ -15,9 +15,40 @@ fn bad_factor(why: String) -> ControllerError {
     ControllerError::new(ResponseError::InvalidReplicationFactor, why)
 }
 
+/// Checks the replicas that a client has chosen for a partition, which has the `current` ones.
+pub fn check_assignment(
+    image: &MetadataImage,
+    replicas: &[BrokerId],
+    current: &[BrokerId],
+) -> Result<(), ControllerError> {
+    let bad = |why: String| {
+        let message = format!("The manual partition assignment includes {why}");
+        Err(ControllerError::new(ResponseError::InvalidReplicaAssignment, message))
+    };
+    if replicas.is_empty() {
+        return bad("an empty replica list.".to_string());
+    }
+    // In the order of the ids, as Kafka checks them.
+    let mut sorted = replicas.to_vec();
+    sorted.sort_unstable();
+    let mut seen = BTreeSet::new();
+    for id in sorted {
+        if image.broker(id).is_none() {
+            return bad(format!("broker {id}, but no such broker is registered."));
+        }
+        if !seen.insert(id) {
+            return bad(format!("the broker {id} more than once."));
+        }
+        if image.is_cordoned(id) && !current.contains(&id) {
+            return bad(format!("broker {id}, which is cordoned."));
+        }
+    }
+    Ok(())
+}
+
 /// Brokers that may get replicas, ordered so that neighbours are in different racks where possible.
 fn candidates(image: &MetadataImage) -> Vec<(BrokerId, Option<&str>)> {
-    let usable = image.brokers().values().filter(|b| b.is_active());
+    let usable = image.brokers().values().filter(|b| b.is_active() && !image.is_cordoned(b.broker_id));
     let mut racks: std::collections::BTreeMap<Option<&str>, Vec<BrokerId>> = Default::default();
     for broker in usable {
         racks.entry(broker.rack.as_deref()).or_default().push(broker.broker_id);
@@ -46,11 +77,13 @@ pub fn place(
     let wanted = usize::try_from(factor).map_err(|_| unreachable("it is negative"))?;
     if brokers.is_empty() {
         return Err(bad_factor(format!(
-            "Unable to replicate the partition {factor} time(s): All brokers are currently fenced."
+            "Unable to replicate the partition {factor} time(s): All brokers are currently fenced, or have all their log directories cordoned."
         )));
     }
     if wanted > brokers.len() {
-        return Err(unreachable(&format!("only {} broker(s) are registered and unfenced", brokers.len())));
+        let any_cordoned = image.brokers().keys().any(|id| image.is_cordoned(*id));
+        let state = if any_cordoned { "unfenced and not cordoned" } else { "registered and unfenced" };
+        return Err(unreachable(&format!("only {} broker(s) are {state}", brokers.len())));
     }
     let n = brokers.len();
     let start = usize::try_from(spread % n as u128).unwrap_or(0);

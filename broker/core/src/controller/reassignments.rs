@@ -1,105 +1,206 @@
-//! Reassignments of partitions to other brokers (AlterPartitionReassignments).
+//! Moves the replicas of partitions to other brokers (KIP-455).
 //!
-//! Partitions have one replica so far, and are not copied between brokers, so the only valid target is the current
-//! assignment. There is never a reassignment in progress, and requests are only validated.
+//! New replicas are added at once, and catch up like any others. Old ones are removed when all new ones are in sync, and the
+//! partition is no worse off without them (invariant 14). To cancel is to move back to the original replicas, by the same rule.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use kafka_protocol::error::ResponseError;
 
-use super::ControllerError;
+use super::placement::check_assignment;
+use super::replicas::{Located, partition_change, with_leader};
+use super::{ControllerError, require_level};
 use crate::ids::BrokerId;
-use crate::metadata::MetadataImage;
+use crate::metadata::image::NO_LEADER;
+use crate::metadata::record::MAINTENANCE_LEVEL;
+use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage, Reassignment, TopicImage};
+
+/// Where a partition should be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reassign {
+    pub topic: String,
+    pub partition: i32,
+    /// `None` cancels its reassignment.
+    pub target: Option<Vec<BrokerId>>,
+}
 
 fn reject<T>(code: ResponseError, message: impl Into<String>) -> Result<T, ControllerError> {
     Err(ControllerError::new(code, message))
 }
 
-/// Validates the requested assignment of a partition; `None` cancels a reassignment.
-pub fn check_reassignment(
+/// Begins, changes or cancels reassignments. Returns one result per request, in their order. If a partition is listed twice, its
+/// last valid request counts.
+pub fn reassign(
     image: &MetadataImage,
-    topic: &str,
-    number: i32,
-    target: Option<&[BrokerId]>,
+    requests: &[Reassign],
     factor_may_change: bool,
-) -> Result<(), ControllerError> {
-    let Some(found) = image.topic(topic) else {
-        let message = format!("Unable to find a topic named {topic}.");
-        return reject(ResponseError::UnknownTopicOrPartition, message);
-    };
-    let Some(partition) = found.partition(number) else {
-        let message = format!("Unable to find partition {topic}:{number}.");
-        return reject(ResponseError::UnknownTopicOrPartition, message);
-    };
-    let Some(target) = target else {
-        return reject(ResponseError::NoReassignmentInProgress, "No partition reassignment is in progress.");
-    };
-    check_assignment(image, target)?;
-    let (now, then) = (partition.replicas.len(), target.len());
-    if !factor_may_change && now != then {
-        let message = format!("The replication factor is changed from {now} to {then}");
-        return reject(ResponseError::InvalidReplicationFactor, message);
-    }
-    if target != partition.replicas {
-        let message = format!(
-            "{topic}-{number} cannot be moved: copying partitions between brokers is not supported yet."
-        );
-        return reject(ResponseError::InvalidReplicaAssignment, message);
-    }
-    Ok(())
+) -> (Vec<MetadataRecord>, Vec<Result<(), ControllerError>>) {
+    let mut changes = BTreeMap::new();
+    let results = requests.iter().map(|request| {
+        changes.insert((&request.topic, request.partition), reassign_one(image, request, factor_may_change)?);
+        Ok(())
+    });
+    let results = results.collect();
+    (changes.into_values().flatten().collect(), results)
 }
 
-/// Checks that all brokers exist, and that none is listed twice.
-fn check_assignment(image: &MetadataImage, target: &[BrokerId]) -> Result<(), ControllerError> {
-    let bad = |why: String| {
-        let message = format!("The manual partition assignment includes {why}");
-        reject(ResponseError::InvalidReplicaAssignment, message)
+fn reassign_one(
+    image: &MetadataImage,
+    request: &Reassign,
+    factor_may_change: bool,
+) -> Result<Option<MetadataRecord>, ControllerError> {
+    let (topic, number, p) = find(image, request)?;
+    let target = match &request.target {
+        Some(target) => {
+            check_assignment(image, target, &p.replicas)?;
+            let (now, then) = (p.original().len(), target.len());
+            if !factor_may_change && now != then {
+                let message = format!("The replication factor is changed from {now} to {then}");
+                return reject(ResponseError::InvalidReplicationFactor, message);
+            }
+            target
+        }
+        None if p.reassignment.is_some() => p.original(),
+        None => {
+            return reject(
+                ResponseError::NoReassignmentInProgress,
+                "No partition reassignment is in progress.",
+            );
+        }
     };
-    if target.is_empty() {
-        return bad("an empty replica list.".to_string());
+    if target == p.target() {
+        return Ok(None);
     }
-    // In the order of the ids, as Kafka checks them.
-    let mut sorted = target.to_vec();
-    sorted.sort_unstable();
-    let mut seen = BTreeSet::new();
-    for id in sorted {
-        if image.broker(id).is_none() {
-            return bad(format!("broker {id}, but no such broker is registered."));
-        }
-        if !seen.insert(id) {
-            return bad(format!("the broker {id} more than once."));
-        }
+    require_level(image, MAINTENANCE_LEVEL, "Moving replicas")?;
+    partition_change(topic, number, p, moving_to(topic, p, target.to_vec()), false)
+}
+
+fn find<'a>(image: &'a MetadataImage, request: &Reassign) -> Result<Located<'a>, ControllerError> {
+    let Reassign { topic: name, partition: number, .. } = request;
+    let unknown = |what: String| {
+        ControllerError::new(ResponseError::UnknownTopicOrPartition, format!("Unable to find {what}."))
+    };
+    let topic = image.topic(name).ok_or_else(|| unknown(format!("a topic named {name}")))?;
+    let p = topic.partition(*number).ok_or_else(|| unknown(format!("partition {name}:{number}")))?;
+    Ok((topic, *number, p))
+}
+
+/// The partition on its way to `target`, or there if that takes neither a copy nor another leader. Replicas of an earlier target
+/// that have not caught up are given up.
+pub(super) fn moving_to(topic: &TopicImage, p: &PartitionImage, target: Vec<BrokerId>) -> PartitionImage {
+    let original = p.original().to_vec();
+    let is_needed = |id: &&BrokerId| original.contains(id) || p.isr.contains(id) || p.elr.contains(id);
+    let others = p.replicas.iter().filter(is_needed).filter(|id| !target.contains(id));
+    let replicas = target.iter().chain(others).copied().collect();
+    let reassignment = Some(Box::new(Reassignment { original, target }));
+    let moving = PartitionImage { replicas, reassignment, ..p.clone() };
+    completed(topic, &moving, |_| false).unwrap_or(moving)
+}
+
+/// The partition after its reassignment; `None` if it has none, or has to wait. If its leader is removed, the next is one that
+/// `may_lead`.
+pub(super) fn completed(
+    topic: &TopicImage,
+    p: &PartitionImage,
+    may_lead: impl Fn(BrokerId) -> bool,
+) -> Option<PartitionImage> {
+    let Reassignment { original, target } = p.reassignment.as_deref()?;
+    let kept = |ids: &[BrokerId]| target.iter().copied().filter(|id| ids.contains(id)).collect::<Vec<_>>();
+    let (replicas, isr, elr) = (target.clone(), kept(&p.isr), kept(&p.elr));
+    let mut next = PartitionImage { replicas, reassignment: None, isr, elr, ..p.clone() };
+    let in_sync_before = original.iter().filter(|id| p.isr.contains(id)).count();
+    let min_in_sync = topic.min_in_sync(&next);
+    let is_available = p.isr.len() >= topic.min_in_sync(p);
+    let needed = in_sync_before.min(target.len()).max(if is_available { min_in_sync } else { 0 });
+    let has_records = !next.isr.is_empty() || !next.elr.is_empty();
+    if !p.adding().all(|id| p.isr.contains(&id)) || next.isr.len() < needed || !has_records {
+        return None;
     }
-    Ok(())
+    if is_available || next.isr.len() >= min_in_sync {
+        // Records are committed without them.
+        next.elr.clear();
+    }
+    if p.leader == NO_LEADER || target.contains(&p.leader) {
+        return Some(next);
+    }
+    Some(with_leader(next, may_lead)).filter(|next| p.isr.contains(&next.leader))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{cluster, topic, with_topics};
+    use super::super::testing::*;
     use super::*;
 
+    fn cancel() -> Reassign {
+        Reassign { topic: "t".into(), partition: 0, target: None }
+    }
+
+    fn cancelled(image: &MetadataImage) -> MetadataImage {
+        settled(&apply(image, &reassign(image, &[cancel()], true).0))
+    }
+
     #[test]
-    fn only_the_current_assignment_is_accepted() {
-        let image = with_topics(&cluster(&[(1, None), (2, None)]), &[topic("t", 1)]);
-        let here = image.topic("t").unwrap().partitions[0].replicas.clone();
-        let elsewhere = BrokerId(3 - here[0].0);
+    fn invalid_requests_get_kafkas_errors() {
+        let image = replicated(&founded_at(2, &[(1, None), (2, None)]), "t", &[1], 1);
         use ResponseError::*;
-        type Case<'a> = (&'a str, i32, Option<&'a [BrokerId]>, bool, ResponseError, &'a str);
+        type Case<'a> = (&'a str, i32, Option<&'a [i32]>, ResponseError, &'a str);
         let cases: [Case<'_>; 9] = [
-            ("u", 0, Some(&here), true, UnknownTopicOrPartition, "topic named u"),
-            ("t", 1, Some(&here), true, UnknownTopicOrPartition, "partition t:1"),
-            ("t", -1, None, true, UnknownTopicOrPartition, "partition t:-1"),
-            ("t", 0, None, true, NoReassignmentInProgress, "in progress"),
-            ("t", 0, Some(&[]), true, InvalidReplicaAssignment, "an empty replica list"),
-            ("t", 0, Some(&[BrokerId(9)]), true, InvalidReplicaAssignment, "no such broker is registered"),
-            ("t", 0, Some(&[here[0], here[0]]), true, InvalidReplicaAssignment, "more than once"),
-            ("t", 0, Some(&[here[0], elsewhere]), false, InvalidReplicationFactor, "from 1 to 2"),
-            ("t", 0, Some(&[elsewhere]), true, InvalidReplicaAssignment, "cannot be moved"),
+            ("u", 0, Some(&[1]), UnknownTopicOrPartition, "topic named u"),
+            ("t", 1, Some(&[1]), UnknownTopicOrPartition, "partition t:1"),
+            ("t", -1, None, UnknownTopicOrPartition, "partition t:-1"),
+            ("t", 0, None, NoReassignmentInProgress, "in progress"),
+            ("t", 0, Some(&[]), InvalidReplicaAssignment, "an empty replica list"),
+            ("t", 0, Some(&[9]), InvalidReplicaAssignment, "no such broker is registered"),
+            ("t", 0, Some(&[1, 1]), InvalidReplicaAssignment, "more than once"),
+            ("t", 0, Some(&[1, 2]), InvalidReplicationFactor, "from 1 to 2"),
+            ("t", 0, Some(&[2]), UnsupportedVersion, "needs feature level 3"),
         ];
-        for (name, number, target, factor_may_change, code, words) in cases {
-            let e = check_reassignment(&image, name, number, target, factor_may_change).unwrap_err();
-            assert!(e.code == code && e.message.contains(words), "{e:?}, expected {code:?} {words}");
+        for (name, partition, target, code, words) in cases {
+            let request = Reassign { topic: name.into(), partition, target: target.map(broker_ids) };
+            let (records, mut results) = reassign(&image, &[request], false);
+            let e = results.remove(0).unwrap_err();
+            assert!(records.is_empty() && e.code == code && e.message.contains(words), "{e:?}");
         }
-        assert_eq!(check_reassignment(&image, "t", 0, Some(&here), false), Ok(()));
+        let unchanged = Reassign { target: Some(broker_ids(&[1])), ..cancel() };
+        assert_eq!(reassign(&image, &[unchanged], false), (Vec::new(), vec![Ok(())]));
+    }
+
+    #[test]
+    fn old_replicas_stay_until_the_partition_is_no_worse_off_without_them() {
+        type Case<'a> = (&'a [i32], u32, &'a [i32], &'a [i32], &'a str);
+        // Original replicas, min.insync.replicas, target, who is in sync then.
+        let cases: [Case<'_>; 7] = [
+            (&[1], 2, &[1, 2, 3], &[1, 2], "on 123 moving, in sync 12, led by 1"),
+            (&[1], 2, &[1, 2, 3], &[1, 2, 3], "on 123, in sync 123, led by 1"),
+            (&[1], 1, &[2], &[1, 2], "on 2, in sync 2, led by 2"),
+            (&[1, 2, 3], 2, &[1, 2, 4], &[1, 2, 4], "on 124, in sync 124, led by 1"),
+            (&[1, 2, 3], 2, &[4, 2, 3], &[1, 4], "on 4231 moving, in sync 41, led by 1"),
+            (&[1, 2, 3], 1, &[4, 3], &[1, 2, 4], "on 4312 moving, in sync 412, led by 1"),
+            (&[1, 2], 3, &[1, 2, 3], &[1, 3], "on 123 moving, in sync 13, led by 1"),
+        ];
+        for (original, min, target, isr, expected) in cases {
+            let moving = reassigned(&replicated(&brokers(4), "t", original, min), target);
+            assert!(partition(&moving).has_in_sync(min as i32), "it is available during the copy");
+            assert_eq!(shown(&settled(&in_sync(&moving, isr))), expected);
+        }
+    }
+
+    #[test]
+    fn other_replicas_mean_another_leader_epoch_but_another_order_does_not() {
+        let image = replicated(&brokers(3), "t", &[1, 2], 1);
+        let epoch = |target: &[i32]| partition(&reassigned(&image, target)).leader_epoch.0;
+        assert_eq!((epoch(&[2, 1]), epoch(&[1]), epoch(&[1, 3])), (0, 1, 1));
+        assert_eq!(shown(&reassigned(&image, &[2, 1])), "on 21, in sync 21, led by 1");
+    }
+
+    #[test]
+    fn cancelling_restores_the_original_replicas_when_that_is_safe() {
+        let moving = reassigned(&replicated(&brokers(5), "t", &[1, 2], 2), &[3, 4]);
+        let redirected = reassigned(&in_sync(&moving, &[1, 2, 3]), &[5, 2]);
+        assert_eq!(shown(&redirected), "on 5231 moving, in sync 312, led by 1");
+        assert_eq!(shown(&cancelled(&redirected)), "on 12, in sync 12, led by 1");
+        let waiting = cancelled(&in_sync(&moving, &[1, 3]));
+        assert_eq!(shown(&waiting), "on 123 moving, in sync 31, led by 1");
+        assert_eq!(shown(&settled(&in_sync(&waiting, &[1, 2, 3]))), "on 12, in sync 12, led by 1");
     }
 }

@@ -45,8 +45,14 @@ pub(super) fn is_active(image: &MetadataImage, id: BrokerId) -> bool {
     image.broker(id).is_some_and(|broker| broker.is_active())
 }
 
+/// Whether a broker runs, and is not being drained.
+pub(super) fn is_in_service(image: &MetadataImage, id: BrokerId) -> bool {
+    is_active(image, id) && !image.maintenance(id).draining
+}
+
 /// The record that changes a partition to `next`. It gets a new leader epoch if its leader changes, or if `new_term`
-/// is set. `None` if nothing changes.
+/// is set. So it does with other replicas: what a removed one has reported must not count when it comes back empty. `None` if
+/// nothing changes.
 pub(super) fn partition_change(
     topic: &TopicImage,
     number: i32,
@@ -54,7 +60,10 @@ pub(super) fn partition_change(
     next: PartitionImage,
     new_term: bool,
 ) -> Result<Option<MetadataRecord>, ControllerError> {
-    let new_term = new_term || next.leader != p.leader;
+    let same_replicas =
+        next.replicas.len() == p.replicas.len() && next.replicas.iter().all(|id| p.replicas.contains(id));
+    let new_term = new_term || next.leader != p.leader || !same_replicas;
+    let is_reassigned = next.replicas != p.replicas || next.reassignment != p.reassignment;
     if next == *p && !new_term {
         return Ok(None);
     }
@@ -67,7 +76,8 @@ pub(super) fn partition_change(
     Ok(Some(MetadataRecord::PartitionChange {
         topic_id: topic.id,
         partition: number,
-        replicas: None,
+        replicas: is_reassigned.then_some(next.replicas),
+        reassignment: next.reassignment.filter(|_| is_reassigned),
         isr: (next.isr != p.isr).then_some(next.isr),
         elr: (next.elr != p.elr).then_some(next.elr),
         leader: (next.leader != p.leader).then_some(next.leader),
@@ -77,7 +87,7 @@ pub(super) fn partition_change(
 }
 
 /// A partition with its topic and its number.
-type Located<'a> = (&'a TopicImage, i32, &'a PartitionImage);
+pub(super) type Located<'a> = (&'a TopicImage, i32, &'a PartitionImage);
 
 pub(super) fn all_partitions(image: &MetadataImage) -> impl Iterator<Item = Located<'_>> {
     image
@@ -101,7 +111,7 @@ pub(super) fn some_partitions<'a>(
 pub(super) fn partition_changes<'a>(
     partitions: impl Iterator<Item = Located<'a>>,
     limit: usize,
-    decide: impl Fn(Located<'a>) -> Option<(PartitionImage, bool)>,
+    mut decide: impl FnMut(Located<'a>) -> Option<(PartitionImage, bool)>,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let changes = partitions.filter_map(|located| {
         let (topic, number, p) = located;

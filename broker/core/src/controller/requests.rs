@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlterOp, ConfigOp, ControllerError, IsrChange, IsrResults, Join, ProducerIdBlock, Registration,
-    allocate_producer_ids, auto_create_topics, change_isrs, change_registration, create_internal_topic,
-    incremental_alter_configs, join, register_broker,
+    AlterOp, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest, MaintenanceRequest,
+    ProducerIdBlock, Registration, acquire_lease, allocate_producer_ids, auto_create_topics, change_isrs,
+    change_registration, create_internal_topic, incremental_alter_configs, join, maintain, register_broker,
+    release_lease,
 };
 use crate::ids::{BrokerEpoch, BrokerId, TopicId};
-use crate::metadata::{ConfigResource, Listener, MetadataImage, MetadataRecord};
+use crate::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
 
 /// A request of a broker. Each may be repeated if its answer was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,13 @@ pub enum BrokerRequest {
     SetWalProfiles {
         fields: BTreeMap<String, String>,
     },
+    /// Takes or renews the disruption lease.
+    AcquireLease(LeaseRequest),
+    ReleaseLease {
+        number: u64,
+    },
+    /// Drains, cordons or decommissions a broker, or takes that back.
+    Maintain(MaintenanceRequest),
 }
 
 /// The answer to a [`BrokerRequest`].
@@ -64,6 +72,7 @@ pub enum BrokerAnswer {
     ProducerIds(ProducerIdBlock),
     /// One result per change, in their order. The broker has the new state with its metadata.
     Isrs(IsrResults),
+    Lease(Lease),
     /// The topics that were not created, and why.
     NotCreated(Vec<(String, ControllerError)>),
 }
@@ -110,6 +119,11 @@ pub fn decide(
             let failed = topics.into_iter().filter_map(|(name, created)| Some((name, created.err()?)));
             Ok((records, BrokerAnswer::NotCreated(failed.collect())))
         }
+        BrokerRequest::AcquireLease(request) => {
+            acquire_lease(image, request).map(|(records, lease)| (records, BrokerAnswer::Lease(lease)))
+        }
+        BrokerRequest::ReleaseLease { number } => Ok((release_lease(image, *number)?, BrokerAnswer::Done)),
+        BrokerRequest::Maintain(request) => Ok((maintain(image, request)?, BrokerAnswer::Done)),
         BrokerRequest::SetWalProfiles { fields } => {
             let set = |(name, value): (&String, &String)| ConfigOp {
                 name: name.clone(),
@@ -138,7 +152,13 @@ mod tests {
         let epoch = image.broker(BrokerId(1)).unwrap().broker_epoch;
         let fields = BTreeMap::from([("chronik.wal.profile.mine.max.delay.us".into(), "7".into())]);
         let disk_uuid = crate::ids::DiskUuid(crate::ids::Uuid::from_u128(7));
-        let join = Join { cluster_id: None, broker_id: BrokerId(2), disk_uuid, address: "b:1".into() };
+        let join = Join {
+            cluster_id: None,
+            broker_id: BrokerId(2),
+            disk_uuid,
+            address: "b:1".into(),
+            feature_level: 3,
+        };
         let partition = crate::ids::TopicIdPartition { topic_id: TopicId::default(), partition: 0 };
         let (leader_epoch, partition_epoch) = Default::default();
         let change = IsrChange { partition, leader_epoch, partition_epoch, isr: vec![(BrokerId(1), epoch)] };

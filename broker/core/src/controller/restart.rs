@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::replicas::{all_partitions, is_active};
 use crate::ids::BrokerId;
 use crate::metadata::{MetadataImage, PartitionImage};
 
@@ -34,7 +35,7 @@ impl AffectedList {
     /// The longest list that is returned.
     pub const SHOWN: usize = 100;
 
-    fn push(&mut self, topic: &Arc<str>, partition: i32, reason: String) {
+    pub(super) fn push(&mut self, topic: &Arc<str>, partition: i32, reason: String) {
         self.count += 1;
         if self.partitions.len() < Self::SHOWN {
             self.partitions.push(Affected { topic: topic.clone(), partition, reason });
@@ -113,6 +114,27 @@ pub fn pre_restart(image: &MetadataImage, quorum: &Quorum, id: BrokerId) -> Opti
     Some(result)
 }
 
+/// What speaks against giving up this broker's disk: partitions that are in sync nowhere else, and the quorum. `None` if no such
+/// broker is registered.
+pub fn disk_loss(
+    image: &MetadataImage,
+    quorum: &Quorum,
+    id: BrokerId,
+) -> Option<(AffectedList, Option<String>)> {
+    image.broker(id)?;
+    let mut at_risk = AffectedList::default();
+    for (topic, number, p) in all_partitions(image).filter(|(_, _, p)| p.replicas.contains(&id)) {
+        if !p.isr.iter().any(|other| *other != id && is_active(image, *other)) {
+            let why =
+                if p.replicas.len() == 1 { "it has only one replica" } else { "no other replica is in sync" };
+            at_risk.push(&topic.name, number, why.to_string());
+        }
+    }
+    let only_voter =
+        (quorum.voters == [id]).then(|| format!("broker {id} is the only voter of the metadata quorum"));
+    Some((at_risk, only_voter.or_else(|| quorum_risk(quorum, id))))
+}
+
 /// A single voter may stop: the quorum cannot work without it at any time.
 fn quorum_risk(quorum: &Quorum, id: BrokerId) -> Option<String> {
     let voters = quorum.voters.len();
@@ -173,6 +195,11 @@ pub fn post_restart(image: &MetadataImage, id: BrokerId) -> Option<PostRestart> 
         result.waiting_for.push(format!("broker {id} is fenced"));
     }
     let missing = result.replicas - result.in_sync;
+    if missing > 0 && broker.maintenance.draining {
+        result
+            .waiting_for
+            .push(format!("broker {id} is drained: take that back, so that its replicas can be in sync"));
+    }
     if missing > 0 {
         let more = if missing > behind.len() { ", …" } else { "" };
         let replicas = result.replicas;

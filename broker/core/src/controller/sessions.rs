@@ -1,5 +1,6 @@
 //! Which brokers are there. The active controller knows it by their heartbeats, which are not in the log, and decides what
-//! follows for the metadata: who is fenced and who no longer is, and who leads.
+//! follows for the metadata: who is fenced and who no longer is, who leads, and the next steps of
+//! reassignments, drains and decommissions.
 //!
 //! A broker that was silent for the session timeout is fenced, or sooner if nothing listens on its port any more. A new
 //! controller has heard nobody yet, and begins with a full session for every broker that is not fenced. What
@@ -12,7 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::brokers::{check_epoch, fence_broker, unfence_broker};
-use super::replicas::{PART, all_partitions, is_active, partition_changes, some_partitions, with_leader};
+use super::maintenance::{evacuate, without_drained};
+use super::reassignments::completed;
+use super::replicas::{
+    PART, all_partitions, is_active, is_in_service, partition_changes, some_partitions, with_leader,
+};
 use crate::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
 use crate::metadata::image::{NO_LEADER, PartitionImage};
 use crate::metadata::{BrokerRegistration, Changes, MetadataImage, MetadataRecord, TopicImage};
@@ -49,6 +54,9 @@ pub struct Heartbeat {
     /// How far it has applied the metadata.
     pub metadata_offset: u64,
     pub phase: Phase,
+    /// The newest feature level that it supports.
+    #[serde(default = "super::features::unreported_level")]
+    pub feature_level: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,6 +163,14 @@ impl Sessions {
         Ok(HeartbeatAnswer { fenced, may_stop: has_handed_over })
     }
 
+    /// The newest feature level that the current process of a broker supports, if it runs.
+    pub fn feature_level(&self, image: &MetadataImage, id: BrokerId) -> Option<u16> {
+        let session =
+            self.brokers.get(&id).filter(|session| !session.has_restarted && self.may_lead(image, id))?;
+        let last = session.last.as_ref().filter(|last| check_epoch(image, id, last.broker_epoch).is_ok())?;
+        Some(last.feature_level)
+    }
+
     /// The brokers whose heartbeats are missing. [`Sessions::asked`] should know whether their ports take connections.
     pub fn silent(&mut self, image: &MetadataImage, now_ms: i64) -> Vec<BrokerId> {
         self.follow(image, now_ms);
@@ -195,7 +211,14 @@ impl Sessions {
         }
         if let Unsettled::Partitions(ids) = &mut self.unsettled {
             ids.extend(changes.partitions_changed.iter().chain(&changes.partitions_created));
-            ids.extend(changes.topics_created.iter().flat_map(|topic| partitions_of(topic)));
+            // With another `min.insync.replicas`, a drain or a reassignment may go on.
+            ids.extend(
+                changes
+                    .topics_created
+                    .iter()
+                    .chain(&changes.topic_configs_changed)
+                    .flat_map(|topic| partitions_of(topic)),
+            );
         }
     }
 
@@ -238,7 +261,11 @@ impl Sessions {
                 return unfence_broker(image, id, epoch).map(|(records, ())| records);
             }
         }
-        let changes = self.elect(image)?;
+        let changes = self.advance(image)?;
+        if !changes.is_empty() {
+            return Ok(changes);
+        }
+        let changes = evacuate(image)?;
         if !changes.is_empty() {
             return Ok(changes);
         }
@@ -257,27 +284,32 @@ impl Sessions {
         Ok(balanced)
     }
 
-    /// Elects leaders where there is none, or where another replica is a better one.
-    fn elect(&self, image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
-        let elect = |(_, _, p): (&TopicImage, i32, &PartitionImage)| {
-            let next = match p.leader {
-                NO_LEADER => {
-                    let next = with_leader(p.clone(), |id| self.should_lead(image, id));
-                    match next.leader {
-                        NO_LEADER => with_leader(next, |id| self.may_lead(image, id)),
-                        _ => next,
-                    }
-                }
-                leader if is_active(image, leader) && !self.should_lead(image, leader) => {
-                    PartitionImage { leader: self.successor(image, p)?, ..p.clone() }
-                }
-                _ => return None,
-            };
-            Some((next, false))
+    /// The next step for each partition that has one.
+    fn advance(&self, image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
+        let serves = |id: BrokerId| self.should_lead(image, id);
+        let step = |(topic, _, p): (&TopicImage, i32, &PartitionImage)| {
+            // A replica that is about to stop cannot take the place of one that is removed.
+            let is_steady = || p.target().iter().all(|id| !p.isr.contains(id) || self.may_lead(image, *id));
+            let next = self.elect(image, p).or_else(|| completed(topic, p, serves).filter(|_| is_steady()));
+            Some((next.or_else(|| without_drained(image, topic, p, serves))?, false))
         };
         match &self.unsettled {
-            Unsettled::AllPartitions => partition_changes(all_partitions(image), PART, elect),
-            Unsettled::Partitions(ids) => partition_changes(some_partitions(image, ids), PART, elect),
+            Unsettled::AllPartitions => partition_changes(all_partitions(image), PART, step),
+            Unsettled::Partitions(ids) => partition_changes(some_partitions(image, ids), PART, step),
+        }
+    }
+
+    /// Elects a leader if there is none, or if another replica is a better one.
+    fn elect(&self, image: &MetadataImage, p: &PartitionImage) -> Option<PartitionImage> {
+        match p.leader {
+            NO_LEADER => {
+                let next = with_leader(p.clone(), |id| self.should_lead(image, id));
+                Some(with_leader(next, |id| self.may_lead(image, id)))
+            }
+            leader if is_active(image, leader) && !self.should_lead(image, leader) => {
+                Some(PartitionImage { leader: self.successor(image, p)?, ..p.clone() })
+            }
+            _ => None,
         }
     }
 
@@ -328,7 +360,8 @@ impl Sessions {
     }
 
     fn should_lead(&self, image: &MetadataImage, id: BrokerId) -> bool {
-        is_active(image, id) && self.brokers.get(&id).is_none_or(|session| session.phase() == Phase::Serving)
+        is_in_service(image, id)
+            && self.brokers.get(&id).is_none_or(|session| session.phase() == Phase::Serving)
     }
 
     /// Who leads a partition when its leader has gone; nobody if no other replica is in sync.

@@ -18,7 +18,7 @@ fn three() -> MetadataImage {
 
 fn heartbeat(image: &MetadataImage, id: i32, phase: Phase) -> Heartbeat {
     let broker_epoch = image.broker(BrokerId(id)).unwrap().broker_epoch;
-    Heartbeat { broker_id: BrokerId(id), broker_epoch, metadata_offset: u64::MAX, phase }
+    Heartbeat { broker_id: BrokerId(id), broker_epoch, metadata_offset: u64::MAX, phase, feature_level: 3 }
 }
 
 fn beat(
@@ -287,6 +287,7 @@ fn only_partitions_that_changed_are_looked_at() {
         topic_id: image.topic("a").unwrap().id,
         partition: 0,
         replicas: None,
+        reassignment: None,
         isr: None,
         elr: None,
         leader: Some(NO_LEADER),

@@ -3,11 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::ids::{BrokerId, DiskUuid, TopicId, Uuid};
+use crate::ids::{BrokerId, DiskUuid, TopicId, TopicIdPartition, Uuid};
 use crate::metadata::record::FEATURE_LEVEL;
-use crate::metadata::{Changes, LocalConfig, MetadataDelta, MetadataImage, MetadataRecord};
+use crate::metadata::{
+    Changes, ConfigResource, LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, PartitionImage,
+};
 
-use super::{NewTopic, Registration, create_topics, register_broker, unfence_broker};
+use super::{
+    ControllerError, IsrChange, LeaseRequest, NewTopic, Reassign, Registration, Sessions, acquire_lease,
+    change_isrs, create_topics, reassign, register_broker, unfence_broker,
+};
 
 /// The request of a broker that starts, always on the same disk.
 pub fn registration(id: i32) -> Registration {
@@ -22,6 +27,7 @@ pub fn registration(id: i32) -> Registration {
         listeners: Vec::new(),
         rack: None,
         damaged: Default::default(),
+        log_dir: None,
     }
 }
 
@@ -89,4 +95,74 @@ pub fn with_topics(image: &MetadataImage, topics: &[NewTopic]) -> MetadataImage 
         result.unwrap_or_else(|e| panic!("{name}: {e}"));
     }
     apply(image, &records)
+}
+
+/// A new cluster of the brokers 1 to `count`.
+pub fn brokers(count: i32) -> MetadataImage {
+    cluster(&Vec::from_iter((1..=count).map(|id| (id, None))))
+}
+
+pub fn broker_ids(ids: &[i32]) -> Vec<BrokerId> {
+    ids.iter().copied().map(BrokerId).collect()
+}
+
+pub fn with_setting(
+    image: &MetadataImage,
+    resource: ConfigResource,
+    name: &str,
+    value: &str,
+) -> MetadataImage {
+    apply(image, &[MetadataRecord::Config { resource, name: name.into(), value: Some(value.into()) }])
+}
+
+/// The image in which this operation has the lease for a second, and its number.
+pub fn leased(image: &MetadataImage, operation: &str) -> Result<(MetadataImage, u64), ControllerError> {
+    let request = LeaseRequest { cluster_uid: String::new(), operation_id: operation.into(), ttl_ms: 1_000 };
+    acquire_lease(image, &request).map(|(records, lease)| (apply(image, &records), lease.number))
+}
+
+/// The image when nothing is due any more. Each step is made by a new controller, which has read a snapshot.
+pub fn settled(image: &MetadataImage) -> MetadataImage {
+    let restored = MetadataImage::from_records(image.local().clone(), image.offset(), &image.to_records());
+    assert_eq!(restored.as_ref(), Ok(image));
+    match Sessions::new(6_000, 0).next(image, 0).unwrap() {
+        records if records.is_empty() => image.clone(),
+        records => settled(&apply(image, &records)),
+    }
+}
+
+/// The partition `t-0`, which the following functions are about.
+pub fn partition(image: &MetadataImage) -> &PartitionImage {
+    &image.topic("t").unwrap().partitions[0]
+}
+
+pub fn shown(image: &MetadataImage) -> String {
+    let p = partition(image);
+    let digits = |ids: &[BrokerId]| ids.iter().map(BrokerId::to_string).collect::<String>();
+    let moving = if p.reassignment.is_some() { " moving" } else { "" };
+    format!("on {}{moving}, in sync {}, led by {}", digits(&p.replicas), digits(&p.isr), p.leader)
+}
+
+pub fn reassigned(image: &MetadataImage, target: &[i32]) -> MetadataImage {
+    let request = Reassign { topic: "t".into(), partition: 0, target: Some(broker_ids(target)) };
+    let (records, results) = reassign(image, &[request], true);
+    assert_eq!(results, [Ok(())]);
+    apply(image, &records)
+}
+
+/// The image after the leader has proposed these in-sync replicas.
+pub fn try_in_sync(image: &MetadataImage, isr: &[i32]) -> Result<MetadataImage, ControllerError> {
+    let (p, epoch) = (partition(image), |id| image.broker(id).unwrap().broker_epoch);
+    let change = IsrChange {
+        partition: TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 },
+        leader_epoch: p.leader_epoch,
+        partition_epoch: p.partition_epoch,
+        isr: broker_ids(isr).into_iter().map(|id| (id, epoch(id))).collect(),
+    };
+    let (records, mut results) = change_isrs(image, p.leader, epoch(p.leader), &[change])?;
+    results.remove(0).map(|()| apply(image, &records))
+}
+
+pub fn in_sync(image: &MetadataImage, isr: &[i32]) -> MetadataImage {
+    try_in_sync(image, isr).unwrap()
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kafka_protocol::error::ResponseError;
 
 use super::internal::internal_topic;
-use super::placement::{MAX_PARTITIONS_PER_REQUEST, place};
+use super::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
 use super::{ControllerError, after, configs};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
 use crate::metadata::config::{ConfigEntry, broker_value_of, describe_topic};
@@ -200,6 +200,7 @@ impl NewPartition {
             partition,
             leader: self.isr.first().copied().unwrap_or(NO_LEADER),
             replicas: self.replicas,
+            reassignment: None,
             isr: self.isr,
             elr: Vec::new(),
             leader_epoch: LeaderEpoch(0),
@@ -278,28 +279,16 @@ fn assigned_partition(
     replicas: &[BrokerId],
     factor: &mut Option<usize>,
 ) -> Result<NewPartition, ControllerError> {
-    let bad = |why: String| {
-        let message = format!("The manual partition assignment includes {why}");
-        reject(ResponseError::InvalidReplicaAssignment, message)
-    };
-    if replicas.is_empty() {
-        return bad("an empty replica list.".to_string());
-    }
-    let mut seen = BTreeSet::new();
-    for id in replicas {
-        if image.broker(*id).is_none() {
-            return bad(format!("broker {id}, but no such broker is registered."));
-        }
-        if !seen.insert(*id) {
-            return bad(format!("the broker {id} more than once."));
-        }
-    }
+    check_assignment(image, replicas, &[])?;
     let expected = *factor.get_or_insert(replicas.len());
     if expected != replicas.len() {
-        return bad(format!(
-            "a partition with {} replica(s), but this is not consistent with previous partitions, which have {expected} replica(s).",
-            replicas.len()
-        ));
+        return reject(
+            ResponseError::InvalidReplicaAssignment,
+            format!(
+                "The manual partition assignment includes a partition with {} replica(s), but this is not consistent with previous partitions, which have {expected} replica(s).",
+                replicas.len()
+            ),
+        );
     }
     NewPartition::new(image, replicas.to_vec()).ok_or_else(|| {
         ControllerError::new(
@@ -423,7 +412,7 @@ fn grow_topic(
     if added > MAX_PARTITIONS_PER_REQUEST {
         return reject(ResponseError::PolicyViolation, "Excessively large number of partitions per request.");
     }
-    let factor = topic.partitions.first().map_or(1, |p| p.replicas.len());
+    let factor = topic.partitions.first().map_or(1, |p| p.target().len());
     let partitions: Vec<NewPartition> = match &request.assignments {
         Some(given) if given.len() != added => {
             let message = format!(

@@ -1,62 +1,160 @@
 //! Which members of the metadata quorum vote.
 //!
 //! One voter up to two brokers, because two could not lose one either; three voters from three brokers on, and five from
-//! five on, in as many racks as possible. A voter stays one until its broker is removed or gets another disk: then another
-//! member takes its place in the same change.
+//! five on, in as many racks as possible. A voter stays one until its broker is decommissioned, gets another disk, or has been
+//! away for long: then another member takes its place in the same change.
+//!
+//! An administrator may choose other voters (KIP-853). The cluster then keeps their number, and replaces only those that are gone.
 
 use std::collections::BTreeSet;
+
+use kafka_protocol::error::ResponseError;
+
+use super::ControllerError;
+use crate::ids::{BrokerId, DiskUuid, kafka_text};
 
 /// A disk that follows the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Its id in the quorum.
     pub id: u64,
+    pub broker_id: BrokerId,
+    pub disk_uuid: DiskUuid,
     pub rack: Option<String>,
     pub is_voter: bool,
-    /// Its broker is registered with this disk.
-    pub is_registered: bool,
+    /// Its broker is registered with this disk, and is not being decommissioned.
+    pub is_staying: bool,
     /// Its broker runs, and it has the newest records.
     pub is_fit: bool,
+    /// It has not been fit for much longer than a restart takes.
+    pub is_lost: bool,
 }
 
-/// The voters that the quorum should have; `None` if it has them, or if members that are needed are not fit yet.
-pub fn next_voters(members: &[Member]) -> Option<BTreeSet<u64>> {
-    let registered = || members.iter().filter(|m| m.is_registered);
-    let wanted = match registered().count() {
-        0 => return None,
-        1 | 2 => 1,
+fn usual_count(members: &[Member]) -> usize {
+    match members.iter().filter(|m| m.is_staying).count() {
+        0..=2 => 1,
         3 | 4 => 3,
         _ => 5,
-    };
-    let mut chosen: Vec<&Member> = registered().filter(|m| m.is_voter).collect();
-    // Those that can be dispensed with go first.
-    chosen.sort_by_key(|m| !m.is_fit);
-    chosen.truncate(wanted);
-    while chosen.len() < wanted {
-        let candidates = registered().filter(|m| m.is_fit && chosen.iter().all(|c| c.id != m.id));
-        let known = |m: &&Member| chosen.iter().filter(|c| c.rack == m.rack).count();
-        chosen.push(candidates.min_by_key(known)?);
+    }
+}
+
+/// Whether the quorum has as many voters as the cluster would choose.
+pub fn is_usual(members: &[Member]) -> bool {
+    members.iter().filter(|m| m.is_voter).count() == usual_count(members)
+}
+
+fn has_majority(voters: &[&Member]) -> bool {
+    voters.iter().filter(|m| m.is_fit).count() > voters.len() / 2
+}
+
+/// The voters that the quorum should have; `None` if it has them, or if members that are needed are not fit yet. `wanted` is the
+/// choice of an administrator.
+pub fn next_voters(members: &[Member], wanted: Option<&BTreeSet<BrokerId>>) -> Option<BTreeSet<u64>> {
+    let staying = || members.iter().filter(|m| m.is_staying);
+    let count = wanted.map_or(usual_count(members), |wanted| wanted.len().min(staying().count()));
+    let mut chosen: Vec<&Member> = Vec::new();
+    while chosen.len() < count {
+        let candidates = staying().filter(|m| (m.is_voter || m.is_fit) && !chosen.contains(m));
+        let best = candidates.min_by_key(|m| {
+            let is_wanted = wanted.is_some_and(|wanted| wanted.contains(&m.broker_id));
+            let in_rack = chosen.iter().filter(|other| other.rack == m.rack).count();
+            (m.is_lost, !is_wanted, !m.is_voter, !m.is_fit, in_rack)
+        });
+        chosen.push(best?);
     }
     let next: BTreeSet<u64> = chosen.iter().map(|m| m.id).collect();
     let current: BTreeSet<u64> = members.iter().filter(|m| m.is_voter).map(|m| m.id).collect();
-    (next != current).then_some(next)
+    (next != current && has_majority(&chosen)).then_some(next)
+}
+
+/// AddRaftVoter or RemoveRaftVoter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VoterChange {
+    pub broker_id: BrokerId,
+    pub disk_uuid: DiskUuid,
+    /// Whether it votes afterwards.
+    pub votes: bool,
+}
+
+/// The brokers that vote after an administrator's change.
+///
+/// # Errors
+/// Kafka's, and if no majority of these voters would be running.
+pub fn choose_voters(members: &[Member], change: VoterChange) -> Result<BTreeSet<BrokerId>, ControllerError> {
+    let refuse = |code: ResponseError, why: String| Err(ControllerError::new(code, why));
+    let (id, disk) = (change.broker_id, kafka_text(change.disk_uuid.0));
+    let member = members.iter().find(|m| (m.broker_id, m.disk_uuid) == (id, change.disk_uuid));
+    let mut voters: Vec<&Member> = members.iter().filter(|m| m.is_voter).collect();
+    match (change.votes, member) {
+        (true, _) if voters.iter().any(|m| m.broker_id == id) => {
+            return refuse(ResponseError::DuplicateVoter, format!("Broker {id} is a voter already."));
+        }
+        (true, Some(member)) if member.is_staying && member.is_fit => voters.push(member),
+        (true, Some(_)) => {
+            let why = format!("Broker {id} cannot vote: it is stopped, behind, or being decommissioned.");
+            return refuse(ResponseError::InvalidRequest, why);
+        }
+        (true, None) => {
+            let why = format!("No broker {id} with directory id {disk} follows the metadata log.");
+            return refuse(ResponseError::InvalidRequest, why);
+        }
+        (false, Some(member)) if member.is_voter => voters.retain(|m| m.id != member.id),
+        (false, _) => {
+            let why = format!("There is no voter {id} with directory id {disk}.");
+            return refuse(ResponseError::VoterNotFound, why);
+        }
+    }
+    if !has_majority(&voters) {
+        let why = "After this change, no majority of the voters would be running.";
+        return refuse(ResponseError::InvalidRequest, why.to_string());
+    }
+    Ok(voters.iter().map(|m| m.broker_id).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// `V` votes, `l` is a fit learner, `.` a learner that is not fit, `x` a voter whose broker has another disk.
-    fn next(members: &str, racks: &str) -> Option<Vec<u64>> {
+    /// `V` votes, `v` too but is not fit, `_` too but is lost. `l` is a fit learner, `.` a learner that is not fit, `x` a voter
+    /// whose broker has another disk.
+    fn quorum(members: &str, racks: &str) -> Vec<Member> {
         let member = |(id, (kind, rack)): (u64, (char, char))| Member {
             id,
+            broker_id: BrokerId(id as i32),
+            disk_uuid: DiskUuid::default(),
             rack: Some(rack.to_string()),
-            is_voter: matches!(kind, 'V' | 'x'),
-            is_registered: kind != 'x',
+            is_voter: matches!(kind, 'V' | 'v' | '_' | 'x'),
+            is_staying: kind != 'x',
             is_fit: matches!(kind, 'V' | 'l'),
+            is_lost: kind == '_',
         };
-        let members: Vec<Member> = (1..).zip(members.chars().zip(racks.chars())).map(member).collect();
-        next_voters(&members).map(|next| next.into_iter().collect())
+        (1..).zip(members.chars().zip(racks.chars())).map(member).collect()
+    }
+
+    fn next(members: &str, racks: &str) -> Option<Vec<u64>> {
+        next_voters(&quorum(members, racks), None).map(|next| next.into_iter().collect())
+    }
+
+    #[test]
+    fn an_administrator_adds_and_removes_single_voters() {
+        use ResponseError::*;
+        for (members, id, votes, expected) in [
+            ("VVVl", 4, true, Ok(vec![1, 2, 3, 4])),
+            ("VVVl", 1, false, Ok(vec![2, 3])),
+            ("VVv", 3, false, Ok(vec![1, 2])),
+            ("VVv", 2, false, Err(InvalidRequest)),
+            ("V", 1, false, Err(InvalidRequest)),
+            ("VVVl", 3, true, Err(DuplicateVoter)),
+            ("VVVl", 4, false, Err(VoterNotFound)),
+            ("VVV.", 4, true, Err(InvalidRequest)),
+            ("VVV", 4, true, Err(InvalidRequest)),
+        ] {
+            let change = VoterChange { broker_id: BrokerId(id), disk_uuid: DiskUuid::default(), votes };
+            let members = quorum(members, "aaaa");
+            let wanted = choose_voters(&members, change).map_err(|e| e.code);
+            let next = wanted.map(|wanted| Vec::from_iter(next_voters(&members, Some(&wanted)).unwrap()));
+            assert_eq!(next, expected, "{change:?}");
+        }
     }
 
     #[test]
@@ -76,6 +174,10 @@ mod tests {
             // Brokers were removed.
             ("Vxxl", Some(vec![1])),
             ("x", None),
+            // A voter is away for a restart, or for long.
+            ("VVvl", None),
+            ("VV_l", Some(vec![1, 2, 4])),
+            ("VV_", None),
         ] {
             assert_eq!(next(members, "aaaaaaa"), expected, "{members}");
         }

@@ -55,6 +55,8 @@ pub(super) struct Truncation {
     at: WalPosition,
     /// Where the log ended after it.
     end: Offset,
+    /// The log was incomplete before it, and begins anew.
+    replaces: bool,
 }
 
 impl PartitionLog {
@@ -145,7 +147,7 @@ impl PartitionLog {
         } else {
             self.begin_at(end);
         }
-        self.truncation = Some(Truncation { at, end });
+        self.truncation = Some(Truncation { at, end, replaces: self.incomplete });
         Ok(())
     }
 
@@ -189,10 +191,12 @@ impl PartitionLog {
     /// Step 3: a checkpoint with this [`truncated_at`](Self::truncated_at) is durable. Returns whether it completes a
     /// truncation.
     pub fn checkpointed(&mut self, truncated_at: WalPosition) -> bool {
-        let completes = self.truncation.is_some_and(|truncation| truncation.at == truncated_at);
-        if completes {
-            (self.truncated_at, self.truncation, self.incomplete) = (truncated_at, None, false);
-        }
-        completes
+        let Some(completed) = self.truncation.take_if(|truncation| truncation.at == truncated_at) else {
+            return false;
+        };
+        self.truncated_at = truncated_at;
+        // A log that was discarded meanwhile needs a truncation of its own.
+        self.incomplete &= !completed.replaces;
+        true
     }
 }

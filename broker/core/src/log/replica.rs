@@ -308,6 +308,19 @@ impl<W> Replica<W> {
         Ok(Effect::Records)
     }
 
+    /// The partition has no replica on this broker any more, since this leader epoch at the latest. Returns the requests that
+    /// were waiting. A `Truncate` entry for offset 0 in this epoch then removes all records, as from a damaged replica. The empty
+    /// log stays: if the partition comes back, it knows which entries of the WAL do not count.
+    ///
+    /// # Errors
+    /// As [`PartitionLog::follow`].
+    pub fn discard(&mut self, epoch: LeaderEpoch) -> Result<Vec<W>, LogError> {
+        let waiting = self.follow(epoch)?;
+        self.log.set_commit_limit(0);
+        self.log.set_incomplete();
+        Ok(waiting)
+    }
+
     /// Says up to where the other replicas allow to commit ([`PartitionLog::set_commit_limit`]), and answers the requests
     /// whose records are committed now. Returns whether there are any such records.
     pub fn set_commit_limit(&mut self, limit: Offset, mut answer: impl FnMut(W)) -> bool {
@@ -343,7 +356,8 @@ impl<W> Replica<W> {
 
     fn log_start_durable(&mut self, offset: Offset, answer: impl FnMut(W)) -> Result<Effect, LogError> {
         let waiter = self.deletions.pop_front();
-        self.log.advance_log_start(offset)?;
+        // The whole log may have been discarded meanwhile.
+        self.log.advance_log_start(offset.min(self.log.high_watermark()))?;
         self.count_uncopied();
         waiter.flatten().into_iter().for_each(answer);
         Ok(Effect::LogStart)

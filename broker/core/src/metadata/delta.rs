@@ -160,6 +160,8 @@ impl<'a> MetadataDelta<'a> {
                     rack: rack.clone(),
                     fenced: true,
                     leaving: false,
+                    log_dir: None,
+                    maintenance: self.next.maintenance(*broker_id),
                 };
                 Arc::make_mut(&mut self.next.brokers).insert(*broker_id, Arc::new(registration));
                 self.changes.brokers_changed.insert(*broker_id);
@@ -185,6 +187,17 @@ impl<'a> MetadataDelta<'a> {
                 self.edit_broker(*broker_id, *broker_epoch, |_| {})?;
                 Arc::make_mut(&mut self.next.brokers).remove(broker_id);
             }
+            MetadataRecord::LogDir { broker_id, broker_epoch, dir } => {
+                self.edit_broker(*broker_id, *broker_epoch, |broker| broker.log_dir = Some(dir.clone()))?;
+            }
+            MetadataRecord::Maintenance { broker_id, state } => {
+                let epoch = self.next.broker(*broker_id).map(|broker| broker.broker_epoch);
+                self.edit_broker(*broker_id, epoch.unwrap_or_default(), |broker| {
+                    broker.maintenance = *state
+                })?;
+            }
+            MetadataRecord::DisruptionLease { lease } => self.next.lease = lease.clone().map(Arc::new),
+            MetadataRecord::Voters { brokers } => self.next.chosen_voters = brokers.clone().map(Arc::new),
             MetadataRecord::RetireDisk { disk_uuid } => {
                 Arc::make_mut(&mut self.next.retired_disks).insert(*disk_uuid);
             }
@@ -198,6 +211,7 @@ impl<'a> MetadataDelta<'a> {
                 topic_id,
                 partition,
                 replicas,
+                reassignment,
                 isr,
                 elr,
                 leader,
@@ -206,6 +220,7 @@ impl<'a> MetadataDelta<'a> {
             } => {
                 let added = PartitionImage {
                     replicas: replicas.clone(),
+                    reassignment: reassignment.clone(),
                     isr: isr.clone(),
                     elr: elr.clone(),
                     leader: *leader,
@@ -227,6 +242,7 @@ impl<'a> MetadataDelta<'a> {
                 topic_id,
                 partition,
                 replicas,
+                reassignment,
                 isr,
                 elr,
                 leader,
@@ -253,6 +269,9 @@ impl<'a> MetadataDelta<'a> {
                     }
                 };
                 set(&mut p.replicas, replicas);
+                if replicas.is_some() {
+                    p.reassignment.clone_from(reassignment);
+                }
                 set(&mut p.isr, isr);
                 set(&mut p.elr, elr);
                 p.leader = leader.unwrap_or(p.leader);

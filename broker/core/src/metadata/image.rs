@@ -3,15 +3,17 @@
 //! The maps are persistent trees, which share all unchanged nodes: a change costs about the same with ten topics as
 //! with ten thousand.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
 
 use super::batch::Unfinished;
-use super::config::{LocalConfig, TopicConfig};
+use super::config::{CORDONED, LocalConfig, TopicConfig};
 use super::delta::MetadataDelta;
-use super::record::{ConfigResource, Listener, MetadataError, MetadataRecord};
+use super::record::{
+    ConfigResource, Lease, Listener, LogDir, Maintenance, MetadataError, MetadataRecord, Reassignment,
+};
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
 use crate::wal::profile::{self, WalProfile};
 
@@ -39,6 +41,9 @@ pub struct BrokerRegistration {
     pub fenced: bool,
     /// See [`MetadataRecord::BeginFencing`].
     pub leaving: bool,
+    /// `None` if it has registered at an older feature level.
+    pub log_dir: Option<LogDir>,
+    pub maintenance: Maintenance,
 }
 
 impl BrokerRegistration {
@@ -58,6 +63,7 @@ impl BrokerRegistration {
 pub struct PartitionImage {
     /// The preferred leader first.
     pub replicas: Vec<BrokerId>,
+    pub reassignment: Option<Box<Reassignment>>,
     pub isr: Vec<BrokerId>,
     /// Eligible leader replicas (KIP-966).
     pub elr: Vec<BrokerId>,
@@ -74,8 +80,29 @@ impl PartitionImage {
         self.isr.len() >= self.needs_in_sync(min)
     }
 
+    /// Replicas that are being added do not count: the partition must stay available while they are copied.
     fn needs_in_sync(&self, min: i32) -> usize {
-        usize::try_from(min).unwrap_or(1).min(self.replicas.len())
+        usize::try_from(min).unwrap_or(1).min(self.original().len())
+    }
+
+    /// The replicas before the reassignment, if one is in progress.
+    pub fn original(&self) -> &[BrokerId] {
+        self.reassignment.as_ref().map_or(&self.replicas, |moving| &moving.original)
+    }
+
+    /// The replicas after the reassignment, if one is in progress.
+    pub fn target(&self) -> &[BrokerId] {
+        self.reassignment.as_ref().map_or(&self.replicas, |moving| &moving.target)
+    }
+
+    /// The replicas that a reassignment is adding.
+    pub fn adding(&self) -> impl Iterator<Item = BrokerId> {
+        self.target().iter().copied().filter(|id| !self.original().contains(id))
+    }
+
+    /// The replicas that a reassignment will remove.
+    pub fn removing(&self) -> impl Iterator<Item = BrokerId> {
+        self.replicas.iter().copied().filter(|id| !self.target().contains(id))
     }
 }
 
@@ -114,7 +141,7 @@ pub struct MetadataImage {
     pub(super) cluster_id: Arc<str>,
     pub(super) feature_level: u16,
     pub(super) brokers: Arc<BTreeMap<BrokerId, Arc<BrokerRegistration>>>,
-    pub(super) retired_disks: Arc<std::collections::BTreeSet<DiskUuid>>,
+    pub(super) retired_disks: Arc<BTreeSet<DiskUuid>>,
     pub(super) disk_generations: Arc<BTreeMap<DiskUuid, u32>>,
     pub(super) topics: RedBlackTreeMapSync<Arc<str>, Arc<TopicImage>>,
     pub(super) topic_names: RedBlackTreeMapSync<TopicId, Arc<str>>,
@@ -122,6 +149,8 @@ pub struct MetadataImage {
     /// Built-in and user-defined profiles.
     pub(super) wal_profiles: Arc<BTreeMap<Arc<str>, Arc<WalProfile>>>,
     pub(super) next_producer_id: ProducerId,
+    pub(super) lease: Option<Arc<Lease>>,
+    pub(super) chosen_voters: Option<Arc<BTreeSet<BrokerId>>>,
     pub(super) unfinished: Option<Unfinished>,
     /// This broker's static configuration. It is not replicated, but effective settings depend on it.
     pub(super) local: Arc<LocalConfig>,
@@ -143,6 +172,8 @@ impl MetadataImage {
             configs: RedBlackTreeMapSync::new_sync(),
             wal_profiles: Arc::new(built_in.map(|(n, (p, _))| (Arc::from(n), Arc::new(p))).collect()),
             next_producer_id: ProducerId(0),
+            lease: None,
+            chosen_voters: None,
             unfinished: None,
             local,
         }
@@ -169,6 +200,33 @@ impl MetadataImage {
 
     pub fn broker(&self, id: BrokerId) -> Option<&Arc<BrokerRegistration>> {
         self.brokers.get(&id)
+    }
+
+    pub fn maintenance(&self, id: BrokerId) -> Maintenance {
+        self.broker(id).map(|broker| broker.maintenance).unwrap_or_default()
+    }
+
+    /// The brokers that are being drained.
+    pub fn draining(&self) -> BTreeSet<BrokerId> {
+        self.brokers.keys().copied().filter(|id| self.maintenance(*id).draining).collect()
+    }
+
+    /// Whether a broker gets no new replicas (KIP-1066). It has only one directory, so any value of the setting means that one.
+    pub fn is_cordoned(&self, id: BrokerId) -> bool {
+        let dynamic = self.config(&ConfigResource::Broker(id)).and_then(|settings| settings.get(CORDONED));
+        let dir = self.broker(id).and_then(|broker| broker.log_dir.as_ref());
+        self.maintenance(id).decommissioning
+            || dynamic.map_or(dir.is_some_and(|dir| dir.cordoned), |dirs| !dirs.is_empty())
+    }
+
+    /// The disruption lease, if an operation holds it.
+    pub fn lease(&self) -> Option<&Lease> {
+        self.lease.as_deref()
+    }
+
+    /// See [`MetadataRecord::Voters`].
+    pub fn chosen_voters(&self) -> Option<&BTreeSet<BrokerId>> {
+        self.chosen_voters.as_deref()
     }
 
     pub fn is_retired(&self, disk: DiskUuid) -> bool {
@@ -277,6 +335,18 @@ impl MetadataImage {
             if b.leaving {
                 records.push(MetadataRecord::BeginFencing { broker_id, broker_epoch });
             }
+            if let Some(dir) = b.log_dir.clone() {
+                records.push(MetadataRecord::LogDir { broker_id, broker_epoch, dir });
+            }
+            if b.maintenance != Maintenance::default() {
+                records.push(MetadataRecord::Maintenance { broker_id, state: b.maintenance });
+            }
+        }
+        if self.lease.is_some() {
+            records.push(MetadataRecord::DisruptionLease { lease: self.lease().cloned() });
+        }
+        if self.chosen_voters.is_some() {
+            records.push(MetadataRecord::Voters { brokers: self.chosen_voters().cloned() });
         }
         let built_in = profile::built_in();
         for (name, definition) in self.wal_profiles.iter() {
@@ -307,6 +377,7 @@ impl MetadataImage {
                     topic_id: topic.id,
                     partition: i32::try_from(number).unwrap_or(i32::MAX),
                     replicas: p.replicas.clone(),
+                    reassignment: p.reassignment.clone(),
                     isr: p.isr.clone(),
                     elr: p.elr.clone(),
                     leader: p.leader,

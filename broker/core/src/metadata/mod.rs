@@ -14,7 +14,9 @@ pub use batch::{Applied, batches};
 pub use config::{LocalConfig, TopicConfig};
 pub use delta::{Changes, MetadataDelta};
 pub use image::{BrokerRegistration, MetadataImage, PartitionImage, TopicImage};
-pub use record::{ConfigResource, Listener, MetadataRecord, SecurityProtocol};
+pub use record::{
+    ConfigResource, Lease, Listener, LogDir, Maintenance, MetadataRecord, Reassignment, SecurityProtocol,
+};
 
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,8 @@
 //! determines which kinds and fields may occur. An unknown record or field is an error and never skipped, since the
 //! images of two brokers could diverge otherwise.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -11,7 +13,7 @@ use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, P
 use crate::wal::profile::WalProfile;
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 2;
+pub const FEATURE_LEVEL: u16 = 3;
 
 /// From this feature level on, [`MetadataRecord::KafkaPlacement`] may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -24,6 +26,11 @@ pub const SEVERAL_BROKERS_LEVEL: u16 = 2;
 
 /// From this feature level on, [`ConfigResource::ClientMetrics`] may occur.
 pub const CLIENT_METRICS_LEVEL: u16 = 2;
+
+/// From this feature level on, replicas can move and brokers can be taken out of service: [`Reassignment`],
+/// [`MetadataRecord::LogDir`], [`MetadataRecord::Maintenance`], [`MetadataRecord::DisruptionLease`] and
+/// [`MetadataRecord::Voters`] may occur.
+pub const MAINTENANCE_LEVEL: u16 = 3;
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -74,6 +81,46 @@ pub enum ConfigResource {
     ClientMetrics(String),
 }
 
+/// A move of a partition's replicas. Until it is complete, the partition has the replicas of both lists.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Reassignment {
+    pub original: Vec<BrokerId>,
+    pub target: Vec<BrokerId>,
+}
+
+/// A broker's data directory, according to its static configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LogDir {
+    pub path: String,
+    pub cordoned: bool,
+}
+
+/// How far a broker is taken out of service. This lasts over its restarts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Maintenance {
+    /// It leads, and is in sync, only where a partition needs it.
+    pub draining: bool,
+    /// Its replicas and its vote move to other brokers.
+    pub decommissioning: bool,
+}
+
+/// The right to take brokers out of service, which one operation has at a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Lease {
+    /// Greater than that of every earlier lease.
+    pub number: u64,
+    /// Who runs the operation: the UID of a `ChronikCluster`, or empty.
+    pub cluster_uid: String,
+    pub operation_id: String,
+    pub ttl_ms: i64,
+    /// The metadata offset of the last renewal, with which its time begins again.
+    pub renewed_at: u64,
+}
+
 /// One change of the cluster's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -121,6 +168,14 @@ pub enum MetadataRecord {
     },
     /// The broker was removed from the cluster.
     UnregisterBroker { broker_id: BrokerId, broker_epoch: BrokerEpoch },
+    /// Completes a registration.
+    LogDir { broker_id: BrokerId, broker_epoch: BrokerEpoch, dir: LogDir },
+    /// A broker is taken out of service, or put back.
+    Maintenance { broker_id: BrokerId, state: Maintenance },
+    /// The lease was granted or renewed; `None` ends it.
+    DisruptionLease { lease: Option<Lease> },
+    /// The brokers that an administrator wants to vote; with `None`, the cluster chooses them.
+    Voters { brokers: Option<BTreeSet<BrokerId>> },
     /// A disk that was replaced, or whose broker was removed. It must not be used again.
     RetireDisk { disk_uuid: DiskUuid },
     /// A new topic, without partitions yet.
@@ -136,6 +191,8 @@ pub enum MetadataRecord {
         partition: i32,
         /// The preferred leader first.
         replicas: Vec<BrokerId>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reassignment: Option<Box<Reassignment>>,
         isr: Vec<BrokerId>,
         /// Eligible leader replicas (KIP-966).
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -150,6 +207,9 @@ pub enum MetadataRecord {
         partition: i32,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replicas: Option<Vec<BrokerId>>,
+        /// Changes together with `replicas`: if those are given without this, no reassignment is in progress.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reassignment: Option<Box<Reassignment>>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         isr: Option<Vec<BrokerId>>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -189,7 +249,7 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 20] = [
+    pub const NAMES: [&'static str; 24] = [
         "Cluster",
         "FeatureLevel",
         "DecidedIn",
@@ -201,6 +261,10 @@ impl MetadataRecord {
         "UnfenceBroker",
         "BrokerRegistrationChange",
         "UnregisterBroker",
+        "LogDir",
+        "Maintenance",
+        "DisruptionLease",
+        "Voters",
         "RetireDisk",
         "Topic",
         "KafkaPlacement",

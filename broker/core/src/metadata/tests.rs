@@ -77,6 +77,7 @@ fn decide(image: &MetadataImage, op: &Op, fresh: &mut dyn FnMut() -> TopicId) ->
                 }],
                 rack: (*id > 1).then(|| "r".to_string()),
                 damaged: Default::default(),
+                log_dir: None,
             };
             controller::register_broker(image, &request).map(|(r, _)| r)
         }

@@ -224,10 +224,20 @@ impl Leader {
     }
 
     /// The ISR to propose to the controller, again if there was no answer. A replica leaves when it has not caught up for
-    /// `lag_max_ms` (`replica.lag.time.max.ms`).
-    pub fn proposal(&mut self, log: &PartitionLog, now_ms: i64, lag_max_ms: i64) -> Option<IsrProposal> {
+    /// `lag_max_ms` (`replica.lag.time.max.ms`). One on a `draining` broker joins only if nothing can be committed without it.
+    pub fn proposal(
+        &mut self,
+        log: &PartitionLog,
+        now_ms: i64,
+        lag_max_ms: i64,
+        draining: &BTreeSet<BrokerId>,
+    ) -> Option<IsrProposal> {
         if self.proposed.is_none() {
-            let in_sync = |id: &BrokerId| *id == self.id || self.is_in_sync(*id, log, now_ms - lag_max_ms);
+            let stays_out =
+                |id: &BrokerId| draining.contains(id) && !self.isr.contains(id) && self.can_commit();
+            let in_sync = |id: &BrokerId| {
+                *id == self.id || !stays_out(id) && self.is_in_sync(*id, log, now_ms - lag_max_ms)
+            };
             let wanted: BTreeSet<BrokerId> = self.replicas.iter().copied().filter(in_sync).collect();
             for (_, joining) in self.followers.iter_mut().filter(|(id, _)| !self.isr.contains(id)) {
                 // Once it is in the ISR, it has the whole time to fetch what is not committed yet.

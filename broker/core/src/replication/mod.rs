@@ -9,9 +9,11 @@ pub mod follower;
 pub mod leader;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 pub use follower::{Follower, LostRecords, Step};
 pub use leader::{IsrProposal, Leader};
+pub use throttle::{Throttle, Throttles};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -16,6 +16,7 @@ const LAG_MAX_MS: i64 = 10_000;
 
 fn image(leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage {
     PartitionImage {
+        reassignment: None,
         replicas: [1, 2, 3].map(BrokerId).to_vec(),
         isr: isr.iter().copied().map(BrokerId).collect(),
         elr: Vec::new(),
@@ -265,16 +266,19 @@ fn trap_proposed_members_count_already_and_removed_ones_still() {
     let mut node = Node::with(&[(1, 8)]);
     let mut leader = node.lead(&image(2, 1, &[1, 2]), 1);
     leader.fetched(BrokerId(2), &fetch(2, 8, 5), node.log(), 0);
-    assert_eq!(leader.proposal(node.log(), 0, LAG_MAX_MS), None);
-    let proposal = leader.proposal(node.log(), LAG_MAX_MS + 1, LAG_MAX_MS).unwrap();
+    assert_eq!(leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[])), None);
+    let proposal = leader.proposal(node.log(), LAG_MAX_MS + 1, LAG_MAX_MS, &isr(&[])).unwrap();
     assert_eq!((proposal.isr, proposal.partition_epoch), (isr(&[1]), PartitionEpoch(1)));
     assert_eq!(leader.commit_limit(node.log()), 5, "cut off from all others, it commits nothing");
     leader.decided(&image(2, 1, &[1, 2]));
-    assert!(leader.proposal(node.log(), 0, LAG_MAX_MS).is_some(), "not decided yet: it is sent again");
+    assert!(
+        leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[])).is_some(),
+        "not decided yet: it is sent again"
+    );
     leader.decided(&image(2, 2, &[1]));
     assert_eq!(leader.commit_limit(node.log()), Offset::MAX);
     leader.fetched(BrokerId(3), &fetch(2, 8, 8), node.log(), 0);
-    assert_eq!(leader.proposal(node.log(), 0, LAG_MAX_MS).unwrap().isr, isr(&[1, 3]));
+    assert_eq!(leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[])).unwrap().isr, isr(&[1, 3]));
     assert_eq!(leader.commit_limit(node.log()), 8);
 }
 
@@ -286,12 +290,15 @@ fn trap_a_follower_that_has_started_again_counts_from_nothing() {
     for follower in [2, 3] {
         leader.fetched(BrokerId(follower), &fetch(2, 8, 8), node.log(), 0);
     }
-    let proposal = leader.proposal(node.log(), 0, LAG_MAX_MS).unwrap();
+    let proposal = leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[])).unwrap();
     assert_eq!((&proposal.isr, leader.commit_limit(node.log())), (&isr(&[1, 2, 3]), 8));
     leader.forget(BrokerId(3));
     assert_eq!((leader.commit_limit(node.log()), leader.lag(node.log())), (0, 8), "it is still proposed");
     leader.refused(&proposal);
-    assert_eq!((leader.commit_limit(node.log()), leader.proposal(node.log(), 0, LAG_MAX_MS)), (8, None));
+    assert_eq!(
+        (leader.commit_limit(node.log()), leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[]))),
+        (8, None)
+    );
     leader.set_min_in_sync(3);
     assert!(!leader.can_commit());
 }
@@ -303,7 +310,7 @@ fn whoever_has_left_is_proposed_only_when_it_asks_again() {
     let mut leader = node.lead(&image(2, 1, &[1, 2, 3]), 1);
     let ask = |leader: &mut Leader, follower| {
         leader.fetched(BrokerId(follower), &fetch(2, 8, 8), node.log(), 0);
-        leader.proposal(node.log(), 0, LAG_MAX_MS)
+        leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[]))
     };
     assert_eq!((ask(&mut leader, 2), ask(&mut leader, 3)), (None, None));
     leader.decided(&image(2, 2, &[1, 2]));
@@ -333,9 +340,12 @@ fn a_replica_joins_when_it_has_all_that_earlier_leaders_have_committed() {
     let mut node = Node::with(&[(1, 8)]);
     let mut leader = node.lead(&image(2, 1, &[1, 2]), 1);
     leader.fetched(BrokerId(3), &fetch(2, 7, 7), node.log(), 0);
-    assert_eq!((node.log().high_watermark(), leader.proposal(node.log(), 0, LAG_MAX_MS)), (0, None));
+    assert_eq!(
+        (node.log().high_watermark(), leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[]))),
+        (0, None)
+    );
     leader.fetched(BrokerId(3), &fetch(2, 8, 8), node.log(), 0);
-    assert_eq!(leader.proposal(node.log(), 0, LAG_MAX_MS).unwrap().isr, isr(&[1, 2, 3]));
+    assert_eq!(leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[])).unwrap().isr, isr(&[1, 2, 3]));
 }
 
 #[test]
@@ -347,7 +357,11 @@ fn a_follower_leaves_when_it_does_not_keep_up() {
     {
         let (node, now_ms) = (Node::with(&[(1, 8 + 2 * step)]), step * 6000);
         leader.fetched(BrokerId(2), &fetch(2, flushed, flushed), node.log(), now_ms);
-        assert_eq!(leader.proposal(node.log(), now_ms, LAG_MAX_MS).is_some(), leaves, "after {now_ms} ms");
+        assert_eq!(
+            leader.proposal(node.log(), now_ms, LAG_MAX_MS, &isr(&[])).is_some(),
+            leaves,
+            "after {now_ms} ms"
+        );
     }
 }
 

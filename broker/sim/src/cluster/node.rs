@@ -7,6 +7,7 @@ use chronik_core::controller::{
 };
 use chronik_core::ids::{BrokerEpoch, LeaderEpoch, Offset, TopicIdPartition};
 use chronik_core::log::ReadUpTo;
+use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Changes, MetadataImage};
 use chronik_core::replication::IsrProposal;
 use kafka_protocol::error::ResponseError;
@@ -94,7 +95,13 @@ impl Cluster {
         let disk_uuid = disk_uuid(broker, node.disks_lost);
         let is_known =
             self.quorum.newest().broker(id(broker)).is_some_and(|known| known.disk_uuid == disk_uuid);
-        let join = Join { cluster_id: None, broker_id: id(broker), disk_uuid, address: String::new() };
+        let join = Join {
+            cluster_id: None,
+            broker_id: id(broker),
+            disk_uuid,
+            address: String::new(),
+            feature_level: FEATURE_LEVEL,
+        };
         self.ask(broker, if is_known { BrokerRequest::CatchUp } else { BrokerRequest::Join(join) }, None);
         self.after(0, Event::Tick { broker, incarnation });
         let lasts_us = match self.rng.percent(30) {
@@ -223,7 +230,13 @@ impl Cluster {
         let node = &self.nodes[broker];
         if let (Some(broker_epoch), Some((_, controller))) = (node.epoch, node.controller) {
             let (metadata_offset, phase) = (node.offset, node.phase);
-            let heartbeat = Heartbeat { broker_id: id(broker), broker_epoch, metadata_offset, phase };
+            let heartbeat = Heartbeat {
+                broker_id: id(broker),
+                broker_epoch,
+                metadata_offset,
+                phase,
+                feature_level: FEATURE_LEVEL,
+            };
             self.send(broker, controller, Message::Heartbeat(heartbeat));
         }
         self.act(broker, |broker, env| broker.give_up_requests(env))?;

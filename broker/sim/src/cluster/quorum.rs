@@ -54,6 +54,7 @@ pub fn registration(broker: usize, incarnation: u64, disk: DiskUuid) -> Registra
         listeners: Vec::new(),
         rack: None,
         damaged: BTreeMap::new(),
+        log_dir: None,
     }
 }
 

@@ -384,7 +384,7 @@ impl Broker {
         let Assigned { role: Role::Leader { leader, followers }, .. } = replicas.get_mut(&tp)? else {
             return None;
         };
-        let proposal = leader.proposal(log, env.now_ms(), LAG_MAX_MS)?;
+        let proposal = leader.proposal(log, env.now_ms(), LAG_MAX_MS, &Default::default())?;
         let (image, bugs) = (image.as_ref()?, self.settings.bugs);
         let epoch_of = |id: &BrokerId| match followers.get(id) {
             Some(epoch) if !bugs.stale_incarnation_in_sync => *epoch,

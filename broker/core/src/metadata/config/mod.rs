@@ -6,6 +6,7 @@
 //! configuration, else the default. [`describe`] reports where each value comes from, for DescribeConfigs.
 
 pub mod client_metrics;
+mod cordon;
 pub mod describe;
 pub mod groups;
 pub mod resolve;
@@ -19,13 +20,14 @@ use thiserror::Error;
 
 use crate::ids::BrokerId;
 
+pub use cordon::{CORDONED, check_cordoned};
 pub use describe::{
     ConfigEntry, ConfigSynonym, describe_broker, describe_broker_default, describe_group,
     describe_subscription, describe_topic,
 };
 pub use resolve::{
-    MIN_IN_SYNC, Resolver, StoredCompression, TimestampType, TopicConfig, broker_value, broker_value_of,
-    broker_values, min_in_sync, topic_fallbacks,
+    MIN_IN_SYNC, Resolver, StoredCompression, ThrottledPartitions, TimestampType, TopicConfig, broker_value,
+    broker_value_of, broker_values, min_in_sync, topic_fallbacks,
 };
 pub use table::{BROKER_SETTINGS, BrokerSetting, Check, TOPIC_SETTINGS, TopicSetting, Update};
 

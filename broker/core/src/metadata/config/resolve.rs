@@ -1,10 +1,11 @@
 //! Finds the value of each setting that is in effect.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::table::{BrokerSetting, Fallback, TOPIC_SETTINGS, TopicSetting, broker_setting};
 use super::{ConfigSource, LocalConfig};
+use crate::ids::BrokerId;
 use crate::metadata::image::{ConfigMap, MetadataImage};
 use crate::metadata::record::ConfigResource;
 use crate::record_batch::Compression;
@@ -41,6 +42,35 @@ pub struct TopicConfig {
     pub retention_bytes: i64,
     pub file_delete_delay_ms: i64,
     pub compaction: Compaction,
+    pub throttled_as_leader: ThrottledPartitions,
+    pub throttled_as_follower: ThrottledPartitions,
+}
+
+/// The partitions of a topic whose replica on this broker is throttled (KIP-73).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ThrottledPartitions {
+    All,
+    Listed(BTreeSet<i32>),
+}
+
+impl ThrottledPartitions {
+    fn parse(replicas: &str, broker: BrokerId) -> ThrottledPartitions {
+        let here = |replica: &str| {
+            let (partition, id) = replica.trim().split_once(':')?;
+            partition.parse().ok().filter(|_| id.parse() == Ok(broker.0))
+        };
+        match replicas {
+            "*" => ThrottledPartitions::All,
+            _ => ThrottledPartitions::Listed(replicas.split(',').filter_map(here).collect()),
+        }
+    }
+
+    pub fn contains(&self, partition: i32) -> bool {
+        match self {
+            ThrottledPartitions::All => true,
+            ThrottledPartitions::Listed(partitions) => partitions.contains(&partition),
+        }
+    }
 }
 
 /// How a topic compresses its batches (`compression.type`).
@@ -166,6 +196,7 @@ impl<'a> Resolver<'a> {
         let text = |name: &str| values.get(name).copied().unwrap_or_default();
         let long = |name: &str| text(name).parse::<i64>().unwrap_or_default();
         let int = |name: &str| text(name).parse::<i32>().unwrap_or_default();
+        let throttled = |name: &str| ThrottledPartitions::parse(text(name), self.image.local().broker_id);
         let named = text("chronik.wal.profile");
         let (wal_profile_name, wal_profile) = self.wal_profile(named);
         let codec = match text("compression.type") {
@@ -201,6 +232,8 @@ impl<'a> Resolver<'a> {
             retention_ms: long("retention.ms"),
             retention_bytes: long("retention.bytes"),
             file_delete_delay_ms: long("file.delete.delay.ms"),
+            throttled_as_leader: throttled("leader.replication.throttled.replicas"),
+            throttled_as_follower: throttled("follower.replication.throttled.replicas"),
             compaction: Compaction {
                 min_dirty_ratio: (text("min.cleanable.dirty.ratio").parse().unwrap_or(0.5) * 1e6) as u32,
                 min_lag_ms: long("min.compaction.lag.ms"),

@@ -37,6 +37,8 @@ pub enum Check {
     },
     /// Replicas as `PARTITION:BROKER`, separated by commas, or `*` for all. May be empty.
     Replicas,
+    /// Directories, separated by commas, or `*` for all. May be empty. Which ones a broker has is checked elsewhere.
+    Directories,
     /// A Kafka version that writes record batches of magic 2: 0.11.0 or later.
     FormatVersion,
     /// The name of a WAL profile: letters, digits, `-` and `_`. Whether it exists is checked against an image.
@@ -107,6 +109,7 @@ impl Check {
                 }
                 Err(bad("must be * or a list of PARTITION:BROKER, separated by commas".to_string()))
             }
+            Check::Directories => Ok(value.to_string()),
             Check::FormatVersion => {
                 let mut parts = value.split(['.', '-']).map(str::parse::<u32>);
                 match (parts.next(), parts.next()) {
@@ -283,7 +286,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
         kind: ConfigKind::List,
         fallback: Fallback::Default(""),
         check: Check::Replicas,
-        doc: "The replicas whose replication is throttled, as PARTITION:BROKER, or * for all. Without effect: replication is not throttled.",
+        doc: "The replicas that catch up no faster than follower.replication.throttled.rate, as PARTITION:BROKER, or * for all.",
     },
     TopicSetting {
         name: "index.interval.bytes",
@@ -297,7 +300,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
         kind: ConfigKind::List,
         fallback: Fallback::Default(""),
         check: Check::Replicas,
-        doc: "The replicas whose replication is throttled, as PARTITION:BROKER, or * for all. Without effect: replication is not throttled.",
+        doc: "The replicas from which others catch up no faster than leader.replication.throttled.rate, as PARTITION:BROKER, or * for all.",
     },
     TopicSetting {
         name: "local.retention.bytes",
@@ -463,7 +466,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 77] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 79] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -471,6 +474,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 77] = [
         update: Update::ReadOnly,
         check: Check::Bool,
         doc: "Whether a topic that does not exist is created when a client requests it and allows its creation.",
+    },
+    BrokerSetting {
+        name: "chronik.reassignment.bytes.per.second",
+        kind: ConfigKind::Long,
+        default: "104857600",
+        update: Update::Dynamic,
+        check: POSITIVE_LONG,
+        doc: "How fast a broker copies the replicas that reassignments add to it, unless follower.replication.throttled.rate applies to them.",
     },
     BrokerSetting {
         name: "chronik.scrub.bytes.per.second",
@@ -529,6 +540,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 77] = [
         doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that come in this codec keep the level of their producer.",
     },
     BrokerSetting {
+        name: "cordoned.log.dirs",
+        kind: ConfigKind::List,
+        default: "",
+        update: Update::Dynamic,
+        check: Check::Directories,
+        doc: "* or the broker's data directory: the broker gets no new replicas. Only for single brokers.",
+    },
+    BrokerSetting {
         name: "default.replication.factor",
         kind: ConfigKind::Int,
         default: "1",
@@ -542,7 +561,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 77] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The limit of the rate at which throttled replicas are fetched, in bytes per second. Without effect: replication is not throttled.",
+        doc: "The limit of the rate at which throttled replicas are fetched, in bytes per second. Replicas in sync are never throttled.",
     },
     BrokerSetting {
         name: "group.consumer.assignment.interval.ms",
@@ -694,7 +713,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 77] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The limit of the rate at which throttled replicas are sent, in bytes per second. Without effect: replication is not throttled.",
+        doc: "The limit of the rate at which throttled replicas are sent, in bytes per second. Replicas in sync are never throttled.",
     },
     BrokerSetting {
         name: "log.cleaner.backoff.ms",

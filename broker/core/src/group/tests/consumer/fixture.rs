@@ -54,6 +54,7 @@ impl Fixture {
                 topic_id,
                 partition,
                 replicas: vec![BrokerId(1)],
+                reassignment: None,
                 isr: vec![BrokerId(1)],
                 elr: Vec::new(),
                 leader: BrokerId(1),

@@ -1,0 +1,97 @@
+//! Moves the replicas of partitions to other brokers (KIP-455).
+
+use kafka_protocol::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use kafka_protocol::messages::{
+    AlterPartitionReassignmentsRequest, BrokerId, ElectLeadersRequest, ListPartitionReassignmentsRequest,
+};
+
+use super::cluster::{Client, topic_name};
+use super::error::{ClientError, check};
+
+/// Where a partition should be.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Move {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition's index.
+    pub partition: i32,
+    /// Its new replicas, the preferred leader first; `None` cancels its reassignment.
+    pub replicas: Option<Vec<i32>>,
+}
+
+/// A move that is in progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reassignment {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition's index.
+    pub partition: i32,
+    /// The old and the new replicas.
+    pub replicas: Vec<i32>,
+    /// Those of them that are new.
+    pub adding: Vec<i32>,
+    /// Those that are removed at the end.
+    pub removing: Vec<i32>,
+}
+
+impl Client {
+    /// Begins or cancels reassignments.
+    ///
+    /// # Errors
+    /// [`ClientError`], with the first move that the server has rejected. The others have begun.
+    pub async fn reassign(&mut self, moves: &[Move]) -> Result<(), ClientError> {
+        let topics = moves.chunk_by(|one, next| one.topic == next.topic).map(|moves| {
+            let partitions = moves.iter().map(|one| {
+                let replicas = one.replicas.as_ref().map(|ids| ids.iter().copied().map(BrokerId).collect());
+                ReassignablePartition::default().with_partition_index(one.partition).with_replicas(replicas)
+            });
+            ReassignableTopic::default()
+                .with_name(topic_name(&moves[0].topic))
+                .with_partitions(partitions.collect())
+        });
+        let request = AlterPartitionReassignmentsRequest::default().with_topics(topics.collect());
+        let response = self.call_controller(&request).await?;
+        check(response.error_code, response.error_message.as_deref(), || "reassign partitions".to_owned())?;
+        for topic in response.responses {
+            for result in topic.partitions {
+                let what = || format!("reassign {}-{}", topic.name.as_str(), result.partition_index);
+                check(result.error_code, result.error_message.as_deref(), what)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The reassignments that are in progress.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn reassignments(&mut self) -> Result<Vec<Reassignment>, ClientError> {
+        let response = self.call_any(&ListPartitionReassignmentsRequest::default().with_topics(None)).await?;
+        check(response.error_code, response.error_message.as_deref(), || {
+            "list the reassignments".to_owned()
+        })?;
+        let ids = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect();
+        let all = response.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|p| Reassignment {
+                topic: topic.name.to_string(),
+                partition: p.partition_index,
+                replicas: ids(&p.replicas),
+                adding: ids(&p.adding_replicas),
+                removing: ids(&p.removing_replicas),
+            })
+        });
+        Ok(all.collect())
+    }
+
+    /// Makes the first replica of each partition its leader, where that one is in sync.
+    ///
+    /// # Errors
+    /// [`ClientError`], if the server rejects the request as a whole.
+    pub async fn elect_preferred_leaders(&mut self) -> Result<(), ClientError> {
+        let response =
+            self.call_controller(&ElectLeadersRequest::default().with_topic_partitions(None)).await?;
+        Ok(check(response.error_code, None, || "elect the preferred leaders".to_owned())?)
+    }
+}

@@ -1,0 +1,98 @@
+//! The cluster's feature level, which decides what may be written to the metadata log and sent between brokers.
+//!
+//! A new version keeps the level that it finds, so that each broker can go back to the version before. An administrator raises
+//! it, and it is never lowered.
+
+use kafka_protocol::error::ResponseError;
+
+use super::ControllerError;
+use crate::ids::BrokerId;
+use crate::metadata::record::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
+use crate::metadata::{MetadataImage, MetadataRecord};
+
+/// Its name among Kafka's features (KIP-584).
+pub const FEATURE_NAME: &str = "chronik.version";
+
+/// The level of brokers that do not say which one they support.
+pub(super) fn unreported_level() -> u16 {
+    SEVERAL_BROKERS_LEVEL
+}
+
+/// Checks that the cluster has the level for an `action`, which begins the message.
+///
+/// # Errors
+/// UNSUPPORTED_VERSION, with the next step.
+pub fn require_level(image: &MetadataImage, level: u16, action: &str) -> Result<(), ControllerError> {
+    let current = image.feature_level();
+    if current >= level {
+        return Ok(());
+    }
+    let why = format!(
+        "{action} needs feature level {level}, but the cluster has level {current}. Run `chronik cluster upgrade` when all brokers have the new version."
+    );
+    Err(ControllerError::new(ResponseError::UnsupportedVersion, why))
+}
+
+/// Raises the level. `supported` returns the newest level of another broker, if that is running.
+///
+/// # Errors
+/// If the level is lower than the current one, or if a registered broker is not known to support it.
+pub fn raise_level(
+    image: &MetadataImage,
+    level: u16,
+    supported: impl Fn(BrokerId) -> Option<u16>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let refuse = |why: String| Err(ControllerError::new(ResponseError::InvalidUpdateVersion, why));
+    let current = image.feature_level();
+    if level == current {
+        return Ok(Vec::new());
+    }
+    if level < current {
+        return refuse(format!("The cluster has level {current}, and a level cannot be lowered."));
+    }
+    for id in image.brokers().keys().copied() {
+        match if id == image.local().broker_id { Some(FEATURE_LEVEL) } else { supported(id) } {
+            Some(newest) if newest >= level => {}
+            Some(newest) => {
+                return refuse(format!("Broker {id} supports only up to level {newest}. Upgrade it first."));
+            }
+            None => {
+                return refuse(format!(
+                    "Broker {id} sends no heartbeats, so its version is unknown. Start it, or unregister it."
+                ));
+            }
+        }
+    }
+    Ok(vec![MetadataRecord::FeatureLevel { level }])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Heartbeat;
+    use super::super::testing::{apply, founded_at};
+    use super::*;
+
+    #[test]
+    fn a_level_needs_all_brokers_and_is_never_lowered() {
+        let image = founded_at(2, &[(1, None), (2, None)]);
+        for (level, supported, words) in [
+            (3, Some(2), "Broker 2 supports only up to level 2"),
+            (3, None, "Broker 2 sends no heartbeats"),
+            (FEATURE_LEVEL + 1, Some(99), "Broker 1 supports only"),
+            (1, Some(3), "cannot be lowered"),
+        ] {
+            let e = raise_level(&image, level, |_| supported).unwrap_err();
+            assert!(e.message.contains(words), "{e}");
+        }
+        assert_eq!(raise_level(&image, 2, |_| None), Ok(Vec::new()));
+        assert!(require_level(&image, 3, "It").unwrap_err().message.contains("chronik cluster upgrade"));
+        let raised = apply(&image, &raise_level(&image, 3, |_| Some(3)).unwrap());
+        assert_eq!(require_level(&raised, 3, "It"), Ok(()));
+    }
+
+    #[test]
+    fn heartbeats_of_level_2_are_understood() {
+        let json = r#"{"broker_id":2,"broker_epoch":7,"metadata_offset":9,"phase":"Serving"}"#;
+        assert_eq!(serde_json::from_str::<Heartbeat>(json).unwrap().feature_level, 2);
+    }
+}

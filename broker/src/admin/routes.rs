@@ -1,0 +1,135 @@
+//! The calls of `/v1`. One table gives the router and the OpenAPI description, so that no call is missing in either.
+
+use std::sync::Arc;
+
+use axum::extract::DefaultBodyLimit;
+use axum::handler::Handler;
+use axum::routing::{MethodFilter, get, on};
+use axum::{Json, Router};
+use chronik_core::controller::Operation;
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde_json::{Value, json};
+
+use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
+use super::{
+    Admin, CONFIG_BYTES_MAX, Cluster, ConfigCheck, DiskLossResponse, Failure, Identity, PostRestartResponse,
+    PreRestartResponse,
+};
+
+type Method = (&'static str, MethodFilter);
+const GET: Method = ("get", MethodFilter::GET);
+const PUT: Method = ("put", MethodFilter::PUT);
+const POST: Method = ("post", MethodFilter::POST);
+const DELETE: Method = ("delete", MethodFilter::DELETE);
+
+/// All calls, and their description at `/v1/openapi.json`.
+pub fn v1() -> Router<Arc<Admin>> {
+    let mut api = Routes::new();
+    api.add::<Identity, _>(GET, "/v1/identity", super::identity, "This broker, its version and its setup");
+    api.add::<Cluster, _>(GET, "/v1/cluster", super::cluster, "The brokers, and the state of the partitions");
+    let check = api.add::<ConfigCheck, _>(
+        POST,
+        "/v1/config/check",
+        super::config_check,
+        "Check a configuration file",
+    );
+    check["requestBody"] = json!({ "content": { "text/plain": { "schema": { "type": "string" } } } });
+
+    let of_broker = |call: &str| format!("/v1/brokers/{{id}}/{call}");
+    api.add::<PreRestartResponse, _>(GET, &of_broker("pre-restart"), super::pre_restart, "May it stop now?");
+    api.add::<PostRestartResponse, _>(
+        GET,
+        &of_broker("post-restart"),
+        super::post_restart,
+        "Has it caught up?",
+    );
+    api.add::<DiskLossResponse, _>(
+        GET,
+        &of_broker("disk-loss-safe"),
+        super::disk_loss_safe,
+        "May it lose its disk?",
+    );
+    for operation in Operation::ALL {
+        for (method, verb) in [(GET, "Show the progress of"), (PUT, "Begin"), (DELETE, "Take back")] {
+            let (name, handler) = (operation.name(), move |request| maintenance::operate(operation, request));
+            api.add::<Progress, _>(
+                method,
+                &of_broker(name),
+                handler,
+                &format!("{verb} the {name} of a broker"),
+            );
+        }
+    }
+
+    const LEASE: &str = "/v1/disruption-lease";
+    api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Who holds the lease?");
+    api.add::<LeaseResponse, _>(DELETE, LEASE, maintenance::release_lease, "End the lease");
+    let holder = api.content::<LeaseHolder>();
+    let acquire =
+        api.add::<LeaseResponse, _>(POST, LEASE, maintenance::acquire_lease, "Take or renew the lease");
+    acquire["requestBody"] = json!({ "required": true, "content": holder });
+    api.finish()
+}
+
+struct Routes {
+    router: Router<Arc<Admin>>,
+    paths: Value,
+    schemas: SchemaGenerator,
+}
+
+impl Routes {
+    fn new() -> Routes {
+        let mut settings = SchemaSettings::draft2020_12();
+        settings.definitions_path = "/components/schemas".into();
+        Routes { router: Router::new(), paths: json!({}), schemas: settings.into_generator() }
+    }
+
+    fn content<Body: JsonSchema>(&mut self) -> Value {
+        json!({ "application/json": { "schema": self.schemas.subschema_for::<Body>() } })
+    }
+
+    /// Adds a call that responds with a `Body`. Returns its description.
+    fn add<Body: JsonSchema, Arguments: 'static>(
+        &mut self,
+        (method, filter): Method,
+        path: &str,
+        handler: impl Handler<Arguments, Arc<Admin>>,
+        summary: &str,
+    ) -> &mut Value {
+        self.router = std::mem::take(&mut self.router).route(path, on(filter, handler));
+        let integer = |name: &str, place: &str, description: &str| {
+            let schema = json!({ "type": "integer" });
+            json!({ "name": name, "in": place, "required": true, "description": description, "schema": schema })
+        };
+        let id = path.contains("{id}").then(|| integer("id", "path", "The broker's id"));
+        let lease = [PUT.0, DELETE.0]
+            .contains(&method)
+            .then(|| integer("lease", "query", "The number of the disruption lease"));
+        let failures = "400: invalid; 401, 403: no access; 404: no such broker; 409: refused; 503: try again";
+        self.paths[path][method] = json!({
+            "summary": summary,
+            "parameters": Vec::from_iter(id.into_iter().chain(lease)),
+            "responses": {
+                "200": { "description": "Success", "content": self.content::<Body>() },
+                "default": { "description": failures, "content": self.content::<Failure>() },
+            },
+        });
+        &mut self.paths[path][method]
+    }
+
+    fn finish(mut self) -> Router<Arc<Admin>> {
+        let description = Arc::new(json!({
+            "openapi": "3.1.0",
+            "info": { "title": "Chronik admin API", "version": env!("CARGO_PKG_VERSION") },
+            "security": [{ "token": [] }, {}],
+            "paths": self.paths,
+            "components": {
+                "schemas": self.schemas.take_definitions(true),
+                "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
+            },
+        }));
+        let describe = move || std::future::ready(Json(Value::clone(&description)));
+        self.router.route("/v1/openapi.json", get(describe)).layer(DefaultBodyLimit::max(CONFIG_BYTES_MAX))
+    }
+}

@@ -1,0 +1,136 @@
+//! Calls the admin server of a broker, for what Kafka's protocol has no request for.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use bytes::Bytes;
+use chronik_client::{Broker, Client};
+use clap::Args;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::header::{AUTHORIZATION, HOST};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::broker_setting;
+use crate::admin::{Failure, read_token};
+
+const CALL_LIMIT: Duration = Duration::from_secs(15);
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+/// How to reach an admin server.
+#[derive(Debug, Args)]
+pub struct AdminOptions {
+    /// Admin server of any broker [default: chronik.admin.listen of the brokers]
+    #[arg(long, value_name = "HOST:PORT")]
+    admin: Option<String>,
+    /// File with the admin server's token, if it has one (chronik.admin.token.file)
+    #[arg(long, value_name = "FILE", env = "CHRONIK_ADMIN_TOKEN_FILE")]
+    token_file: Option<PathBuf>,
+}
+
+/// The admin server of one broker.
+pub struct AdminServer {
+    address: String,
+    token: Option<Vec<u8>>,
+}
+
+impl AdminOptions {
+    /// Finds an admin server of the client's cluster.
+    pub async fn connect(&self, client: &mut Client) -> Result<AdminServer> {
+        let cluster = client.cluster(Some(&[])).await?;
+        let token = self.token_file.as_deref().map(read_token).transpose().map_err(anyhow::Error::msg)?;
+        let check = async |address: String| {
+            let server = AdminServer { address, token: token.clone() };
+            // A loopback address may be that of another cluster, on this machine.
+            let found: Value = server.get("/v1/identity").await?;
+            ensure!(
+                found["clusterId"].as_str() == cluster.id.as_deref(),
+                "{} belongs to another cluster",
+                server.address
+            );
+            Ok(server)
+        };
+        if let Some(address) = &self.admin {
+            return check(address.trim_start_matches("http://").trim_end_matches('/').to_owned()).await;
+        }
+        let mut last = anyhow!("there is no broker");
+        for broker in cluster.brokers.values() {
+            match async { check(admin_address(client, broker).await?).await }.await {
+                Ok(server) => return Ok(server),
+                Err(e) => last = e,
+            }
+        }
+        Err(last.context("no broker's admin server can be used (see --admin and --token-file)"))
+    }
+}
+
+async fn admin_address(client: &mut Client, broker: &Broker) -> Result<String> {
+    let listen = broker_setting(client, broker.id, "chronik.admin.listen").await?;
+    let address = listen.and_then(|listen| reachable(&listen, &broker.address));
+    address.with_context(|| format!("broker {} has none", broker.id))
+}
+
+/// Where a server that listens at `listen` is reached, on the host that clients know by the address `advertised`.
+fn reachable(listen: &str, advertised: &str) -> Option<String> {
+    let (host, port) = listen.rsplit_once(':')?;
+    let is_wildcard =
+        host.is_empty() || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+    Some(format!("{}:{port}", if is_wildcard { advertised.rsplit_once(':')?.0 } else { host }))
+}
+
+impl AdminServer {
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.call(Method::GET, path, Vec::new()).await
+    }
+
+    /// An error response is returned as a [`Failure`].
+    pub async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {
+        let address = &self.address;
+        let exchanged = async { timeout(CALL_LIMIT, self.exchange(method, path, body)).await? };
+        let (status, body) =
+            exchanged.await.with_context(|| format!("no answer from the admin server at {address}"))?;
+        let unexpected = || format!("{address} does not answer {path} like the admin server of this version");
+        if status.is_success() {
+            return serde_json::from_slice(&body).with_context(unexpected);
+        }
+        Err(Failure { status, ..serde_json::from_slice(&body).with_context(unexpected)? }.into())
+    }
+
+    async fn exchange(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Bytes)> {
+        let stream = TcpStream::connect(&self.address).await?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let mut request = Request::builder().method(method).uri(path).header(HOST, &self.address);
+        if let Some(token) = &self.token {
+            request = request.header(AUTHORIZATION, [b"Bearer ", &token[..]].concat());
+        }
+        let (head, body) =
+            sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|e| anyhow!(e))?;
+        Ok((head.status, body.to_bytes()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_address_is_that_of_the_brokers_host() {
+        for (listen, expected) in [
+            ("0.0.0.0:9644", Some("b1:9644")),
+            ("[::]:9644", Some("b1:9644")),
+            (":9644", Some("b1:9644")),
+            ("127.0.0.1:9644", Some("127.0.0.1:9644")),
+            ("none", None),
+        ] {
+            assert_eq!(reachable(listen, "b1:9092").as_deref(), expected);
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! `chronik cluster status`: shows the state of a cluster at one look.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::Result;
+use chronik_client::{Client, ClientError, Members, Partition, Quorum, Resource, Topic, error_name};
+use serde_json::{Value, json};
+
+use super::admin::AdminOptions;
+use crate::admin::Cluster;
+use crate::cli::Table;
+
+/// The status must not wait for an admin server behind a firewall.
+const ADMIN_LIMIT: Duration = Duration::from_secs(1);
+
+pub async fn run(client: &mut Client, admin: &AdminOptions, json: bool, out: &mut impl Write) -> Result<()> {
+    let mut status = Status::of(client).await?;
+    let details = async { admin.connect(client).await.ok()?.get("/v1/cluster").await.ok() };
+    status.details = tokio::time::timeout(ADMIN_LIMIT, details).await.ok().flatten();
+    match json {
+        true => Ok(writeln!(out, "{:#}", status.json())?),
+        false => status.show(out),
+    }
+}
+
+/// Partitions that are named before the others are only counted.
+const NAMED_MAX: usize = 5;
+
+struct Status {
+    members: Members,
+    /// An error if there is no active controller, or it cannot be reached: the rest matters all the more then.
+    quorum: Result<Quorum, ClientError>,
+    /// What Kafka's protocol does not say, if an admin server can be reached.
+    details: Option<Cluster>,
+    partitions: usize,
+    /// By leader.
+    led: BTreeMap<i32, usize>,
+    offline: Vec<(String, i32)>,
+    under_replicated: Vec<(String, i32)>,
+    below_min_isr: Vec<(String, i32)>,
+}
+
+impl Status {
+    async fn of(client: &mut Client) -> Result<Status, ClientError> {
+        let members = client.members().await?;
+        let topics = client.cluster(None).await?.topics;
+        let quorum = client.quorum().await;
+        let mut status = Status {
+            members,
+            quorum,
+            details: None,
+            partitions: topics.iter().map(|topic| topic.partitions.len()).sum(),
+            led: BTreeMap::new(),
+            offline: Vec::new(),
+            under_replicated: Vec::new(),
+            below_min_isr: Vec::new(),
+        };
+        for topic in &topics {
+            status.add(topic, min_isr(client, topic).await?);
+        }
+        Ok(status)
+    }
+
+    fn add(&mut self, topic: &Topic, min_isr: usize) {
+        for partition in &topic.partitions {
+            let name = || (topic.name.clone(), partition.index);
+            match partition.leader {
+                Some(leader) => *self.led.entry(leader).or_default() += 1,
+                None => self.offline.push(name()),
+            }
+            if is_under_replicated(partition) {
+                self.under_replicated.push(name());
+            }
+            if partition.isr.len() < min_isr.min(partition.replicas.len()) {
+                self.below_min_isr.push(name());
+            }
+        }
+    }
+
+    fn controller(&self) -> Option<i32> {
+        self.quorum.as_ref().map_or(self.members.controller, |quorum| Some(quorum.leader))
+    }
+
+    fn state(&self, id: i32, fenced: bool) -> String {
+        let details =
+            self.details.iter().flat_map(|cluster| &cluster.brokers).filter(|broker| broker.id == id);
+        let marks = details.flat_map(|b| {
+            let cordon = if b.decommissioning { ",decommissioning" } else { ",cordoned" };
+            b.draining.then_some(",drained").into_iter().chain(b.cordoned.then_some(cordon))
+        });
+        [if fenced { "fenced" } else { "ready" }].into_iter().chain(marks).collect()
+    }
+
+    /// All brokers, and controllers that are no brokers.
+    fn nodes(&self) -> Table<7> {
+        let quorum = self.quorum.as_ref().map(|quorum| quorum.replicas.as_slice()).unwrap_or_default();
+        let brokers = self.members.brokers.iter().map(|(broker, fenced)| {
+            let state = self.state(broker.id, *fenced);
+            let led = self.led.get(&broker.id).copied().unwrap_or(0);
+            (broker.id, Some(broker.address.as_str()), broker.rack.as_deref(), Some(state), Some(led))
+        });
+        let is_broker = |id: i32| self.members.brokers.iter().any(|(broker, _)| broker.id == id);
+        let others = quorum.iter().filter(|replica| !is_broker(replica.id));
+        let others = others.map(|replica| (replica.id, replica.address.as_deref(), None, None, None));
+        let mut nodes: Vec<_> = brokers.chain(others).collect();
+        nodes.sort_by_key(|node| node.0);
+        let rows = nodes.into_iter().map(|(id, address, rack, state, led)| {
+            let replica = quorum.iter().find(|replica| replica.id == id);
+            let role = replica.map(|replica| match (self.controller(), replica.votes) {
+                (Some(controller), _) if controller == id => "controller",
+                (_, true) => "voter",
+                (_, false) => "observer",
+            });
+            let lag = replica.and_then(|replica| replica.lag);
+            [id.into(), address.into(), rack.into(), state.into(), led.into(), role.into(), lag.into()]
+        });
+        Table::new(["NODE", "ADDRESS", "RACK", "STATE", "LEADS", "QUORUM", "LAG"], rows)
+    }
+
+    /// What is wrong with brokers and quorum, and what follows from it.
+    fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        let is_lost =
+            |id: i32| self.members.brokers.iter().any(|(broker, fenced)| broker.id == id && *fenced);
+        for (broker, _) in self.members.brokers.iter().filter(|(broker, _)| is_lost(broker.id)) {
+            problems.push(format!("broker {} has stopped, or cannot be reached", broker.id));
+        }
+        let Ok(quorum) = &self.quorum else {
+            problems.push(
+                "without a controller, no topic can be changed, and no partition gets another leader: more than half of the brokers that vote must run and reach each other".to_owned(),
+            );
+            return problems;
+        };
+        let voters = quorum.replicas.iter().filter(|replica| replica.votes).count();
+        let lost = quorum.replicas.iter().filter(|replica| replica.votes && is_lost(replica.id)).count();
+        if lost > 0 && voters - lost <= voters / 2 + 1 {
+            problems.push("if another voter stops, there is no controller".to_owned());
+        }
+        problems
+    }
+
+    fn json(&self) -> Value {
+        let names = |partitions: &[(String, i32)]| {
+            let name = |(topic, partition): &(String, i32)| json!({ "topic": topic, "partition": partition });
+            partitions.iter().map(name).collect::<Value>()
+        };
+        json!({
+            "cluster": self.members.cluster_id,
+            "controller": self.controller(),
+            "problems": self.problems(),
+            "nodes": self.nodes().json(),
+            "partitions": self.partitions,
+            "offline": names(&self.offline),
+            "under_replicated": names(&self.under_replicated),
+            "below_min_isr": names(&self.below_min_isr),
+        })
+    }
+
+    fn show(&self, out: &mut impl Write) -> Result<()> {
+        writeln!(out, "Cluster     {}", self.members.cluster_id)?;
+        match (&self.quorum, self.members.controller) {
+            (Ok(quorum), _) => writeln!(out, "Controller  {}", quorum.leader)?,
+            (Err(error), Some(id)) => {
+                writeln!(out, "Controller  {id}, which does not answer: {}", short(error))?
+            }
+            (Err(ClientError::Refused(_)), None) => writeln!(out, "Controller  none")?,
+            (Err(error), None) => writeln!(out, "Controller  none: {}", short(error))?,
+        }
+        let unwell = [
+            ("offline", &self.offline),
+            ("under-replicated", &self.under_replicated),
+            ("below min.insync.replicas", &self.below_min_isr),
+        ];
+        let all_well = self.partitions > 0 && unwell.iter().all(|(_, partitions)| partitions.is_empty());
+        writeln!(out, "Partitions  {}{}", self.partitions, if all_well { ", all in sync" } else { "" })?;
+        for (state, partitions) in unwell {
+            if !partitions.is_empty() {
+                writeln!(out, "            {} {state}: {}", partitions.len(), first_few(partitions))?;
+            }
+        }
+        if let Some(moving @ 1..) = self.details.as_ref().map(|cluster| cluster.partitions.reassigning) {
+            writeln!(out, "            {moving} moving: see `chronik cluster reassignments`")?;
+        }
+        for (at, problem) in self.problems().iter().enumerate() {
+            writeln!(out, "{:12}{problem}", if at == 0 { "Problems" } else { "" })?;
+        }
+        writeln!(out)?;
+        self.nodes().print(out)
+    }
+}
+
+/// Without the server's message: Kafka's is about any partition, not about the quorum.
+fn short(error: &ClientError) -> String {
+    match error {
+        ClientError::Refused(refusal) => error_name(refusal.code),
+        other => other.to_string(),
+    }
+}
+
+fn is_under_replicated(partition: &Partition) -> bool {
+    partition.isr.len() < partition.replicas.len()
+}
+
+/// The topic's `min.insync.replicas`. It matters only if a replica is not in sync: a larger value counts as the number of
+/// replicas.
+async fn min_isr(client: &mut Client, topic: &Topic) -> Result<usize, ClientError> {
+    if !topic.partitions.iter().any(is_under_replicated) {
+        return Ok(0);
+    }
+    let names = ["min.insync.replicas".to_owned()];
+    let found = client.config_details(&Resource::Topic(topic.name.clone()), &names).await?;
+    Ok(found.first().and_then(|found| found.entry.value.as_deref()?.parse().ok()).unwrap_or(1))
+}
+
+/// `a-0, a-1 and 7 more`
+fn first_few(partitions: &[(String, i32)]) -> String {
+    let named = partitions.iter().take(NAMED_MAX).map(|(topic, partition)| format!("{topic}-{partition}"));
+    let named = named.collect::<Vec<_>>().join(", ");
+    match partitions.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_client::{Broker, QuorumReplica};
+
+    use super::*;
+
+    fn partition(index: i32, leader: Option<i32>, isr: &[i32]) -> Partition {
+        Partition { index, leader, leader_epoch: 0, replicas: vec![1, 2, 3], isr: isr.to_vec() }
+    }
+
+    fn status() -> Status {
+        let broker = |id: i32, rack: &str| Broker {
+            id,
+            address: format!("host:909{id}"),
+            rack: Some(rack.to_owned()).filter(|rack| !rack.is_empty()),
+        };
+        let replica = |id, votes, lag| QuorumReplica {
+            id,
+            directory: uuid::Uuid::nil(),
+            votes,
+            lag,
+            address: Some(format!("host:919{id}")),
+        };
+        let mut status = Status {
+            members: Members {
+                cluster_id: "c".to_owned(),
+                controller: Some(1),
+                brokers: vec![(broker(1, "a"), false), (broker(2, ""), false), (broker(3, "b"), true)],
+            },
+            quorum: Ok(Quorum {
+                leader: 2,
+                committed: 5,
+                replicas: vec![replica(2, true, Some(0)), replica(7, true, Some(4)), replica(3, false, None)],
+            }),
+            details: None,
+            partitions: 10,
+            led: BTreeMap::new(),
+            offline: Vec::new(),
+            under_replicated: Vec::new(),
+            below_min_isr: Vec::new(),
+        };
+        let mut partitions = vec![partition(0, Some(1), &[1, 2, 3]), partition(1, None, &[3])];
+        partitions.extend((2..10).map(|index| partition(index, Some(2), &[1, 2])));
+        let id = uuid::Uuid::nil();
+        status.add(&Topic { name: "t".to_owned(), id, internal: false, partitions }, 2);
+        status
+    }
+
+    #[test]
+    fn brokers_quorum_and_partitions_are_shown() {
+        let mut out = Vec::new();
+        status().show(&mut out).unwrap();
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "\
+Cluster     c
+Controller  2
+Partitions  10
+            1 offline: t-1
+            9 under-replicated: t-1, t-2, t-3, t-4, t-5 and 4 more
+            1 below min.insync.replicas: t-1
+Problems    broker 3 has stopped, or cannot be reached
+
+NODE  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
+1     host:9091  a     ready   1      -           -
+2     host:9092  -     ready   8      controller  0
+3     host:9093  b     fenced  0      observer    -
+7     host:9197  -     -       -      voter       4
+"
+        );
+    }
+
+    #[test]
+    fn json_names_every_partition() {
+        let status = status().json();
+        assert_eq!(status["under_replicated"].as_array().map(Vec::len), Some(9));
+        assert_eq!(status["offline"], json!([{ "topic": "t", "partition": 1 }]));
+        let node = json!({ "node": 3, "address": "host:9093", "rack": "b", "state": "fenced", "leads": 0,
+            "quorum": "observer", "lag": null });
+        assert_eq!(status["nodes"][2], node);
+    }
+
+    #[test]
+    fn a_quorum_at_risk_is_reported() {
+        let mut status = status();
+        let replica =
+            |id| QuorumReplica { id, directory: uuid::Uuid::nil(), votes: true, lag: Some(0), address: None };
+        status.quorum = Ok(Quorum { leader: 2, committed: 5, replicas: [1, 2, 3].map(replica).into() });
+        assert_eq!(status.problems().last().unwrap(), "if another voter stops, there is no controller");
+        status.quorum = Ok(Quorum { leader: 2, committed: 5, replicas: [1, 2, 3, 4, 5].map(replica).into() });
+        assert_eq!(status.problems().len(), 1);
+    }
+
+    #[test]
+    fn a_cluster_without_a_controller_is_shown() {
+        let mut status = status();
+        status.members.controller = None;
+        status.quorum = Err(ClientError::NoLeader { topic: "m".to_owned(), partition: 0 });
+        let mut out = Vec::new();
+        status.show(&mut out).unwrap();
+        let shown = String::from_utf8(out).unwrap();
+        assert!(
+            shown.contains("Controller  none: partition 0 of topic m currently has no leader\n"),
+            "{shown}"
+        );
+        assert!(shown.contains("1     host:9091  a     ready   1      -       -\n"), "{shown}");
+        assert!(shown.contains("\n            without a controller, no topic can be changed"), "{shown}");
+    }
+}
