@@ -36,6 +36,8 @@ async fn write_numbers(servers: String, written: Arc<AtomicI64>, stop: Arc<Atomi
             }
         }
         written.store(i64::from(number) + 1, Ordering::SeqCst);
+        // Other tests need the processors, too.
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())
 }
@@ -72,15 +74,6 @@ async fn all_vote(servers: &str) -> Result<()> {
     }
 }
 
-async fn more_are_written(written: &AtomicI64) -> Result<()> {
-    let (before, started) = (written.load(Ordering::SeqCst), Instant::now());
-    while written.load(Ordering::SeqCst) < before + 20 {
-        ensure!(started.elapsed() < TIMEOUT, "nothing is acknowledged after record {before}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    Ok(())
-}
-
 async fn read_numbers(servers: &str, count: i64) -> Result<()> {
     let (mut client, mut next, started) = (Client::connect(servers, ANSWER).await?, 0, Instant::now());
     while next < count {
@@ -102,6 +95,38 @@ async fn read_numbers(servers: &str, count: i64) -> Result<()> {
     Ok(())
 }
 
+/// An idempotent producer that writes numbers to `t-0` with `acks=all`.
+pub struct Numbers {
+    servers: String,
+    written: Arc<AtomicI64>,
+    stop: Arc<AtomicBool>,
+    writing: tokio::task::JoinHandle<Result<()>>,
+}
+
+impl Numbers {
+    pub fn start(servers: &str) -> Numbers {
+        let (written, stop) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicBool::new(false)));
+        let writing = tokio::spawn(write_numbers(servers.to_owned(), written.clone(), stop.clone()));
+        Numbers { servers: servers.to_owned(), written, stop, writing }
+    }
+
+    pub async fn more_are_written(&self) -> Result<()> {
+        let (before, started) = (self.written.load(Ordering::SeqCst), Instant::now());
+        while self.written.load(Ordering::SeqCst) < before + 20 {
+            ensure!(started.elapsed() < TIMEOUT, "nothing is acknowledged after record {before}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        Ok(())
+    }
+
+    /// Stops, and checks that each number is there once, in order.
+    pub async fn verify(self) -> Result<()> {
+        self.stop.store(true, Ordering::SeqCst);
+        tokio::time::timeout(TIMEOUT, self.writing).await???;
+        read_numbers(&self.servers, self.written.load(Ordering::SeqCst)).await
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_records_survive_the_loss_of_leaders() -> Result<()> {
     let dir = tempfile::tempdir()?;
@@ -117,20 +142,17 @@ async fn acknowledged_records_survive_the_loss_of_leaders() -> Result<()> {
     };
     all_vote(&servers).await?;
     Client::connect(&servers, ANSWER).await?.create_topic(&topic).await?;
-    let (written, stop) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicBool::new(false)));
-    let writing = tokio::spawn(write_numbers(servers.clone(), written.clone(), stop.clone()));
+    let numbers = Numbers::start(&servers);
     for _ in 0..2 {
-        more_are_written(&written).await?;
+        numbers.more_are_written().await?;
         let all = partition(&servers, "all are in sync", |p| p.isr.len() == 3 && p.leader.is_some()).await?;
         let leader = all.leader.context("a leader")?;
         cluster.kill(leader as u16)?;
         partition(&servers, "another one leads", |p| p.leader.is_some_and(|now| now != leader)).await?;
-        more_are_written(&written).await?;
+        numbers.more_are_written().await?;
         cluster.restart(leader as u16)?;
     }
     partition(&servers, "all are in sync at the end", |p| p.isr.len() == 3).await?;
-    stop.store(true, Ordering::SeqCst);
-    writing.await??;
-    read_numbers(&servers, written.load(Ordering::SeqCst)).await?;
+    numbers.verify().await?;
     cluster.stop()
 }

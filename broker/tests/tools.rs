@@ -42,7 +42,7 @@ impl Shell {
     }
 
     /// The messages of a command that fails.
-    fn refusal(&self, line: &str, input: &[u8]) -> Result<String> {
+    pub fn refusal(&self, line: &str, input: &[u8]) -> Result<String> {
         let output = self.run(line, input)?;
         ensure!(!output.status.success(), "{line}: {output:?}");
         Ok(String::from_utf8(output.stderr)?)

@@ -1,5 +1,7 @@
 //! Starts the real binary in a directory of its own.
 
+pub mod cluster;
+
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
