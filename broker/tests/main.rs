@@ -9,9 +9,11 @@ mod groups;
 mod live_settings;
 mod log_life;
 mod logs;
+mod maintenance;
 mod placement;
 #[cfg(feature = "test-switches")]
 mod quorum;
+mod reassignments;
 mod released;
 mod replication;
 mod scrub;

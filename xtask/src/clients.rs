@@ -30,6 +30,7 @@ use install::Places;
 use report::Report;
 use table::{CLIENTS, Client};
 use tests::Tests;
+use tools::Tools;
 
 #[derive(clap::Args, Default)]
 pub struct Args {
@@ -84,12 +85,19 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         let mut tests = Tests::new(&places, &broker.bootstrap(), dir, chosen.clone(), &report)?;
         tests.over_restarts(&mut broker, args.mixed);
     }
-    if chosen.iter().any(|client| client.has("produce") || client.has("transform")) {
+    let has_tools = chosen.iter().any(|client| client.name == "tools");
+    if has_tools || chosen.iter().any(|client| client.has("produce") || client.has("transform")) {
         let dir = target.join("clients/cluster");
         let mut cluster = Cluster::start(&bin, &dir)?;
         println!("{} serves {}, its data in {}", bin.display(), cluster.bootstrap, dir.display());
-        let tests = Tests::new(&places, &cluster.bootstrap, dir, chosen, &report)?;
+        let tests = Tests::new(&places, &cluster.bootstrap, dir.clone(), chosen, &report)?;
         tests.exactly_once(|| tests.lose_each_broker(&mut cluster));
+        if has_tools {
+            let (since, tools) =
+                (Instant::now(), Tools { places: &places, bootstrap: &cluster.bootstrap, topic: "moved" });
+            let result = cluster.create(tools.topic, 1).and_then(|()| tools.run_on_cluster(&dir));
+            report.add("admin", "tools", since, result);
+        }
         report.outcome("stop", "cluster", || cluster.stop());
     }
     report.conclude()

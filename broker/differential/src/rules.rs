@@ -86,11 +86,12 @@ pub const RULES: &[Rule] = &[
         [ABSENT, "*"],
         "Kafka has this setting, but does not list it",
     ),
+    allowed("ApiVersions", "*Features[chronik.version]", [ABSENT, "*"], "Chronik's own feature level"),
     allowed(
-        "DescribeConfigs",
-        "Results[4,1].Configs[*.replication.throttled.rate]",
-        [ABSENT, "*"],
-        "Kafka has these settings, but lists them only where they are set",
+        "ApiVersions",
+        "ApiKeys[80].MaxVersion",
+        ["1", "0"],
+        "AddRaftVoter 1 is for Kafka's controllers, which add themselves",
     ),
     allowed(
         "DescribeConfigs",

@@ -135,15 +135,24 @@ mod tests {
             let supported = response.supported_features.iter();
             let supported: Vec<_> =
                 supported.map(|f| (f.name.as_str(), f.min_version, f.max_version)).collect();
-            let all = [("metadata.version", 7, 30), ("group.version", 0, 1), ("transaction.version", 0, 2)];
-            assert_eq!(supported, if version >= LEVEL_0_FROM { &all[..] } else { &all[..1] });
+            let all = [
+                ("metadata.version", 7, 30),
+                ("group.version", 0, 1),
+                ("transaction.version", 0, 2),
+                ("chronik.version", 1, 3),
+            ];
+            assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[3]] });
             let finalized = response.finalized_features.iter();
             let finalized: Vec<_> =
                 finalized.map(|f| (f.name.as_str(), f.min_version_level, f.max_version_level)).collect();
-            let levels =
-                [("metadata.version", 30, 30), ("group.version", 1, 1), ("transaction.version", 2, 2)];
+            let levels = [
+                ("metadata.version", 30, 30),
+                ("group.version", 1, 1),
+                ("transaction.version", 2, 2),
+                ("chronik.version", 3, 3),
+            ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 0);
+            assert_eq!(response.finalized_features_epoch, 3);
         }
     }
 

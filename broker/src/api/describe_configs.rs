@@ -223,7 +223,14 @@ mod tests {
 
     #[tokio::test]
     async fn every_key_of_the_broker_has_a_type_and_documentation() {
-        let fixture = Fixture::with(&[("chronik.requests.max", "7"), ("max.connections", "8")]).await;
+        let fixture = Fixture::with(&[
+            ("chronik.requests.max", "7"),
+            ("max.connections", "8"),
+            // These are listed only where they are set.
+            ("leader.replication.throttled.rate", "9"),
+            ("follower.replication.throttled.rate", "9"),
+        ])
+        .await;
         let request = ask(BROKER, "1", None).with_include_synonyms(true).with_include_documentation(true);
         let response: DescribeConfigsResponse = fixture.call(4, &request).await;
         let configs = &response.results[0].configs;

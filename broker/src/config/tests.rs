@@ -194,6 +194,7 @@ fn booleans_may_be_written_in_any_case() {
 #[test]
 fn what_chronik_does_not_do_is_refused_with_a_way_out() {
     let wrong = [
+        ("cordoned.log.dirs", "/elsewhere", "must be * or the broker's data directory"),
         ("log.dirs", "/a,/b", "names 2 directories"),
         ("log.roll.hours", "0", "log.roll.ms must be a whole number from 1"),
         ("process.roles", "controller", "start brokers only"),

@@ -605,6 +605,47 @@ mod tests {
         image
     }
 
+    #[test]
+    fn a_replica_that_moves_away_and_back_has_only_its_new_records_after_any_crash() {
+        for crash_at in 0..4 {
+            let mut storage = TestStorage::new();
+            let id = storage.create_topic("t");
+            let step = |storage: &mut TestStorage, number| {
+                storage.settle();
+                if number == crash_at {
+                    let durable = storage.delivered();
+                    storage.crash(Default::default(), durable);
+                    storage.settle();
+                }
+                storage.partition(id).unwrap()
+            };
+            // A deleted segment whose file waits for its delay, and records that are only in the WAL.
+            storage.configure(id, |config| config.file_delete_delay_ms = 3_600_000);
+            let partition = storage.partition(id).unwrap();
+            storage.append(&partition, &batch(0, LeaderEpoch(0), "old")).unwrap();
+            storage.settle();
+            storage.checkpoint(true).unwrap();
+            partition.delete_before(1).unwrap();
+            storage.append(&partition, &batch(0, LeaderEpoch(0), "old")).unwrap();
+            storage.settle();
+            storage.checkpoint(false).unwrap();
+
+            storage.move_to(id, &[LEADER]);
+            step(&mut storage, 0);
+            storage.checkpoint(false).unwrap();
+            assert_eq!(storage.files(), Vec::<std::path::PathBuf>::new(), "crash at {crash_at}");
+            step(&mut storage, 1);
+            let epoch = storage.move_to(id, &[LEADER, BrokerId(1)]);
+            let partition = step(&mut storage, 2);
+            let to = partition.next_fetch(LEADER, true).unwrap();
+            let found = Found::Records { batches: batch(0, epoch, "new"), high_watermark: 1, log_start: 0 };
+            partition.fetch_answered(Answer { to, found }).unwrap();
+            let partition = step(&mut storage, 3);
+            storage.move_to(id, &[BrokerId(1)]);
+            assert_eq!(values(&storage, &partition), ["new"], "crash at {crash_at}");
+        }
+    }
+
     /// Otherwise, two brokers could wait for each other.
     #[test]
     fn records_for_other_brokers_do_not_wait_behind_producers() {

@@ -185,6 +185,24 @@ impl TestStorage {
         self.change(&[change]);
     }
 
+    /// The partition gets these replicas, of which only the first is in sync. Returns that one's leader epoch.
+    pub fn move_to(&mut self, id: TopicIdPartition, replicas: &[BrokerId]) -> LeaderEpoch {
+        let partition = self.image.topic_by_id(id.topic_id).unwrap().partition(id.partition).unwrap();
+        let leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
+        self.change(&[MetadataRecord::PartitionChange {
+            topic_id: id.topic_id,
+            partition: id.partition,
+            replicas: Some(replicas.to_vec()),
+            reassignment: None,
+            isr: Some(vec![replicas[0]]),
+            elr: None,
+            leader: Some(replicas[0]),
+            leader_epoch,
+            partition_epoch: PartitionEpoch(partition.partition_epoch.0 + 1),
+        }]);
+        leader_epoch
+    }
+
     /// Removes half of a segment.
     pub fn damage_segment(&mut self) {
         let files = self.files();

@@ -6,7 +6,8 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, ListenerType, Policy, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 42] = [
+pub const LIVE_SETTINGS: [&str; 44] = [
+    "chronik.reassignment.bytes.per.second",
     "chronik.scrub.bytes.per.second",
     "chronik.scrub.interval.ms",
     "chronik.wal.profile",
@@ -14,6 +15,7 @@ pub const LIVE_SETTINGS: [&str; 42] = [
     "compression.lz4.level",
     "compression.type",
     "compression.zstd.level",
+    "cordoned.log.dirs",
     "follower.replication.throttled.rate",
     "group.consumer.assignment.interval.ms",
     "leader.replication.throttled.rate",

@@ -1,8 +1,12 @@
 //! Apache Kafka's command line tools, as they come from Maven Central.
 
-use anyhow::{Result, ensure};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
 
 use super::install::Places;
+use super::process::until;
 
 const RECORDS: u32 = 1000;
 
@@ -44,6 +48,45 @@ impl Tools<'_> {
         Ok("kafka-topics, -configs, -producer-perf-test, -get-offsets, -console-consumer, -consumer-perf-test, \
             -consumer-groups, -log-dirs, -delete-records, -broker-api-versions"
             .into())
+    }
+
+    /// Those for clusters, on three brokers that have the topic on all of them. Files are written to `dir`.
+    pub fn run_on_cluster(&self, dir: &Path) -> Result<String> {
+        let plan = dir.join("reassignment.json");
+        let moved = format!(r#"{{"topic":"{}","partition":0,"replicas":[3,1]}}"#, self.topic);
+        std::fs::write(&plan, format!(r#"{{"version":1,"partitions":[{moved}]}}"#))?;
+        let reassign = |args: &[&str]| {
+            let class = "org.apache.kafka.tools.reassign.ReassignPartitionsCommand";
+            self.tool(class, &[&["--reassignment-json-file", &plan.to_string_lossy()], args].concat())
+        };
+        contains(
+            "kafka-reassign-partitions",
+            &reassign(&["--execute", "--throttle", "1000000"])?,
+            "Successfully started",
+        )?;
+        until("the reassignment is complete", Duration::from_secs(120), || {
+            Ok(reassign(&["--verify"])?.contains("is completed"))
+        })?;
+        let election = ["--election-type", "preferred", "--topic", self.topic, "--partition", "0"];
+        contains(
+            "kafka-leader-election",
+            &self.tool("org.apache.kafka.tools.LeaderElectionCommand", &election)?,
+            self.topic,
+        )?;
+
+        let quorum = |args: &[&str]| self.tool("org.apache.kafka.tools.MetadataQuorumCommand", args);
+        let described = quorum(&["describe", "--replication"])?;
+        let follower = described.lines().find(|line| line.contains("Follower")).unwrap_or_default();
+        let [id, directory, ..] = follower.split_whitespace().collect::<Vec<_>>()[..] else {
+            bail!("kafka-metadata-quorum shows no follower:\n{described}");
+        };
+        let directory = format!("--controller-directory-id={directory}");
+        contains(
+            "kafka-metadata-quorum",
+            &quorum(&["remove-controller", "--controller-id", id, &directory])?,
+            "Removed",
+        )?;
+        Ok("kafka-reassign-partitions, -leader-election, -metadata-quorum".into())
     }
 
     fn creates_and_describes(&self) -> Result<()> {

@@ -83,6 +83,12 @@ fn features() -> Vec<Case> {
         case("UpdateFeatures", "a downgrade marked as an upgrade", update("transaction.version", 1, 1)),
         case("UpdateFeatures", "an upgrade marked as a downgrade", update("transaction.version", 9, 2)),
         case("UnregisterBroker", "an unknown broker", json!({"BrokerId": 99})),
+        case(
+            "AddRaftVoter",
+            "another cluster",
+            json!({"ClusterId": "other", "TimeoutMs": 1000, "VoterId": 9}),
+        ),
+        case("RemoveRaftVoter", "another cluster", json!({"ClusterId": "other", "VoterId": 9})),
         sample("GetTelemetrySubscriptions", json!({"ClientInstanceId": "0".repeat(32)})),
         // With this id, the answer does not depend on what the server remembers of the client.
         sample("PushTelemetry", push("0", 5, false)),

@@ -109,6 +109,10 @@ pub fn describe_broker(image: &MetadataImage, broker: BrokerId) -> Vec<ConfigEnt
     }
     let mut entries: Vec<ConfigEntry> = BROKER_SETTINGS
         .iter()
+        // As in Kafka. After it has removed a throttle, Cruise Control waits until it is no longer listed.
+        .filter(|s| {
+            !s.name.ends_with(".throttled.rate") || super::broker_value(image, s).1 != ConfigSource::Default
+        })
         .filter_map(|s| {
             let synonyms = broker_values(image, s).map(|(v, source)| synonym(s.name, v, source)).collect();
             entry(s.name, s.kind, s.update == Update::ReadOnly, synonyms, s.doc)
