@@ -67,7 +67,7 @@ pub const CLIENTS: [Client; 11] = [
     },
     client("aiokafka", "python", WITHOUT_NATIVE, &["group", "member", "transact"]),
     Client {
-        // A member that was expelled goes on at its own position in the partitions that it gets again.
+        // Only to save time: its program also works when members are paused and killed.
         transforms_briefly: true,
         ..client("kafka-python", "python", WITHOUT_NATIVE, &["group", "member", "transact", "transform"])
     },

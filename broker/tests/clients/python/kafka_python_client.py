@@ -287,8 +287,10 @@ def transform(args):
         polled = retried(reader.poll, 100)
         if not polled:
             continue
-        # kafka-python keeps its position in a partition that it gets again, although another member may have gone on there.
-        if (membership := reader.group_metadata()) != last:
+        # kafka-python can keep its position in a partition that it gets again, although another member has gone on there.
+        # And a member that learns during a poll that it is expelled has no generation, so no broker would fence its commit.
+        membership = reader.group_metadata()
+        if membership != last or membership.generation_id < 0:
             last = membership
             start_over(reader)
             continue
@@ -307,9 +309,10 @@ def transform(args):
             try:
                 producer.abort_transaction()
             except KafkaError:
-                # Fenced: the coordinator has aborted the transaction by itself.
-                producer.close(0)
-                producer = new_producer()
+                pass  # Fenced: the coordinator has aborted the transaction by itself.
+            # Even after an abort, kafka-python (3.0.12) would commit the rejected offsets with its next transaction.
+            producer.close(0)
+            producer = new_producer()
             start_over(reader)
             continue
         r.say_committed({at.partition: offset.offset for at, offset in offsets.items()})
