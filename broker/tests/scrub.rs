@@ -1,5 +1,7 @@
 //! The scrub of the real binary: it reads closed segments periodically, and finds damage before a consumer does.
 
+mod repair;
+
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -60,8 +62,11 @@ async fn create_segments(dir: &Path) -> Result<PathBuf> {
 }
 
 fn flip(file: &Path) -> Result<()> {
+    flip_at(file, RECORD_BYTES as u64 * DAMAGED as u64 + 50_000)
+}
+
+fn flip_at(file: &Path, at: u64) -> Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(file)?;
-    let at = RECORD_BYTES as u64 * DAMAGED as u64 + 50_000;
     let mut byte = [0];
     file.read_exact_at(&mut byte, at)?;
     Ok(file.write_all_at(&[byte[0] ^ 4], at)?)

@@ -5,6 +5,10 @@
 //! after half of the interval, which leaves time to spread the reads evenly. The rate is the lowest that
 //! meets all deadlines, up to the configured maximum.
 
+use std::ops::Range;
+
+use crate::ids::Offset;
+
 /// The broker's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
@@ -95,6 +99,42 @@ fn per_second(bytes: u64, within_ms: i64) -> u64 {
     u64::try_from((u128::from(bytes) * 1000).div_ceil(within)).unwrap_or(u64::MAX)
 }
 
+/// The batches that another replica has in place of a damaged part of a segment.
+#[derive(Clone, Debug)]
+pub struct Patch {
+    /// The offsets from the first one on that the other replica lacks.
+    missing: Range<Offset>,
+    damaged_bytes: u64,
+    bytes: u64,
+}
+
+impl Patch {
+    /// For a part of this size, of which these offsets are not deleted yet.
+    pub fn new(offsets: Range<Offset>, damaged_bytes: u64) -> Patch {
+        Patch { missing: offsets, damaged_bytes, bytes: 0 }
+    }
+
+    /// Adds the next batch.
+    pub fn add(&mut self, offsets: Range<Offset>, records: i32, bytes: usize) {
+        self.bytes += bytes as u64;
+        if offsets.contains(&self.missing.start) && offsets.end - offsets.start == i64::from(records) {
+            self.missing.start = offsets.end;
+        }
+    }
+
+    /// Whether the batches may take the place of the part. `cleaned_to` is how far the damaged log is compacted, if its topic is.
+    ///
+    /// More bytes could bring back a key whose tombstone is gone here. Fewer could lack a tombstone or marker whose records
+    /// are still here, and so could any gap in a range that was not compacted here.
+    pub fn fits(&self, cleaned_to: Option<Offset>) -> bool {
+        let (is_complete, has_same_size) = (self.missing.is_empty(), self.bytes == self.damaged_bytes);
+        match cleaned_to {
+            None => is_complete || has_same_size,
+            Some(cleaned_to) => has_same_size && (is_complete || cleaned_to >= self.missing.end),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,6 +146,23 @@ mod tests {
 
     fn segment(key: u32, bytes: u64, hours_ago: i64) -> ScrubSegment<u32> {
         ScrubSegment { key, bytes, verified_ms: NOW - hours_ago * HOUR, suspect: false }
+    }
+
+    #[test]
+    fn a_patch_of_a_compacted_log_must_be_what_was_there() {
+        for (records, bytes, cleaned_to, fits) in [
+            (10, 100, Some(0), true),
+            (10, 150, Some(20), false),
+            (5, 50, Some(20), false),
+            (5, 100, Some(0), false),
+            (5, 100, Some(20), true),
+            (10, 50, None, true),
+            (5, 50, None, false),
+        ] {
+            let mut patch = Patch::new(10..20, 100);
+            patch.add(10..20, records, bytes);
+            assert_eq!(patch.fits(cleaned_to), fits, "{patch:?}, cleaned to {cleaned_to:?}");
+        }
     }
 
     #[test]

@@ -125,13 +125,16 @@ pub struct CleanerMetrics {
     pub seconds: Histogram,
 }
 
-/// Metrics of the scrub.
+/// Metrics of the scrub, and of repairs.
 #[derive(Clone, Debug, Default)]
 pub struct ScrubMetrics {
     pub bytes: Counter,
     /// Segments that could not be read for another reason than damage.
     pub failures: Counter,
     pub rebuilt_indexes: Counter,
+    pub repaired_segments: Counter,
+    pub repair_bytes: Counter,
+    pub repair_failures: Counter,
     pub damaged_segments: Gauge,
     /// When the oldest verification of any closed segment happened, in seconds since 1970.
     pub full_pass: Gauge,
@@ -257,6 +260,17 @@ impl Metrics {
             ("cleaner_read_bytes", "Bytes of segments replaced by compaction", &self.cleaner.bytes_read),
             ("cleaner_written_bytes", "Bytes of segments written by compaction", &self.cleaner.bytes_written),
             ("scrub_verified_bytes", "Bytes of segments verified by the scrub", &self.scrub.bytes),
+            (
+                "repair_segments",
+                "Damaged segments repaired from other replicas",
+                &self.scrub.repaired_segments,
+            ),
+            (
+                "repair_fetched_bytes",
+                "Bytes fetched from other replicas for repairs",
+                &self.scrub.repair_bytes,
+            ),
+            ("repair_failures", "Failed attempts to repair a partition", &self.scrub.repair_failures),
             ("scrub_failures", "Failed attempts of the scrub to read a segment", &self.scrub.failures),
             (
                 "scrub_rebuilt_indexes",

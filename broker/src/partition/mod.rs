@@ -144,6 +144,9 @@ pub enum ReadError {
     /// These records are known to be damaged, which has already been logged.
     #[error("the partition's data is damaged: {0}")]
     Damaged(String),
+    /// These records are damaged, and will probably be there again in a moment.
+    #[error("a damaged segment is being repaired")]
+    Repairing,
 }
 
 impl ReadError {
@@ -152,7 +155,7 @@ impl ReadError {
         match self {
             ReadError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
             ReadError::NotLeader => ResponseError::NotLeaderOrFollower,
-            ReadError::Damaged(_) => {
+            ReadError::Damaged(_) | ReadError::Repairing => {
                 tracing::debug!(%partition, offset, "{self}");
                 ResponseError::KafkaStorageError
             }

@@ -13,6 +13,7 @@ use super::Purpose;
 use crate::api::relay::Relayed;
 use crate::quorum::{NodeId, QuorumRequest, QuorumResponse};
 use crate::replication::{Answers, CatchUp, Question};
+use crate::storage::repair::{RepairAnswer, RepairRequest};
 use crate::txn::batches;
 
 /// A request to another broker.
@@ -40,6 +41,8 @@ pub enum PeerRequest {
     Transactions(batches::Batch),
     /// Asks for the sizes of the broker's replicas. From feature level 3 on.
     Sizes(Vec<TopicIdPartition>),
+    /// A damaged replica asks for records. From feature level 3 on.
+    Repair(RepairRequest),
 }
 
 /// The answer to a [`PeerRequest`].
@@ -56,6 +59,7 @@ pub enum PeerResponse {
     Replicated(Answers),
     /// In bytes, in the order of the request.
     Sizes(Vec<u64>),
+    Repair(RepairAnswer),
     /// The response for the client, and the offset of the metadata at which it is true.
     Relayed {
         response: Blob,
@@ -74,7 +78,7 @@ impl PeerRequest {
             PeerRequest::Quorum { .. } => Purpose::Quorum,
             PeerRequest::Heartbeat(_) => Purpose::Heartbeat,
             PeerRequest::Replicate(_) => Purpose::Replication,
-            PeerRequest::CatchUp(_) => Purpose::CatchUp,
+            PeerRequest::CatchUp(_) | PeerRequest::Repair(_) => Purpose::CatchUp,
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control

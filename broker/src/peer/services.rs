@@ -83,6 +83,9 @@ impl Services {
                 let answers = self.replication()?.answer_behind(caller.broker_id, request).await;
                 Ok(PeerResponse::Replicated(answers))
             }
+            PeerRequest::Repair(request) => {
+                self.replication()?.answer_damaged(request).await.map(PeerResponse::Repair)
+            }
             PeerRequest::Transactions(batch) => {
                 self.broker()?.txn.serve(caller.broker_id, batch).await.map(PeerResponse::Transactions)
             }

@@ -22,6 +22,7 @@ mod isr;
 mod leader;
 mod message;
 pub mod progress;
+mod repair;
 #[cfg(test)]
 mod tests;
 
@@ -103,6 +104,7 @@ impl Replication {
             let mut tasks = lock(&replication.tasks);
             tasks.running.spawn_on(isr::keep(replication.clone()), metadata.control());
             tasks.running.spawn(catching_up::catch_up(replication.clone()));
+            tasks.running.spawn(repair::run(replication.clone()));
         }
         let weak = Arc::downgrade(&replication);
         let image = metadata.subscribe(Box::new(move |_, changes| {

@@ -32,7 +32,7 @@ use crate::metrics::CleanerMetrics;
 
 /// How long to wait before another attempt to compact a partition after an error.
 const RETRY_AFTER_ERROR: Duration = Duration::from_secs(600);
-/// The same after a segment was deleted during compaction.
+/// The same after a segment was deleted during compaction, or has to be repaired first.
 const RETRY_AFTER_DELETION: Duration = Duration::from_secs(5);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -95,6 +95,12 @@ impl Cleaner {
                 continue;
             };
             let id = work.partition.id;
+            let claim = work.partition.claim_segments();
+            if claim.is_none() || !work.closed.iter().all(|s| work.partition.on_disk().segments.has(s)) {
+                // A repair is under way, or the plan is out of date.
+                self.failed.insert(id, Instant::now() + MIN_BACKOFF);
+                continue;
+            }
             match self.clean(&work) {
                 Ok(()) => {}
                 Err(Ended::Stopped) => return,
@@ -104,6 +110,11 @@ impl Cleaner {
                         partition = work.partition.name(),
                         "a segment was deleted during its compaction: {e}"
                     );
+                    self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
+                }
+                Err(Ended::Io(_))
+                    if !work.partition.on_disk().segments.is_sound() && self.disk.repairs.request(id) =>
+                {
                     self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
                 }
                 Err(Ended::Io(e)) => {

@@ -17,6 +17,7 @@ use super::admission::Admission;
 use super::free_space::FreeSpace;
 use super::partition::Partition;
 use super::profiles::ProfileTable;
+use super::repair::Repairs;
 use super::tail_cache::TailCache;
 use super::throttle::StopSignal;
 use super::wal::{GroupFacts, LoggedRun, Wal, WalObserver};
@@ -70,6 +71,7 @@ pub struct Disk {
     pub live: ArcSwap<LiveSettings>,
     pub(super) cleaner_stop: StopSignal,
     pub(super) scrub_stop: StopSignal,
+    pub(super) repairs: Repairs,
     pub(super) tails: TailCache,
     tail_bytes_max: usize,
     pub(super) space: FreeSpace,
@@ -97,6 +99,7 @@ impl Disk {
             live: ArcSwap::default(),
             cleaner_stop: StopSignal::default(),
             scrub_stop: StopSignal::default(),
+            repairs: Repairs::default(),
             tails: TailCache::default(),
             tail_bytes_max,
             space,

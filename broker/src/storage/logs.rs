@@ -109,6 +109,7 @@ pub struct LogManager {
     pub links: Arc<Links>,
     pub disk: Arc<Disk>,
     pub(super) partitions: Arc<PartitionMap>,
+    pub(super) scrub_metrics: ScrubMetrics,
     writer: Mutex<Option<std::thread::JoinHandle<()>>>,
     cleaner: Mutex<Option<std::thread::JoinHandle<()>>>,
     scrub: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -124,7 +125,8 @@ impl LogManager {
         cleaner_metrics: CleanerMetrics,
         scrub_metrics: ScrubMetrics,
     ) -> Result<Arc<LogManager>, OpenError> {
-        let manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
+        let mut manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
+        manager.scrub_metrics = scrub_metrics.clone();
         let cleaner = Cleaner::start(disk.clone(), manager.partitions.clone(), cleaner_metrics);
         *manager.cleaner.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(cleaner.map_err(OpenError::Thread)?);
@@ -152,6 +154,7 @@ impl LogManager {
             links: Arc::new(Links::new(broker_id)),
             disk,
             partitions: Arc::new(ArcSwap::default()),
+            scrub_metrics: ScrubMetrics::default(),
             writer: Mutex::new(None),
             cleaner: Mutex::new(None),
             scrub: Mutex::new(None),

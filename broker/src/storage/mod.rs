@@ -16,6 +16,7 @@ pub mod partition;
 pub mod priority;
 pub mod profiles;
 pub mod read;
+pub mod repair;
 pub mod replica;
 mod scrub;
 mod segment_writer;

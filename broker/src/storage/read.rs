@@ -99,7 +99,17 @@ impl Partition {
                 Source::Ready(pieces) => return Ok(read_of(pieces)),
                 other => {
                     let this = self.clone();
-                    blocking(move || this.read_disk(other, from, max_bytes, min_one)).await?
+                    let is_last = moved + 1 == MAX_ATTEMPTS && matches!(other, Source::Segment(..));
+                    self.read_or_repair(move || match this.read_disk(other, from, max_bytes, min_one)? {
+                        Found::Moved if is_last => {
+                            this.on_disk().segments.suspect(from);
+                            let why =
+                                format!("{}: the segment file for offset {from} is missing", this.name());
+                            Err(io::Error::new(io::ErrorKind::InvalidData, why))
+                        }
+                        found => Ok(found),
+                    })
+                    .await?
                 }
             };
             match found {
@@ -112,6 +122,21 @@ impl Partition {
             }
         }
         Err(ReadError::Storage("the records were moved repeatedly while they were read".to_string()))
+    }
+
+    /// Runs a read of segments like [`blocking`], and has the damage repaired that it finds.
+    async fn read_or_repair<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let this = self.clone();
+        let is_repaired =
+            move |e: &io::Error| e.kind() == io::ErrorKind::InvalidData && this.disk.repairs.request(this.id);
+        blocking(move || match read() {
+            Err(e) if is_repaired(&e) => Ok(Err(ReadError::Repairing)),
+            read => read.map(Ok),
+        })
+        .await?
     }
 
     /// Reads about `max_bytes` for a follower: also records that are still being flushed here.
@@ -169,6 +194,11 @@ impl Partition {
                     // The records were removed by compaction or retention.
                     Ok(None) => return Ok(Found::NothingBefore(to)),
                     Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Found::Moved),
+                    // The index could not be rebuilt from the file.
+                    Err(e) if segments::is_damage(&e) && !KnownDamage::is(&e) => {
+                        self.on_disk().segments.suspect(at);
+                        return Err(io::Error::new(io::ErrorKind::InvalidData, e));
+                    }
                     Err(e) => return Err(e),
                 };
                 match self.read_segment(&place, at, to, max_bytes, min_one) {
@@ -294,7 +324,7 @@ impl Partition {
                 }
                 TimestampPlan::Segment { from: start, up_to } => {
                     from = up_to;
-                    blocking(move || this.search_segments(timestamp, start, up_to)).await?
+                    self.read_or_repair(move || this.search_segments(timestamp, start, up_to)).await?
                 }
             };
             if let Some(found) = found {

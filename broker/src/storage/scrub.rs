@@ -2,7 +2,7 @@
 //!
 //! `chronik_core::scrub` decides which segment is next, and how fast to read. The scrub bypasses the page cache, so that the
 //! device is really read, and data that consumers need stays in memory. Damaged parts are recorded with the segment, and no
-//! longer served.
+//! longer served until they are [repaired](super::repair).
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -149,43 +149,10 @@ impl Scrub {
         (self.idle_time, self.planned_at) = (Duration::from_millis(rest_ms), Some(Instant::now()));
     }
 
-    /// Verifies one segment, if it still exists, and records the result.
     fn verify(&mut self, (id, base): Key) -> Result<(), Ended> {
         let Some(partition) = self.partitions.load().get(&id).cloned() else { return Ok(()) };
-        let Some((state, path)) = partition.on_disk().segments.closed_at(base) else { return Ok(()) };
-        let extent =
-            Extent { base_offset: state.base_offset, bytes: state.bytes, end_offset: state.end_offset };
-        let found = verify_file(&path, &extent, &mut |_, batch| {
-            self.metrics.bytes.inc_by(batch.len() as u64);
-            self.throttle(batch.len() as u64)
-        })?;
-        if found.damaged.is_empty() && partition.on_disk().segments.check_index(&state, &found.entries) {
-            self.metrics.rebuilt_indexes.inc();
-            tracing::warn!(file = %path.display(), "the index of a segment did not match the segment and was rebuilt");
-        }
-        let damaged = found.damaged;
-        let change = {
-            let segments = &mut partition.on_disk().segments;
-            let was_damaged = segments.is_damaged(base);
-            let change = segments.verified(&state, damaged.clone(), self.disk.now_ms());
-            let more = i64::from(segments.is_damaged(base)) - i64::from(was_damaged);
-            self.metrics.damaged_segments.inc_by(more);
-            change
-        };
-        match change {
-            Change::Gone | Change::None => {}
-            Change::Damaged => {
-                log_damage(&partition, &path, &damaged);
-                // The next checkpoint stores which segments to verify first after a restart.
-                self.disk.work.request(|tasks| tasks.checkpoint_soon = true);
-            }
-            Change::Repaired => tracing::info!(
-                partition = partition.name(),
-                file = %path.display(),
-                "a segment is no longer damaged, and all of its records are served again"
-            ),
-        }
-        Ok(())
+        let metrics = self.metrics.clone();
+        verify_segment(&partition, base, &metrics, &mut |bytes| self.throttle(bytes)).map(drop)
     }
 
     /// Limits the rate after `bytes` were read. An error ends the verification.
@@ -202,8 +169,52 @@ impl Scrub {
     }
 }
 
+/// Verifies a closed segment, if it still exists, and records the result. `throttle` is called with the size of each batch.
+pub(super) fn verify_segment<E: From<io::Error>>(
+    partition: &Partition,
+    base: Offset,
+    metrics: &ScrubMetrics,
+    throttle: &mut dyn FnMut(u64) -> Result<(), E>,
+) -> Result<Change, E> {
+    let Some((state, path)) = partition.on_disk().segments.closed_at(base) else { return Ok(Change::Gone) };
+    let extent = Extent { base_offset: state.base_offset, bytes: state.bytes, end_offset: state.end_offset };
+    let found = verify_file(&path, &extent, &mut |_, batch| {
+        metrics.bytes.inc_by(batch.len() as u64);
+        throttle(batch.len() as u64)
+    })?;
+    if found.damaged.is_empty() && partition.on_disk().segments.check_index(&state, &found.entries) {
+        metrics.rebuilt_indexes.inc();
+        tracing::warn!(file = %path.display(), "the index of a segment did not match the segment and was rebuilt");
+    }
+    let damaged = found.damaged;
+    let change = {
+        let segments = &mut partition.on_disk().segments;
+        let was_damaged = segments.is_damaged(base);
+        let change = segments.verified(&state, damaged.clone(), partition.disk.now_ms());
+        let more = i64::from(segments.is_damaged(base)) - i64::from(was_damaged);
+        metrics.damaged_segments.inc_by(more);
+        change
+    };
+    match change {
+        Change::Gone | Change::None => {}
+        Change::Damaged => {
+            if !partition.disk.repairs.request(partition.id) {
+                log_damage(partition, &path, &damaged);
+            }
+            // The next checkpoint stores which segments to verify first after a restart.
+            partition.disk.work.request(|tasks| tasks.checkpoint_soon = true);
+        }
+        Change::Repaired => tracing::info!(
+            partition = partition.name(),
+            file = %path.display(),
+            "a segment is no longer damaged, and all of its records are served again"
+        ),
+    }
+    Ok(change)
+}
+
 /// Logs which records are lost, and what can be done about it.
-fn log_damage(partition: &Partition, path: &Path, damaged: &[Damaged]) {
+pub(super) fn log_damage(partition: &Partition, path: &Path, damaged: &[Damaged]) {
     for stretch in damaged {
         tracing::error!(
             topic = &*partition.topic,

@@ -12,7 +12,7 @@ use super::encode::PartitionResponse;
 use super::session::{PartitionKey, PartitionStatus, TopicKey, Wanted};
 use crate::api::Broker;
 use crate::api::leader_hint::current_leader;
-use crate::partition::PartitionReader;
+use crate::partition::{PartitionReader, ReadError};
 
 /// The client, and its limits.
 #[derive(Clone, Debug)]
@@ -165,7 +165,11 @@ async fn read_one(
             true => log.read_committed(wanted.offset, end, limit, first),
             false => log.read(wanted.offset, end, limit, first),
         };
-        let read = read.await.map_err(|e| e.respond(replica.id, Some(wanted.offset)))?;
+        let read = match read.await {
+            // No records yet, and no error: the consumer asks again. New records are no reason to answer earlier.
+            Err(ReadError::Repairing) => return Ok(PartitionResult { response, source: None }),
+            read => read.map_err(|e| e.respond(replica.id, Some(wanted.offset)))?,
+        };
         response.records = read.pieces;
         response.aborted = reader.read_committed.then_some(read.aborted);
     }

@@ -33,6 +33,8 @@ pub(super) struct Health {
     found_ms: Option<i64>,
     /// The damaged parts, in the order of the file.
     damaged: Vec<Damaged>,
+    /// It is being appended to, and has to be closed after that, for a repair.
+    pub closes: bool,
 }
 
 /// How the result of a verification differs from the previous one.
@@ -113,6 +115,27 @@ impl Segments {
     /// The number of damaged segments.
     pub fn damaged(&self) -> usize {
         self.segments.values().filter(|s| !s.health.damaged.is_empty()).count()
+    }
+
+    /// The damaged segments, with their damaged parts.
+    pub fn damage(&self) -> Vec<(SegmentState, Vec<Damaged>)> {
+        let damaged = self.segments.values().filter(|s| !s.health.damaged.is_empty());
+        damaged.map(|s| (s.state.clone(), s.health.damaged.clone())).collect()
+    }
+
+    /// Whether no segment is suspect or damaged.
+    pub fn is_sound(&self) -> bool {
+        self.segments.values().all(|s| s.state.verified_ms != 0)
+    }
+
+    /// Closes the newest segment if it is suspect, at once or with its next sync. Returns the closed suspect ones.
+    pub fn close_suspects(&mut self) -> Vec<Offset> {
+        let active = self.active_base().and_then(|base| self.segments.get_mut(&base));
+        if let Some(active) = active.filter(|s| s.state.verified_ms == 0) {
+            active.health.closes = self.unsynced.is_some();
+            self.sealed = true;
+        }
+        self.to_verify().filter(|s| s.suspect).map(|s| s.key).collect()
     }
 
     /// Called when a read at `offset` found damage. The segment is verified before all others, even after a restart.

@@ -12,8 +12,8 @@ mod walk;
 
 pub use health::{Change, KnownDamage};
 pub use read::{read, records_of};
-pub use verify::{Damaged, Extent, verify_file};
-pub use walk::{Damage, is_damage, walk};
+pub use verify::{Damaged, Extent, Reading, verify_file};
+pub use walk::{Cursor, Damage, is_damage, walk, walk_from};
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{File, OpenOptions};
@@ -116,6 +116,8 @@ pub struct Segments {
     released: Vec<PathBuf>,
     /// Files of which a truncation has left nothing, to be removed after the next checkpoint, too.
     cut: Vec<PathBuf>,
+    /// Whether a thread is writing new revisions of the files.
+    pub(super) is_claimed: bool,
     /// The total size of all synced files.
     bytes: u64,
 }
@@ -133,6 +135,7 @@ impl Segments {
             sealed: false,
             released: Vec::new(),
             cut: Vec::new(),
+            is_claimed: false,
         }
     }
 
@@ -257,6 +260,8 @@ impl Segments {
             if let Some(segment) = self.segments.get_mut(&base) {
                 (segment.state.bytes, segment.state.end_offset, segment.indexed) = (bytes, end, None);
                 self.bytes -= whole - bytes;
+                // What was damaged is verified again.
+                segment.health = Health::default();
             }
         }
         for segment in self.segments.split_off(&end).into_values() {
@@ -278,17 +283,21 @@ impl Segments {
         Ok(())
     }
 
-    /// Replaces segments by compacted ones, which must be synced. Returns false and does nothing if the old segments have
+    /// Whether this segment is still there, and unchanged.
+    pub fn has(&self, state: &SegmentState) -> bool {
+        let now = self.segments.get(&state.base_offset).map(|now| &now.state);
+        now.is_some_and(|now| (now.revision, now.bytes) == (state.revision, state.bytes))
+    }
+
+    /// Replaces segments by rewritten ones, which must be synced. Returns false and does nothing if the old segments have
     /// changed meanwhile.
     pub fn replace(&mut self, old: &[SegmentState], new: &[SegmentState]) -> bool {
-        let is_same = |s: &SegmentState| {
-            let now = self.segments.get(&s.base_offset).map(|now| &now.state);
-            now.is_some_and(|now| (now.revision, now.bytes) == (s.revision, s.bytes))
-        };
         let written_to = self.unsynced.as_ref().map(|unsynced| unsynced.state.base_offset);
-        if !old.iter().all(is_same) || old.iter().any(|s| Some(s.base_offset) == written_to) {
+        if !old.iter().all(|s| self.has(s)) || old.iter().any(|s| Some(s.base_offset) == written_to) {
             return false;
         }
+        // The newest file may be among them.
+        self.close();
         for state in old {
             self.segments.remove(&state.base_offset);
             self.bytes -= state.bytes;
@@ -388,14 +397,16 @@ impl Segments {
         let Some(Unsynced { state, indexed, entries, first_entry }) = self.unsynced.take() else {
             return Ok(());
         };
-        self.sealed = false;
         let written = index::write(&self.path_of(&state), first_entry, &entries);
         // If writing failed, the index is completed when it is needed.
         let indexed = indexed.filter(|_| written.is_ok());
         let segment =
             self.segments.entry(state.base_offset).or_insert_with(|| Segment::new(SegmentState::empty(0)));
         self.bytes = self.bytes - segment.state.bytes + state.bytes;
-        (segment.state, segment.indexed) = (state, indexed);
+        // A read may have found damage since the append.
+        let verified_ms = segment.state.verified_ms;
+        (segment.state, segment.indexed) = (SegmentState { verified_ms, ..state }, indexed);
+        self.sealed = std::mem::take(&mut segment.health.closes);
         Ok(())
     }
 
