@@ -15,6 +15,7 @@ use chronik_broker::cli::familiar::with_familiar_flags;
 use chronik_broker::cli::groups::{self, GroupsArgs};
 use chronik_broker::cli::log_dirs::{self, LogDirsArgs};
 use chronik_broker::cli::produce::{self, ProduceArgs};
+use chronik_broker::cli::quorum::{self, QuorumArgs};
 use chronik_broker::cli::segment::{self, SegmentArgs};
 use chronik_broker::cli::topics::{self, TopicsArgs};
 use chronik_broker::cli::transactions::{self, TransactionsArgs};
@@ -65,6 +66,8 @@ enum Command {
     Transactions(TransactionsArgs),
     /// Show the state of a cluster, move replicas, and take brokers out of service
     Cluster(ClusterArgs),
+    /// Inspect the disks of stopped brokers, and recover a cluster that has lost most of its voters
+    Quorum(QuorumArgs),
     /// Show and alter settings of brokers and topics, and log levels
     Configs(ConfigsArgs),
     /// Show the disk space used by each partition
@@ -114,6 +117,7 @@ fn main() {
         Some(Command::Groups(args)) => groups::run(args),
         Some(Command::Transactions(args)) => transactions::run(args),
         Some(Command::Cluster(args)) => cluster::run(args),
+        Some(Command::Quorum(args)) => quorum::run(args),
         Some(Command::Configs(args)) => configs::run(args),
         Some(Command::LogDirs(args)) => log_dirs::run(args),
         Some(Command::Produce(args)) => produce::run(args),

@@ -1,5 +1,7 @@
 //! Brokers that start and stop in any order: what they wait for, what they refuse, and that nothing is lost.
 
+mod recovery;
+
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

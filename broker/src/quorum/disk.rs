@@ -13,7 +13,7 @@ use bytes::Bytes;
 use chronik_core::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
 use chronik_core::wal::format::EntryKind;
 use chronik_core::wal::profile::{AckMode, PolicyKind, WalProfile};
-use chronik_core::wal::recovery::Event;
+use chronik_core::wal::recovery::{Event, Recovered};
 use thiserror::Error;
 
 use super::wal::{Done, MetaEntry, MetaEntryKind, MetaWal, Replayed};
@@ -21,7 +21,7 @@ use crate::metrics::WalMetrics;
 use crate::storage::disk::observe_group;
 use crate::storage::durable;
 use crate::storage::wal::{
-    ChosenMode, Engine, Entry, FlushMode, GroupFacts, LoggedRun, Wal, WalClient, WalError, WalObserver,
+    self, ChosenMode, Engine, Entry, FlushMode, GroupFacts, LoggedRun, Wal, WalClient, WalError, WalObserver,
     WalOptions, files, recover,
 };
 
@@ -104,34 +104,8 @@ impl DiskWal {
                 ack: AckMode::Durable,
             }],
         };
-        let mut replayed = Vec::new();
-        let mut unknown = None;
-        let recovering = recover(options, checkpoint, &mut |event| {
-            let Event::Group(group) = event else { return };
-            for item in group.items {
-                match kind_in_memory(item.kind) {
-                    Some(kind) => replayed.push(Replayed {
-                        position: group.header.position,
-                        entry: MetaEntry {
-                            kind,
-                            index: u64::try_from(item.first).unwrap_or_default(),
-                            body: Bytes::copy_from_slice(group.body(item)),
-                        },
-                    }),
-                    None => unknown = Some(item.kind),
-                }
-            }
-        })?;
-        if let Some(kind) = unknown {
-            return Err(DiskWalError::Kind(kind));
-        }
-        if let Some(hole) = recovering.recovered.holes.first() {
-            let place = match hole.place {
-                Some((slot, at)) => format!("{} at {at}", files::path_of(dir, slot).display()),
-                None => "no file".to_string(),
-            };
-            return Err(DiskWalError::Corrupt { start: hole.start, end: hole.end, place });
-        }
+        let (recovering, replayed) =
+            replay(dir, |sink| recover(options, checkpoint, sink), |it| &it.recovered)?;
         let wal = recovering.start(Arc::new(Observer(metrics)))?;
         Ok((Arc::new(DiskWal { wal, dir: dir.to_path_buf() }), replayed))
     }
@@ -140,6 +114,49 @@ impl DiskWal {
     pub fn stop(&self) {
         self.wal.stop();
     }
+}
+
+/// The entries of the log in `dir`. Writes nothing.
+pub fn inspect(dir: &Path, id: DiskUuid) -> Result<Vec<Replayed>, DiskWalError> {
+    let checkpoint = read_checkpoint(dir)?;
+    Ok(replay(dir, |sink| wal::inspect(dir, id, checkpoint, sink), |it| it)?.1)
+}
+
+/// Collects the entries that `read` finds, and checks that none is lost.
+fn replay<T>(
+    dir: &Path,
+    read: impl FnOnce(&mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
+    recovered: fn(&T) -> &Recovered,
+) -> Result<(T, Vec<Replayed>), DiskWalError> {
+    let mut replayed = Vec::new();
+    let mut unknown = None;
+    let result = read(&mut |event| {
+        let Event::Group(group) = event else { return };
+        for item in group.items {
+            match kind_in_memory(item.kind) {
+                Some(kind) => replayed.push(Replayed {
+                    position: group.header.position,
+                    entry: MetaEntry {
+                        kind,
+                        index: u64::try_from(item.first).unwrap_or_default(),
+                        body: Bytes::copy_from_slice(group.body(item)),
+                    },
+                }),
+                None => unknown = Some(item.kind),
+            }
+        }
+    })?;
+    if let Some(kind) = unknown {
+        return Err(DiskWalError::Kind(kind));
+    }
+    if let Some(hole) = recovered(&result).holes.first() {
+        let place = match hole.place {
+            Some((slot, at)) => format!("{} at {at}", files::path_of(dir, slot).display()),
+            None => "no file".to_string(),
+        };
+        return Err(DiskWalError::Corrupt { start: hole.start, end: hole.end, place });
+    }
+    Ok((result, replayed))
 }
 
 fn read_checkpoint(dir: &Path) -> Result<WalPosition, DiskWalError> {

@@ -163,6 +163,18 @@ impl LogStore {
         self.state().last()
     }
 
+    /// The term of the last vote.
+    pub fn term(&self) -> u64 {
+        self.state().vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
+    /// The entries that a snapshot up to `last` does not replace; `None` if some of them were purged.
+    pub fn entries_after(&self, last: Option<LogId>) -> Option<Vec<Entry>> {
+        let state = self.state();
+        let later = state.entries.values().filter(|entry| Some(entry.log_id) > last);
+        (state.purged <= last).then(|| later.cloned().collect())
+    }
+
     /// All records in the log, whether they are committed or not.
     pub fn records(&self) -> Vec<MetadataRecord> {
         let state = self.state();

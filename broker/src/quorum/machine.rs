@@ -118,12 +118,18 @@ impl Machine {
         self.shared.clone()
     }
 
-    /// The membership in the snapshot.
+    /// The membership in the snapshot, or in the entries that were applied since.
     pub fn membership(&self) -> &StoredMembership {
         &self.membership
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> Result<Applied, StorageError> {
+    /// The last entry that the image contains.
+    pub fn applied(&self) -> Option<LogId> {
+        self.applied
+    }
+
+    /// Applies the next entry.
+    pub fn apply_entry(&mut self, entry: Entry) -> Result<Applied, StorageError> {
         let LogId { leader_id, index } = entry.log_id;
         let records = match entry.payload {
             EntryPayload::Blank => Vec::new(),

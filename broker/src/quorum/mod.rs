@@ -10,11 +10,13 @@
 
 mod disk;
 mod election;
+mod inspection;
 mod joining;
 mod log;
 mod machine;
 mod members;
 mod network;
+mod recovery;
 mod snapshot;
 mod state;
 mod store;
@@ -23,9 +25,11 @@ mod waiting;
 mod wal;
 
 pub use disk::{DiskWal, DiskWalError};
+pub use inspection::{Dirs, DiskReport, Disks, InspectError, Mismatch, StoppedDisk};
 pub use joining::{JoinError, join_cluster};
 pub use machine::Publisher;
 pub use network::{QuorumRequest, QuorumResponse};
+pub use recovery::{RecoveryError, RecoveryPlan};
 pub use state::{QuorumState, ReplicaLog};
 pub use store::{MetadataStore, QuorumError, QuorumOptions};
 pub use types::{NodeId, Voter};

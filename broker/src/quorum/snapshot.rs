@@ -132,7 +132,7 @@ pub struct SnapshotDir {
 impl SnapshotDir {
     /// Creates the directory if necessary, and removes incomplete files left by a crash.
     pub fn open(path: &Path) -> Result<SnapshotDir, SnapshotError> {
-        let dir = SnapshotDir { path: Some(path.to_path_buf()), ..SnapshotDir::in_memory() };
+        let dir = SnapshotDir::at(path);
         let prepare = || -> io::Result<()> {
             fs::create_dir_all(path)?;
             for entry in fs::read_dir(path)? {
@@ -148,6 +148,11 @@ impl SnapshotDir {
         };
         prepare().map_err(|source| SnapshotError::Io { path: path.to_path_buf(), source })?;
         Ok(dir)
+    }
+
+    /// The directory as it is.
+    pub fn at(path: &Path) -> SnapshotDir {
+        SnapshotDir { path: Some(path.to_path_buf()), ..SnapshotDir::in_memory() }
     }
 
     pub fn in_memory() -> SnapshotDir {

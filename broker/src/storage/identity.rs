@@ -88,10 +88,23 @@ pub fn lock(dir: &Path) -> Result<DirLock, IdentityError> {
     let path = dir.join(LOCK);
     let file =
         OpenOptions::new().write(true).create(true).truncate(false).open(&path).map_err(io_at(&path))?;
+    try_lock(dir, file)
+}
+
+/// Locks a directory without writing to it. `None` if no broker has ever locked it.
+pub fn lock_existing(dir: &Path) -> Result<Option<DirLock>, IdentityError> {
+    let path = dir.join(LOCK);
+    match File::open(&path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        file => try_lock(dir, file.map_err(io_at(&path))?).map(Some),
+    }
+}
+
+fn try_lock(dir: &Path, file: File) -> Result<DirLock, IdentityError> {
     match file.try_lock() {
         Ok(()) => Ok(DirLock { _file: file }),
         Err(std::fs::TryLockError::WouldBlock) => Err(IdentityError::Locked(dir.to_path_buf())),
-        Err(std::fs::TryLockError::Error(e)) => Err(io_at(&path)(e)),
+        Err(std::fs::TryLockError::Error(e)) => Err(io_at(&dir.join(LOCK))(e)),
     }
 }
 
@@ -101,7 +114,8 @@ pub fn check_not_kafkas(data_dir: &Path) -> Result<(), IdentityError> {
     if is_kafkas { Err(IdentityError::OfKafka(data_dir.to_path_buf())) } else { Ok(()) }
 }
 
-fn load(dir: &Path) -> Result<Option<DirIdentity>, IdentityError> {
+/// The identity of a directory; `None` if it was never formatted.
+pub fn load(dir: &Path) -> Result<Option<DirIdentity>, IdentityError> {
     let path = dir.join(FILE);
     let Some(bytes) = durable::read(dir, FILE).map_err(io_at(&path))? else { return Ok(None) };
     let found: DirIdentity = serde_json::from_slice(&bytes)

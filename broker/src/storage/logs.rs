@@ -8,14 +8,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use chronik_core::clock::Now;
+use chronik_core::controller::LogEnd;
 use chronik_core::expired::Expired;
-use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
+use chronik_core::ids::{
+    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, TopicId, TopicIdPartition, WalPosition,
+};
 use chronik_core::log::{Closed, LogError, PartitionLog, ProducerStateMap};
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_core::store::checkpoint::{Checkpoint, CheckpointError};
 use chronik_core::store::replay::{Replay, Replayed};
 use chronik_core::wal::format::EntryKind;
-use chronik_core::wal::recovery::Event;
+use chronik_core::wal::recovery::{Event, Recovered};
 use thiserror::Error;
 
 use super::cleaner::Cleaner;
@@ -61,17 +64,47 @@ pub enum OpenError {
 /// The result of recovery, before the log is opened for writing.
 pub struct Opened {
     pub wal: Recovering,
-    replayed: BTreeMap<TopicIdPartition, Replayed>,
-    /// Why partitions missing from `replayed` must be fenced: damage in the log may have hidden their records.
-    fence_unknown: Option<String>,
+    partitions: RecoveredPartitions,
 }
 
 /// Reads the checkpoint, and replays the write-ahead log from there.
 pub fn open(data_dir: &Path, options: WalOptions) -> Result<Opened, OpenError> {
-    let path = data_dir.join(CHECKPOINT_FILE);
     // Make sure that the rename of the newest checkpoint is durable before anything relies on it.
     wal::files::sync_dir(data_dir)
         .map_err(|source| OpenError::Io { path: data_dir.to_path_buf(), source })?;
+    let (wal, partitions) =
+        replay(data_dir, |from, sink| wal::recover(options, from, sink), |it| &it.recovered)?;
+    Ok(Opened { wal, partitions })
+}
+
+/// How far the logs of a stopped broker go. Writes nothing.
+pub fn inspect(
+    data_dir: &Path,
+    wal_dir: &Path,
+    wal_id: DiskUuid,
+) -> Result<Vec<(TopicIdPartition, LogEnd)>, OpenError> {
+    let (_, partitions) = replay(data_dir, |from, sink| wal::inspect(wal_dir, wal_id, from, sink), |it| it)?;
+    let end_of = |(id, found): (TopicIdPartition, Replayed)| {
+        let Replayed { log, segments, fenced, is_incomplete, .. } = found.with_other_replicas();
+        let lacks_bytes = Segments::new(partition_dir(data_dir, id), segments).check_lengths().is_err();
+        let is_damaged = is_incomplete || lacks_bytes || fenced.is_some();
+        let epoch = log.leader_epochs.epoch_for(log.log_end - 1);
+        (id, LogEnd { is_damaged, committed: log.high_watermark.max(log.log_start), epoch, end: log.log_end })
+    };
+    Ok(partitions.replayed.into_iter().map(end_of).collect())
+}
+
+fn partition_dir(data_dir: &Path, id: TopicIdPartition) -> PathBuf {
+    data_dir.join("topics").join(id.topic_id.to_string()).join(id.partition.to_string())
+}
+
+/// Replays what `read` finds in the write-ahead log after the checkpoint.
+fn replay<T>(
+    data_dir: &Path,
+    read: impl FnOnce(WalPosition, &mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
+    recovered: fn(&T) -> &Recovered,
+) -> Result<(T, RecoveredPartitions), OpenError> {
+    let path = data_dir.join(CHECKPOINT_FILE);
     let bytes = durable::read(data_dir, CHECKPOINT_FILE);
     let bytes = bytes.map_err(|source| OpenError::Io { path: path.clone(), source })?;
     let decoded = bytes.as_deref().map(Checkpoint::decode).transpose();
@@ -81,7 +114,7 @@ pub fn open(data_dir: &Path, options: WalOptions) -> Result<Opened, OpenError> {
     let position = checkpoint.position;
     let replay = Replay::new(checkpoint, PRODUCERS_MAX);
     let mut replay = replay.map_err(|source| OpenError::Checkpoint { path: path.clone(), source })?;
-    let recovering = wal::recover(options, position, &mut |event| match event {
+    let result = read(position, &mut |event| match event {
         Event::Group(group) => replay.group(&group, &mut |_: &[u8]| -> Option<Bytes> { None }),
         Event::Hole(hole) => {
             tracing::error!(
@@ -93,12 +126,12 @@ pub fn open(data_dir: &Path, options: WalOptions) -> Result<Opened, OpenError> {
             replay.hole(hole);
         }
     })?;
-    let begins = recovering.recovered.files.iter().filter(|f| f.end > f.base).map(|f| f.base.0).min();
+    let begins = recovered(&result).files.iter().filter(|f| f.end > f.base).map(|f| f.base.0).min();
     if let Some(begins) = begins.filter(|begins| !known && *begins > 0) {
         return Err(OpenError::CheckpointMissing { path, begins });
     }
     let (replayed, fence_unknown) = replay.finish();
-    Ok(Opened { wal: recovering, replayed, fence_unknown })
+    Ok((result, RecoveredPartitions { replayed, fence_unknown }))
 }
 
 /// See the module's documentation.
@@ -200,7 +233,7 @@ impl LogManager {
     }
 
     fn dir_of(&self, id: TopicIdPartition) -> PathBuf {
-        self.disk.data_dir.join("topics").join(id.topic_id.to_string()).join(id.partition.to_string())
+        partition_dir(&self.disk.data_dir, id)
     }
 
     fn has_replica(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
@@ -463,12 +496,13 @@ fn partition_ids(topic: &TopicImage) -> impl Iterator<Item = TopicIdPartition> {
 /// The recovered data of the partitions, without the write-ahead log itself.
 pub struct RecoveredPartitions {
     replayed: BTreeMap<TopicIdPartition, Replayed>,
+    /// Why partitions missing from `replayed` must be fenced: damage in the log may have hidden their records.
     fence_unknown: Option<String>,
 }
 
 impl Opened {
     pub fn split(self) -> (Recovering, RecoveredPartitions) {
-        (self.wal, RecoveredPartitions { replayed: self.replayed, fence_unknown: self.fence_unknown })
+        (self.wal, self.partitions)
     }
 }
 

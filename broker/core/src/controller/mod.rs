@@ -17,6 +17,7 @@ mod maintenance;
 mod placement;
 mod producer_ids;
 mod reassignments;
+mod recovery;
 mod replicas;
 mod requests;
 mod restart;
@@ -42,6 +43,7 @@ pub use lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};
 pub use maintenance::{MaintenanceRequest, Operation, Remaining, maintain, remaining};
 pub use producer_ids::{PRODUCER_ID_BLOCK, ProducerIdBlock, allocate_producer_ids};
 pub use reassignments::{Reassign, reassign};
+pub use recovery::{LogEnd, RecoveredPartition, Recovery, Survival, Survivors, recover};
 pub use requests::{BrokerAnswer, BrokerRequest, decide};
 pub use restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,

@@ -154,8 +154,8 @@ impl Segments {
         self.sealed = true;
     }
 
-    /// Checks that the files are at least as long as listed in the checkpoint, and removes files that are not in it.
-    pub fn check(&self) -> io::Result<()> {
+    /// Checks that the files are at least as long as listed in the checkpoint.
+    pub fn check_lengths(&self) -> io::Result<()> {
         for segment in self.segments.values() {
             let path = self.path_of(&segment.state);
             let len = std::fs::metadata(&path).map_err(|e| named(&path, e))?.len();
@@ -164,6 +164,12 @@ impl Segments {
                 return Err(named(&path, io::Error::other(why)));
             }
         }
+        Ok(())
+    }
+
+    /// Checks the lengths, and removes files that are not in the checkpoint.
+    pub fn check(&self) -> io::Result<()> {
+        self.check_lengths()?;
         if self.dir.is_dir() {
             let logs = self.segments.values().map(|s| self.path_of(&s.state));
             let known: HashSet<PathBuf> = logs.flat_map(files_of).collect();

@@ -167,15 +167,25 @@ pub fn recover(
     checkpoint: WalPosition,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovering, WalError> {
-    let dir = options.dir.clone();
-    let mut media = at(&dir, files::DirMedia::open(&dir))?;
-    at(&dir, media.sync())?;
-    let recovered = recovery::recover(&mut media, options.id, Some(checkpoint), PlantedBugs::default(), sink)
-        .map_err(|source| WalError::Recovery { dir, source })?;
-    if let Some((slot, place, e)) = &media.last_error {
-        tracing::error!(file = %files::path_of(&options.dir, *slot).display(), at = place, "cannot read the write-ahead log: {e}");
-    }
+    at(&options.dir, files::DirMedia::open(&options.dir).and_then(|media| media.sync()))?;
+    let recovered = inspect(&options.dir, options.id, checkpoint, sink)?;
     Ok(Recovering { options, checkpoint, recovered })
+}
+
+/// Like [`recover`], but only reads.
+pub fn inspect(
+    dir: &Path,
+    id: DiskUuid,
+    checkpoint: WalPosition,
+    sink: &mut dyn FnMut(Event<'_>),
+) -> Result<Recovered, WalError> {
+    let mut media = at(dir, files::DirMedia::open(dir))?;
+    let recovered = recovery::recover(&mut media, id, Some(checkpoint), PlantedBugs::default(), sink)
+        .map_err(|source| WalError::Recovery { dir: dir.to_path_buf(), source })?;
+    if let Some((slot, place, e)) = &media.last_error {
+        tracing::error!(file = %files::path_of(dir, *slot).display(), at = place, "cannot read the write-ahead log: {e}");
+    }
+    Ok(recovered)
 }
 
 impl Recovering {

@@ -1,0 +1,209 @@
+//! `chronik quorum`: shows what the disks of stopped brokers know, and recovers a cluster that has lost most of its voters.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use chronik_core::controller::{Recovery, Survival};
+use chronik_core::ids::{BrokerId, TopicIdPartition};
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::{Steady, Table, count, runtime};
+use crate::quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk};
+
+const HAVE_MAJORITY: &str =
+    "These disks are a majority of the voters: start their brokers. No recovery is needed.";
+
+#[derive(Args)]
+pub struct QuorumArgs {
+    #[command(subcommand)]
+    command: QuorumCommand,
+}
+
+#[derive(Subcommand)]
+enum QuorumCommand {
+    /// Show what the disks of stopped brokers know, and which is the newest; changes nothing
+    Inspect {
+        #[command(flatten)]
+        disks: DiskArgs,
+        /// Print a report as JSON, which stands for these disks on another machine
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show what is lost if the cluster goes on with these disks only; with --execute, make the first one the only voter
+    Recover {
+        #[command(flatten)]
+        disks: DiskArgs,
+        /// Brokers whose disks are lost for good; separate several with commas
+        #[arg(long, value_name = "ID", value_delimiter = ',')]
+        lost: Vec<i32>,
+        /// Write the recovery to the first disk
+        #[arg(long)]
+        execute: bool,
+    },
+}
+
+#[derive(Args)]
+struct DiskArgs {
+    /// Data directory of a stopped broker, or a file with the output of `chronik quorum inspect --json`
+    disk: PathBuf,
+    /// The same for the other surviving brokers
+    others: Vec<PathBuf>,
+    /// `chronik.metadata.dir` of the first disk [default: DISK/metadata]
+    #[arg(long, value_name = "DIR")]
+    metadata_dir: Option<PathBuf>,
+    /// `chronik.wal.dir` of the first disk [default: DISK/wal]
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
+}
+
+impl DiskArgs {
+    fn open(&self, data: &Path) -> Result<StoppedDisk> {
+        let dir = |given: &Option<PathBuf>, name| {
+            given.clone().filter(|_| data == self.disk).unwrap_or(data.join(name))
+        };
+        let (metadata, wal) = (dir(&self.metadata_dir, "metadata"), dir(&self.wal_dir, "wal"));
+        StoppedDisk::read(Dirs { data: data.to_path_buf(), metadata, wal })
+            .with_context(|| data.display().to_string())
+    }
+
+    fn read(&self, path: &Path) -> Result<Vec<DiskReport>> {
+        if path.is_dir() {
+            return Ok(vec![self.open(path)?.report]);
+        }
+        let file = std::fs::File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
+        serde_json::from_reader(std::io::BufReader::new(file))
+            .with_context(|| format!("{} is not a report of `chronik quorum inspect --json`", path.display()))
+    }
+
+    fn with_others(&self, mut reports: Vec<DiskReport>) -> Result<Vec<DiskReport>> {
+        for path in &self.others {
+            ensure!(*path != self.disk, "{} is named twice", path.display());
+            reports.extend(self.read(path)?);
+        }
+        Ok(reports)
+    }
+}
+
+pub fn run(args: QuorumArgs) -> Result<()> {
+    let mut out = Steady::new(std::io::stdout().lock());
+    match args.command {
+        QuorumCommand::Inspect { disks, json } => inspect(&disks, json, &mut out),
+        QuorumCommand::Recover { disks, lost, execute } => {
+            recover(&disks, &Vec::from_iter(lost.into_iter().map(BrokerId)), execute, &mut out)
+        }
+    }?;
+    Ok(out.finish()?)
+}
+
+fn inspect(args: &DiskArgs, json: bool, out: &mut impl Write) -> Result<()> {
+    let reports = args.with_others(args.read(&args.disk)?)?;
+    if json {
+        return Ok(writeln!(out, "{}", serde_json::to_string(&reports)?)?);
+    }
+    let row = |disk: &DiskReport| {
+        let last = format!("{} of term {}", disk.last_entry.index, disk.last_entry.leader_id.term);
+        [
+            json!(disk.broker_id),
+            json!(disk.cluster_id),
+            json!(disk.disk_uuid),
+            json!(disk.term),
+            json!(last),
+            json!(disk.voters()),
+            json!(disk.replicas.len()),
+        ]
+    };
+    Table::new(
+        ["BROKER", "CLUSTER", "DISK", "TERM", "LAST ENTRY", "VOTERS", "REPLICAS"],
+        reports.iter().map(row),
+    )
+    .print(out)?;
+    let disks = Disks::compare(&reports)?;
+    writeln!(
+        out,
+        "\nBroker {} has the newest metadata. Missing brokers: {}.",
+        disks.newest.broker_id,
+        missing(&disks)
+    )?;
+    let next = "These disks are no majority of the voters. If no other can be brought back, see `chronik quorum recover`.";
+    Ok(writeln!(out, "{}", if disks.have_majority() { HAVE_MAJORITY } else { next })?)
+}
+
+fn missing(disks: &Disks<'_>) -> String {
+    let missing = disks.newest.brokers.iter().filter(|id| !disks.all.contains_key(id));
+    let missing: Vec<String> = missing.map(BrokerId::to_string).collect();
+    if missing.is_empty() { "none".to_owned() } else { missing.join(",") }
+}
+
+fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Write) -> Result<()> {
+    ensure!(
+        args.disk.is_dir(),
+        "{} is no directory. Name the newest data directory first",
+        args.disk.display()
+    );
+    let disk = args.open(&args.disk)?;
+    let reports = args.with_others(vec![disk.report.clone()])?;
+    let disks = Disks::compare(&reports)?;
+    if disks.have_majority() {
+        return Ok(writeln!(out, "{HAVE_MAJORITY}")?);
+    }
+    let plan = RecoveryPlan::new(&disk, &disks, lost)?;
+    let DiskReport { broker_id, cluster_id, last_entry, .. } = &disk.report;
+    writeln!(out, "Broker {broker_id} becomes the only voter of cluster {cluster_id}.")?;
+    writeln!(out, "Brokers that are removed, and whose disks can never return: {}.", missing(&disks))?;
+    let (index, topics) = (last_entry.index, count(disk.image.topic_count(), "topic"));
+    writeln!(
+        out,
+        "The metadata is kept up to entry {index}, with {topics}. If the lost voters went on without"
+    )?;
+    writeln!(
+        out,
+        "these disks, their later changes and records are lost, too, and cannot be listed here.\n"
+    )?;
+    print_partitions(&plan.outcome, out)?;
+    if !execute {
+        return Ok(writeln!(
+            out,
+            "\nNothing was written. To accept this, repeat the command with --execute."
+        )?);
+    }
+    let backup = runtime()?.block_on(plan.execute())?;
+    writeln!(out, "\nRecovered. The metadata from before is in {}.", backup.display())?;
+    Ok(writeln!(
+        out,
+        "Start broker {broker_id}, then any other survivors, then the lost brokers with empty disks."
+    )?)
+}
+
+fn print_partitions(recovery: &Recovery, out: &mut impl Write) -> Result<()> {
+    let (mut rows, mut waiting) = (Vec::new(), 0);
+    for topic in recovery.image.topics() {
+        for (partition, p) in (0..).zip(&topic.partitions) {
+            let surviving = p.replicas.iter().filter(|id| recovery.image.broker(**id).is_some());
+            waiting += usize::from(surviving.count() < topic.min_in_sync(p));
+            let Some(found) = recovery.partitions.get(&TopicIdPartition { topic_id: topic.id, partition })
+            else {
+                continue;
+            };
+            let loss = match found.survival {
+                Survival::InSync => continue,
+                Survival::Behind => {
+                    format!("any records from offset {} on: no intact survivor was in sync", found.end)
+                }
+                Survival::Nothing => {
+                    "all records: no replica survives, and it begins again at offset 0".to_owned()
+                }
+            };
+            rows.push([json!(*topic.name), json!(partition), json!(found.eligible), json!(loss)]);
+        }
+    }
+    let all = recovery.partitions.len();
+    writeln!(out, "Partitions with a surviving replica that was in sync: {} of {all}.", all - rows.len())?;
+    writeln!(out, "Partitions below min.insync.replicas until brokers are replaced: {waiting}.")?;
+    if rows.is_empty() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    Table::new(["TOPIC", "PARTITION", "GOES ON AT", "LOST"], rows).print(out)
+}

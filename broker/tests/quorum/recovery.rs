@@ -1,0 +1,148 @@
+//! The way back after the majority of the voters was lost, as in docs/recovery.md.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use anyhow::{Result, ensure};
+use chronik_client::Move;
+
+use crate::common::cluster::{Cluster, eventually};
+use crate::logs::{now_ms, produce, read, topic};
+
+fn data(cluster: &Cluster, id: u16) -> String {
+    cluster.dir(id).join("data").display().to_string()
+}
+
+/// When each file below a directory was changed.
+fn times(dir: &Path) -> Result<BTreeMap<PathBuf, SystemTime>> {
+    let mut found = BTreeMap::from([(dir.to_path_buf(), dir.metadata()?.modified()?)]);
+    for entry in std::fs::read_dir(dir).into_iter().flatten() {
+        found.extend(times(&entry?.path())?);
+    }
+    Ok(found)
+}
+
+/// Waits until these replicas are in sync. Returns the leader epoch.
+async fn in_sync(cluster: &Cluster, name: &str, expected: &[i32]) -> Result<i32> {
+    eventually(async || {
+        let mut found = cluster.client().await?.topic(name).await?.partitions.remove(0);
+        found.isr.sort_unstable();
+        ensure!(found.isr == expected, "{name}: {found:?}");
+        Ok(found.leader_epoch)
+    })
+    .await
+}
+
+/// Creates a topic with one record on these brokers.
+async fn create(cluster: &Cluster, name: &str, replicas: &[i32]) -> Result<()> {
+    let mut client = cluster.client().await?;
+    topic(&mut client, name, &[]).await?;
+    client.reassign(&[Move { topic: name.into(), partition: 0, replicas: Some(replicas.into()) }]).await?;
+    in_sync(cluster, name, replicas).await?;
+    append(cluster, name, "first").await
+}
+
+async fn append(cluster: &Cluster, name: &str, value: &str) -> Result<()> {
+    let record = [(now_ms(), &b"k"[..], Some(value.as_bytes()))];
+    eventually(async || produce(&mut cluster.client().await?, name, &record).await).await.map(drop)
+}
+
+async fn has(cluster: &Cluster, name: &str, expected: &[&str]) -> Result<()> {
+    eventually(async || {
+        let records = read(&mut cluster.client().await?, name, 0).await?;
+        let mut values: Vec<_> = records.into_iter().filter_map(|record| record.value).collect();
+        // An append may have been repeated.
+        values.dedup();
+        ensure!(values == expected, "{name}: {values:?}");
+        Ok(())
+    })
+    .await
+}
+
+fn contains(text: Result<String>, words: &str) -> Result<()> {
+    let text = text?;
+    ensure!(text.contains(words), "no {words:?} in\n{text}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_three_goes_on_although_the_others_knew_more() -> Result<()> {
+    let mut cluster = Cluster::new(3, "")?;
+    cluster.voters(&[1, 2, 3]).await?;
+    create(&cluster, "single", &[2]).await?;
+    create(&cluster, "orders", &[1, 2, 3]).await?;
+    let recover = format!("quorum recover {} --lost 1,2", data(&cluster, 3));
+    let execute = format!("{recover} --execute");
+    contains(cluster.shell.refusal(&execute, b""), "is running")?;
+    cluster.kill(3);
+    let epoch = in_sync(&cluster, "orders", &[1, 2]).await?;
+    let producer = cluster.client().await?.init_producer_id().await?;
+    cluster.running.clear();
+
+    let (shell, before) = (&cluster.shell, times(&cluster.dir(3))?);
+    contains(shell.output(&format!("quorum inspect {}", data(&cluster, 3)), b""), "Missing brokers: 1,2")?;
+    contains(shell.output(&format!("{execute} {}", data(&cluster, 1)), b""), "No recovery is needed")?;
+    contains(shell.refusal(&execute.replace("1,2", "1"), b""), "nothing is known of broker 2")?;
+    contains(shell.output(&recover, b""), "single  0          3           all records")?;
+    ensure!(times(&cluster.dir(3))? == before, "something was written");
+
+    // An attempt that ends before the snapshot can be repeated, and a complete one is not.
+    let obstacle = cluster.dir(3).join("data/metadata/snapshot-obstacle.tmp");
+    std::fs::create_dir(&obstacle)?;
+    contains(shell.refusal(&execute, b""), "metadata snapshot")?;
+    std::fs::remove_dir(obstacle)?;
+    contains(shell.output(&execute, b""), "metadata-before-recovery")?;
+    contains(shell.output(&execute, b""), "No recovery is needed")?;
+
+    cluster.start(3)?;
+    ensure!(in_sync(&cluster, "orders", &[3]).await? > epoch);
+    ensure!(cluster.client().await?.init_producer_id().await?.id > producer.id);
+    for name in ["orders", "single"] {
+        append(&cluster, name, "second").await?;
+    }
+    has(&cluster, "single", &["second"]).await?;
+    for id in [1, 2] {
+        let refused = cluster.spawn(id)?.wait_for("/readyz", super::READY).err();
+        contains(Ok(format!("{refused:?}")), "must not be used again")?;
+        std::fs::remove_dir_all(data(&cluster, id))?;
+        cluster.start(id)?;
+    }
+    cluster.voters(&[1, 2, 3]).await?;
+    in_sync(&cluster, "orders", &[1, 2, 3]).await?;
+    cluster.kill(3);
+    has(&cluster, "orders", &["first", "second"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_of_five_go_on_with_the_records_of_both() -> Result<()> {
+    let mut cluster = Cluster::new(5, "")?;
+    cluster.voters(&[1, 2, 3, 4, 5]).await?;
+    create(&cluster, "both", &[2, 4]).await?;
+    create(&cluster, "behind", &[2, 3]).await?;
+    cluster.kill(2);
+    for (name, left) in [("both", 4), ("behind", 3)] {
+        in_sync(&cluster, name, &[left]).await?;
+        append(&cluster, name, "second").await?;
+    }
+    create(&cluster, "late", &[4]).await?;
+    cluster.running.clear();
+
+    let (shell, older, newer) = (&cluster.shell, data(&cluster, 2), data(&cluster, 4));
+    contains(
+        shell.refusal(&format!("quorum recover {older} {newer} --lost 1,3,5"), b""),
+        "disk of broker 4",
+    )?;
+    let report = cluster.dir(4).join("2.json");
+    std::fs::write(&report, shell.output(&format!("quorum inspect {older} --json"), b"")?)?;
+    let recover = format!("quorum recover {newer} {} --lost 1,3,5 --execute", report.display());
+    contains(shell.output(&recover, b""), "behind  0          2           any records from offset")?;
+    std::fs::remove_dir_all(data(&cluster, 3))?;
+    [4, 2, 3].into_iter().try_for_each(|id| cluster.start(id))?;
+    cluster.voters(&[2, 3, 4]).await?;
+    in_sync(&cluster, "both", &[2, 4]).await?;
+    in_sync(&cluster, "behind", &[2, 3]).await?;
+    has(&cluster, "both", &["first", "second"]).await?;
+    has(&cluster, "behind", &["first"]).await?;
+    has(&cluster, "late", &["first"]).await
+}
