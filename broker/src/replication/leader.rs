@@ -285,7 +285,9 @@ impl Replication {
             return Ok(None);
         }
         let batches = read.inspect_err(|why| {
-            tracing::warn!(partition = log.name(), "broker {} gets no records: {why}", follower.0);
+            if !matches!(why, ReadError::Repairing) {
+                tracing::warn!(partition = log.name(), "broker {} gets no records: {why}", follower.0);
+            }
         })?;
         Ok(log.found(to, batches))
     }

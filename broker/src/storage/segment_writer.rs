@@ -436,11 +436,11 @@ fn state_of(partition: &Partition) -> PartitionState {
     let end = producers.end_offset();
     // Without the lock, since there may be many.
     let producers = producers.encode();
-    let (segments, cleaned_to) = {
+    // Under both locks: a repair replaces segments together with their aborted transactions.
+    let (segments, cleaned_to, state) = {
         let on_disk = partition.on_disk();
-        (on_disk.segments.states(), on_disk.cleaned_to)
+        (on_disk.segments.states(), on_disk.cleaned_to, partition.state())
     };
-    let state = partition.state();
     let fenced = match state.closed() {
         // Unless this checkpoint completes its replacement.
         Some(Closed::Fenced(why)) if !state.log.is_truncating() => Some(why.clone()),
