@@ -112,7 +112,9 @@ pub(super) fn completed(
     let min_in_sync = topic.min_in_sync(&next);
     let is_available = p.isr.len() >= topic.min_in_sync(p);
     let needed = in_sync_before.min(target.len()).max(if is_available { min_in_sync } else { 0 });
-    let has_records = !next.isr.is_empty() || !next.elr.is_empty();
+    // Eligible replicas have all committed records, too. Without them, one more lost disk might lose those.
+    let copies = |p: &PartitionImage| p.isr.len() + p.elr.len();
+    let has_records = copies(&next) >= copies(p).min(min_in_sync).max(1);
     if !p.adding().all(|id| p.isr.contains(&id)) || next.isr.len() < needed || !has_records {
         return None;
     }
@@ -183,6 +185,16 @@ mod tests {
             assert!(partition(&moving).has_in_sync(min as i32), "it is available during the copy");
             assert_eq!(shown(&settled(&in_sync(&moving, isr))), expected);
         }
+    }
+
+    #[test]
+    fn an_eligible_replica_stays_until_another_one_has_its_records() {
+        let image = in_sync(&in_sync(&replicated(&brokers(3), "t", &[1, 2, 3], 2), &[1, 3]), &[1]);
+        let waiting = settled(&reassigned(&image, &[1, 2]));
+        assert_eq!(shown(&waiting), "on 123 moving, in sync 1, led by 1");
+        assert_eq!(shown(&settled(&in_sync(&waiting, &[1, 2]))), "on 12, in sync 12, led by 1");
+        assert_eq!(shown(&reassigned(&image, &[1, 3])), "on 13, in sync 1, led by 1");
+        assert_eq!(shown(&reassigned(&image, &[1])), "on 1, in sync 1, led by 1");
     }
 
     #[test]

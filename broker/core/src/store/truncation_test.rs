@@ -151,6 +151,22 @@ fn a_log_begins_anew_where_its_leader_begins() {
     assert_eq!((log.log_start(), ends(&log)), (20, (22, Some(1), 20)));
 }
 
+#[test]
+fn a_replica_that_is_discarded_during_a_truncation_keeps_nothing() {
+    let mut disk = Disk::with(3);
+    disk.write(EntryKind::Truncate, (4, 4), 1, &[]);
+    disk.replica.copied(4).unwrap();
+    disk.replica.discard(LeaderEpoch(2)).unwrap();
+    disk.replica.checkpointed(disk.checkpoint().truncated_at);
+    assert_eq!(disk.write(EntryKind::Truncate, (0, 0), 2, &[]), Effect::Truncated);
+    let state = disk.checkpoint();
+    assert_eq!(ends(&disk.restarted(&state)), (0, None, 0));
+    disk.replica.checkpointed(state.truncated_at);
+    disk.replica.follow(LeaderEpoch(3)).unwrap();
+    disk.replicate(&batch(0, 1));
+    assert_eq!(ends(&disk.restarted(&state)), (2, Some(1), 0), "it is back, without its old entries");
+}
+
 /// A marker may be in a segment before it is committed.
 #[test]
 fn a_restart_decides_on_no_transaction_that_may_be_taken_back() {
