@@ -65,6 +65,12 @@ pub struct Bugs {
     pub decided_on_old_metadata: bool,
     /// A marker is given up when its partition's leader changes.
     pub marker_given_up: bool,
+    /// A broker that has lost its disk votes in the metadata quorum under its old identity.
+    pub wiped_voter_votes: bool,
+    /// A request with the number of an earlier disruption lease is accepted.
+    pub stale_lease_accepted: bool,
+    /// A snapshot of the metadata that took long to write replaces a newer one from the leader.
+    pub old_snapshot_replaces_newer: bool,
 }
 
 /// A planted bug, and the scenario that detects it.
@@ -80,8 +86,8 @@ const fn planted(name: &'static str, scenario: Scenario, bugs: Bugs) -> Planted 
 }
 
 /// The planted bugs.
-pub const PLANTED: [Planted; 30] = {
-    use Scenario::{Coordinators, Replicas, Storage, Transactions};
+pub const PLANTED: [Planted; 33] = {
+    use Scenario::{Coordinators, Maintenance, Replicas, Storage, Transactions};
     const NONE: Bugs = Bugs {
         ack_before_flush: false,
         parse_stale_groups: false,
@@ -113,6 +119,9 @@ pub const PLANTED: [Planted; 30] = {
         stale_incarnation_in_sync: false,
         decided_on_old_metadata: false,
         marker_given_up: false,
+        wiped_voter_votes: false,
+        stale_lease_accepted: false,
+        old_snapshot_replaces_newer: false,
     };
     [
         planted("ack-before-flush", Storage, Bugs { ack_before_flush: true, ..NONE }),
@@ -145,6 +154,9 @@ pub const PLANTED: [Planted; 30] = {
         planted("stale-incarnation-in-sync", Replicas, Bugs { stale_incarnation_in_sync: true, ..NONE }),
         planted("decided-on-old-metadata", Replicas, Bugs { decided_on_old_metadata: true, ..NONE }),
         planted("marker-given-up", Transactions, Bugs { marker_given_up: true, ..NONE }),
+        planted("wiped-voter-votes", Maintenance, Bugs { wiped_voter_votes: true, ..NONE }),
+        planted("stale-lease-accepted", Maintenance, Bugs { stale_lease_accepted: true, ..NONE }),
+        planted("old-snapshot-kept", Maintenance, Bugs { old_snapshot_replaces_newer: true, ..NONE }),
     ]
 };
 

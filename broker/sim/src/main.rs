@@ -15,7 +15,7 @@ use clap::Parser;
 /// Simulates Chronik's storage, coordinators and replication over faulty disks.
 #[derive(Parser)]
 struct Args {
-    /// Run only this scenario: storage, coordinators, replicas or transactions.
+    /// Run only this scenario: storage, coordinators, replicas, transactions or maintenance.
     #[arg(long, value_parser = Scenario::ALL.map(Scenario::name))]
     scenario: Option<String>,
     /// The number of seeds to run for each scenario. Without --scenario, fewer of several brokers, which take longer.

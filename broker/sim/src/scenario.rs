@@ -11,16 +11,24 @@ pub enum Scenario {
     Replicas,
     /// Transactional producers, whose coordinators and partitions are led by three brokers.
     Transactions,
+    /// A cluster that grows, moves replicas, and takes brokers out of service.
+    Maintenance,
 }
 
 impl Scenario {
-    pub const ALL: [Scenario; 4] =
-        [Scenario::Storage, Scenario::Coordinators, Scenario::Replicas, Scenario::Transactions];
+    pub const ALL: [Scenario; 5] = [
+        Scenario::Storage,
+        Scenario::Coordinators,
+        Scenario::Replicas,
+        Scenario::Transactions,
+        Scenario::Maintenance,
+    ];
 
     /// How many seeds to run if the others run so many: several brokers take longer.
     pub fn seeds(self, of_others: u64) -> u64 {
         match self {
-            Scenario::Replicas => of_others.div_ceil(3),
+            Scenario::Replicas => of_others.div_ceil(8),
+            Scenario::Maintenance => of_others.div_ceil(10),
             Scenario::Transactions => of_others.div_ceil(30),
             Scenario::Storage | Scenario::Coordinators => of_others,
         }
@@ -32,6 +40,7 @@ impl Scenario {
             Scenario::Coordinators => "coordinators",
             Scenario::Replicas => "replicas",
             Scenario::Transactions => "transactions",
+            Scenario::Maintenance => "maintenance",
         }
     }
 

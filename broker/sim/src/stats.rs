@@ -89,12 +89,16 @@ kinds! {
         BrokerSuspected,
         /// The active controller died.
         ControllerCrashed,
+        /// It had just committed an entry, which only a bare majority had.
+        CrashAfterCommit,
         /// Another broker became the active controller while the last one was running.
         ControllerDeposed,
         /// A new controller did not have the last entries of the metadata log. They were not committed.
         LogTailDropped,
         /// It had them, and committed them.
         LogTailKept,
+        /// A request of an operator or of the administrator arrived long after later ones.
+        OperatorRequestLate,
     }
 }
 
@@ -219,6 +223,29 @@ kinds! {
         TruncationInterrupted,
         /// A follower skipped records that were deleted before it had them.
         DeletedBeforeReplicated,
+        /// A partition went from one replica to three.
+        GrownFromOneReplica,
+        ShrunkToOneReplica,
+        ReassignmentCompleted,
+        ReassignmentCancelled,
+        /// A reassignment got another target.
+        ReassignmentRedirected,
+        /// A broker removed a replica that had moved away.
+        ReplicaDiscarded,
+        /// The replica came back before that was complete.
+        ReplicaBackWhileDiscarded,
+        BrokerDrained,
+        BrokerDecommissioned,
+        LeaseExpired,
+        /// An operator learned that its lease had ended.
+        StaleLeaseRefused,
+        VotersAdded,
+        VoterReplaced,
+        VotersRemoved,
+        /// A broker got a snapshot of the metadata from the leader.
+        SnapshotInstalled,
+        /// It was writing an older one meanwhile, which it dropped.
+        SnapshotOvertaken,
     }
 }
 

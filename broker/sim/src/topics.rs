@@ -48,6 +48,7 @@ pub fn image(partitions: i32) -> Result<Arc<MetadataImage>, Violation> {
         replicas: vec![BrokerId(1)],
         isr: vec![BrokerId(1)],
         elr: Vec::new(),
+        reassignment: None,
         leader: BrokerId(1),
         leader_epoch: LeaderEpoch(0),
         partition_epoch: PartitionEpoch(0),
@@ -60,8 +61,10 @@ pub fn image(partitions: i32) -> Result<Arc<MetadataImage>, Violation> {
 #[derive(Clone, Copy, Debug)]
 pub struct Topic {
     pub kind: Kind,
-    /// Whether other brokers have replicas.
+    /// Whether a controller decides where its replicas are.
     pub is_replicated: bool,
+    /// Whether this broker has the only one when it opens its log.
+    pub opens_alone: bool,
     /// Whether `cleanup.policy` contains `compact`. Records have keys then.
     pub compact: bool,
     /// Whether `cleanup.policy` contains `delete`.
@@ -91,6 +94,7 @@ impl Topic {
         Topic {
             kind: Kind::Clients,
             is_replicated: false,
+            opens_alone: true,
             compact,
             delete,
             retention: Retention { max_age_ms, max_bytes },

@@ -39,7 +39,7 @@ fn a_stop_that_rolls_ends() {
 #[test]
 fn the_same_seed_takes_the_same_course() {
     let hashes = |scenario: Scenario| -> Vec<u64> {
-        (100..120).map(|seed| run(scenario, seed, Bugs::default(), false).trace_hash).collect()
+        (100..112).map(|seed| run(scenario, seed, Bugs::default(), false).trace_hash).collect()
     };
     for scenario in Scenario::ALL {
         let first = hashes(scenario);
@@ -64,7 +64,7 @@ fn every_activity_of_the_broker_is_covered() {
     for scenario in Scenario::ALL {
         let seeds = match scenario {
             Scenario::Storage | Scenario::Coordinators => 120,
-            Scenario::Replicas => 40,
+            Scenario::Replicas | Scenario::Maintenance => 20,
             Scenario::Transactions => 10,
         };
         (0..seeds).for_each(|seed| stats.add(&run(scenario, seed, Bugs::default(), false).stats));

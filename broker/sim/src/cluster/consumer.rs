@@ -3,7 +3,7 @@
 use chronik_core::ids::Offset;
 use chronik_core::log::ReadUpTo;
 
-use super::{BROKERS, Cluster, Event, observer};
+use super::{Cluster, Event, observer};
 use crate::invariants::Violation;
 use crate::shell::replicated;
 use crate::stats::Activity;
@@ -20,7 +20,7 @@ impl Cluster {
     pub fn consume(&mut self) -> Result<(), Violation> {
         let delay_us = self.rng.between(300, 3000);
         self.after(delay_us, Event::Consume);
-        let (broker, position) = (self.rng.index(BROKERS), self.consumer.position);
+        let (broker, position) = (self.rng.index(self.nodes.len()), self.consumer.position);
         let read = self.on_broker(broker, |broker, env| {
             let Some(partition) = broker.partitions.get(&replicated()) else { return Ok(None) };
             let log = &partition.replica.log;

@@ -2,15 +2,19 @@
 //! They are made one at a time, each on metadata that has everything before it. Between a decision and its entry in the log,
 //! another controller may be elected, and one that was deposed goes on until it hears of that.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use chronik_core::controller::{BrokerAnswer, BrokerRequest, ControllerError, Heartbeat, Sessions, decide};
+use chronik_core::controller::{
+    BrokerAnswer, BrokerRequest, ControllerError, Heartbeat, LeaseTimer, MaintenanceRequest, Reassign,
+    Sessions, VoterChange, choose_voters, decide, reassign,
+};
 use chronik_core::ids::TopicId;
 use chronik_core::metadata::{Applied, Changes, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 
 use super::network::Message;
-use super::{BROKERS, Cluster, Event, number};
+use super::quorum::{Author, Entry};
+use super::{Cluster, Event, number};
 use crate::invariants::Violation;
 use crate::stats::Fault;
 
@@ -20,11 +24,26 @@ const SESSION_MS: i64 = 6000;
 const LEASE_US: u64 = 2400;
 const ANNOUNCE_US: u64 = 800;
 
-/// A broker's request.
-struct Asked {
-    from: usize,
-    attempt: u64,
-    request: BrokerRequest,
+#[derive(Clone, Copy)]
+pub enum Asker {
+    Broker {
+        from: usize,
+        attempt: u64,
+    },
+    Administrator,
+    /// An operator, for the operation with this number.
+    Operation(u64),
+}
+
+pub enum Request {
+    Broker(BrokerRequest),
+    Reassign(Reassign),
+    ChangeVoter(VoterChange),
+}
+
+pub struct Asked {
+    pub asker: Asker,
+    pub request: Request,
 }
 
 /// A decision whose records are not committed yet.
@@ -40,8 +59,11 @@ struct Decision {
 pub struct Office {
     term: u64,
     sessions: Sessions,
+    lease: LeaseTimer,
+    /// When each member of the quorum was last fit to vote.
+    pub fit_us: BTreeMap<u64, u64>,
     /// Everything that was committed before this term is applied.
-    is_ready: bool,
+    pub is_ready: bool,
     waiting: VecDeque<Asked>,
     decision: Option<Decision>,
     decisions: u64,
@@ -66,14 +88,19 @@ fn not_controller() -> ControllerError {
 
 impl Cluster {
     /// The voters look whether there is a controller.
-    pub fn watch_controller(&mut self) {
+    pub fn watch_controller(&mut self) -> Result<(), Violation> {
         let delay_us = self.rng.between(1000, 1600);
         self.after(delay_us, Event::Elect);
         let last = self.quorum.leader;
         let is_needed = last.is_none_or(|last| !self.reaches_majority(last));
         let is_due = is_needed || self.has_faults() && self.rng.percent(5);
-        let able: Vec<usize> = (0..BROKERS).filter(|n| is_due && self.reaches_majority(*n)).collect();
-        let Some(elected) = self.rng.pick(&able).copied() else { return };
+        let mut able: Vec<usize> =
+            (0..self.nodes.len()).filter(|n| is_due && self.can_be_elected(*n)).collect();
+        // The worst choice that the votes allow.
+        let least = able.iter().map(|n| self.nodes[*n].stored.end).min();
+        able.retain(|n| Some(self.nodes[*n].stored.end) == least);
+        let Some(elected) = self.rng.pick(&able).copied() else { return Ok(()) };
+        self.check_elected(elected)?;
         if last.is_some() {
             self.stats.fault(Fault::ControllerDeposed);
         }
@@ -88,11 +115,21 @@ impl Cluster {
         };
         let decision = decision.filter(|decision| decision.offset.is_none());
         let sessions = Sessions::new(SESSION_MS, now_us as i64);
-        let office =
-            Office { term, sessions, is_ready: false, waiting, decision, decisions, seen_us: now_us };
+        let office = Office {
+            term,
+            sessions,
+            lease: LeaseTimer::default(),
+            fit_us: BTreeMap::new(),
+            is_ready: false,
+            waiting,
+            decision,
+            decisions,
+            seen_us: now_us,
+        };
         self.nodes[elected].office = Some(office);
         self.nodes[elected].controller = Some((term, elected));
         self.announce();
+        Ok(())
     }
 
     /// The leader of the quorum says that it is alive, and what is committed.
@@ -104,23 +141,25 @@ impl Cluster {
             office.seen_us = self.now_us;
         }
         let (term, offset) = (self.quorum.term, self.quorum.offset());
-        for other in (0..BROKERS).filter(|other| *other != leader) {
-            self.send(leader, other, Message::Committed { term, offset });
+        let purged = self.nodes[leader].stored.purged;
+        for other in (0..self.nodes.len()).filter(|other| *other != leader) {
+            self.send(leader, other, Message::Committed { term, purged, offset });
         }
     }
 
     pub fn announce_again(&mut self) -> Result<(), Violation> {
         self.announce();
         self.after(ANNOUNCE_US, Event::Announce);
-        (0..BROKERS).for_each(|broker| self.look_for_silent(broker));
-        (0..BROKERS).try_for_each(|broker| self.do_duties(broker))
+        self.adjust_voters();
+        (0..self.nodes.len()).for_each(|broker| self.look_for_silent(broker));
+        (0..self.nodes.len()).try_for_each(|broker| self.do_duties(broker))
     }
 
     /// After the death of a process, its port refuses connections.
     fn look_for_silent(&mut self, at: usize) {
         let (image, now_ms) = (self.quorum.image(self.nodes[at].offset).clone(), self.now_us as i64);
         let refuses: Vec<bool> =
-            (0..BROKERS).map(|n| !self.nodes[n].is_up && self.links.connect(at, n)).collect();
+            (0..self.nodes.len()).map(|n| !self.nodes[n].is_up && self.links.connect(at, n)).collect();
         if let Some(office) = &mut self.nodes[at].office {
             for id in office.sessions.silent(&image, now_ms) {
                 office.sessions.asked(id, refuses[number(id)], now_ms);
@@ -134,26 +173,26 @@ impl Cluster {
         office.is_some_and(|office| self.now_us <= office.seen_us + LEASE_US)
     }
 
-    pub fn asked(
-        &mut self,
-        at: usize,
-        from: usize,
-        attempt: u64,
-        request: BrokerRequest,
-    ) -> Result<(), Violation> {
+    pub fn asked(&mut self, at: usize, asked: Asked) -> Result<(), Violation> {
         if !self.leads(at) {
-            self.answer(at, from, attempt, Err(not_controller()));
+            self.answer(at, asked.asker, Err(not_controller()));
             return Ok(());
         }
         if let Some(office) = &mut self.nodes[at].office {
-            office.waiting.push_back(Asked { from, attempt, request });
+            office.waiting.push_back(asked);
         }
         self.do_duties(at)
     }
 
-    fn answer(&mut self, at: usize, to: usize, attempt: u64, answer: Result<BrokerAnswer, ControllerError>) {
+    fn answer(&mut self, at: usize, to: Asker, answer: Result<BrokerAnswer, ControllerError>) {
         let offset = self.nodes[at].offset;
-        self.send(at, to, Message::Decided { attempt, answer, offset });
+        match to {
+            Asker::Broker { from, attempt } => {
+                self.send(at, from, Message::Decided { attempt, answer, offset })
+            }
+            Asker::Operation(number) if !self.is_lost() => self.operation_answered(number, answer),
+            _ => {}
+        }
     }
 
     pub fn heartbeat(&mut self, at: usize, from: usize, heartbeat: Heartbeat) -> Result<(), Violation> {
@@ -181,25 +220,26 @@ impl Cluster {
             let (mut records, answer) = if !office.is_ready && !bugs.decided_on_old_metadata {
                 (Vec::new(), None)
             } else if let Some(asked) = office.waiting.pop_front() {
-                let mut fresh = TopicId::default;
                 let must_wait = match &asked.request {
-                    BrokerRequest::CatchUp => !is_confirmed,
-                    BrokerRequest::Register(new) => {
+                    Request::Broker(BrokerRequest::CatchUp) => !is_confirmed,
+                    Request::Broker(BrokerRequest::Register(new)) => {
                         office.sessions.in_doubt(&image, new.broker_id, self.now_us as i64).is_some()
                     }
                     _ => false,
                 };
                 let decided = match must_wait {
                     true => Err(not_controller()),
-                    false => decide(&image, &asked.request, &mut fresh),
+                    false => self.decide(at, &image, &asked.request),
                 };
                 match decided {
                     Ok((records, answer)) if !records.is_empty() => (records, Some((asked, answer))),
                     other => {
-                        self.answer(at, asked.from, asked.attempt, other.map(|(_, answer)| answer));
+                        self.answer(at, asked.asker, other.map(|(_, answer)| answer));
                         continue;
                     }
                 }
+            } else if let Some(expired) = office.lease.expire(&image, self.now_us as i64) {
+                (vec![expired], None)
             } else {
                 let due = office.sessions.next(&image, self.now_us as i64);
                 let due = due.map_err(|e| Violation::new("the_controller_can_decide", e.to_string()))?;
@@ -208,6 +248,7 @@ impl Cluster {
                 }
                 (due, None)
             };
+            let Some(office) = &mut self.nodes[at].office else { return Ok(()) };
             if !records.is_empty() {
                 records.insert(0, MetadataRecord::DecidedIn { term: office.term });
             }
@@ -226,6 +267,29 @@ impl Cluster {
         Ok(())
     }
 
+    fn decide(
+        &self,
+        at: usize,
+        image: &MetadataImage,
+        request: &Request,
+    ) -> Result<(Vec<MetadataRecord>, BrokerAnswer), ControllerError> {
+        match request {
+            Request::Broker(BrokerRequest::Maintain(request)) if self.settings.bugs.stale_lease_accepted => {
+                let lease = image.lease().map_or(request.lease, |current| current.number);
+                let request = BrokerRequest::Maintain(MaintenanceRequest { lease, ..request.clone() });
+                decide(image, &request, &mut TopicId::default)
+            }
+            Request::Broker(request) => decide(image, request, &mut TopicId::default),
+            Request::Reassign(request) => {
+                Ok((reassign(image, std::slice::from_ref(request), true).0, BrokerAnswer::Done))
+            }
+            Request::ChangeVoter(change) => {
+                let brokers = Some(choose_voters(&self.members(at), *change)?);
+                Ok((vec![MetadataRecord::Voters { brokers }], BrokerAnswer::Done))
+            }
+        }
+    }
+
     /// A decision gets into the log, if the broker leads the quorum, in whichever term.
     pub fn write(&mut self, at: usize, number: u64) {
         let Some(office) = &mut self.nodes[at].office else { return };
@@ -237,8 +301,21 @@ impl Cluster {
             decision.offset = Some(u64::MAX);
             return;
         }
-        let offset = self.quorum.write(decision.records.clone());
-        decision.offset = Some(offset);
+        let author = match decision.answer.as_ref().map(|(asked, _)| asked.asker) {
+            None => Author::Controller,
+            Some(Asker::Broker { .. }) => Author::Broker,
+            Some(Asker::Administrator) => Author::Administrator,
+            Some(Asker::Operation(number)) => Author::Operation(number),
+        };
+        decision.offset = Some(self.quorum.next_offset());
+        let records = decision.records.clone();
+        self.append(Entry { author, records, voters: None });
+    }
+
+    /// The leader appends an entry, and begins to replicate it.
+    pub fn append(&mut self, entry: Entry) {
+        let offset = self.quorum.next_offset();
+        self.quorum.write(entry);
         let delay_us = self.rng.between(50, 600);
         self.after(delay_us, Event::Commit { term: self.quorum.term, offset });
     }
@@ -249,10 +326,17 @@ impl Cluster {
             self.after(300, Event::Commit { term, offset });
             return Ok(());
         }
+        self.store_on_majority(leader, offset);
         let before = self.quorum.offset();
         self.quorum.commit(offset, &mut self.stats)?;
         (before..offset).try_for_each(|before| self.check_decision(before))?;
         self.learn(leader, offset)?;
+        // This is the worst moment to lose a disk.
+        let is_due = self.has_faults() && self.rng.percent(5) && self.rng.percent(self.disk_loss_percent);
+        if is_due && self.nodes[leader].is_up && self.can_lose_its_disk(leader) {
+            self.stats.fault(Fault::CrashAfterCommit);
+            self.crash(leader);
+        }
         self.announce();
         let applied = self.quorum.applied(offset).cloned();
         let Some(office) = &mut self.nodes[leader].office else { return Ok(()) };
@@ -266,9 +350,9 @@ impl Cluster {
                 }
                 Some(Applied::Contradictory(why)) => {
                     let e = ControllerError::new(ResponseError::UnknownServerError, why);
-                    self.answer(leader, asked.from, asked.attempt, Err(e));
+                    self.answer(leader, asked.asker, Err(e));
                 }
-                _ => self.answer(leader, asked.from, asked.attempt, Ok(answer)),
+                _ => self.answer(leader, asked.asker, Ok(answer)),
             }
         }
         self.do_duties(leader)

@@ -1,22 +1,27 @@
-//! Three brokers with replicated partitions, the metadata quorum that they form, producers and a consumer. Brokers crash, disks
+//! Brokers with replicated partitions, the metadata quorum that they form, producers and a consumer. Brokers crash, disks
 //! are slow, lose what was not flushed, or are lost, and the network loses, delays and reorders messages, or is cut. After a
-//! while, everything is repaired, and the brokers must agree. With [`transactions`], none may stay open.
+//! while, everything is repaired, and the brokers must agree. With [`transactions`], none may stay open. With [`operators`],
+//! the cluster also grows, replicas move, and brokers are taken out of service.
 
 mod consumer;
 mod controller;
+mod disruptions;
 mod network;
 mod node;
 mod observer;
+mod operators;
 mod producer;
 mod quorum;
+mod snapshots;
 mod transactions;
+mod voters;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use chronik_core::controller::{BrokerAnswer, ControllerError};
 use chronik_core::ids::{BrokerId, Offset, TopicIdPartition};
 use chronik_core::log::{ReadUpTo, Until};
-use chronik_core::metadata::PartitionImage;
 
 use crate::actors::Actors;
 use crate::bugs::Bugs;
@@ -29,14 +34,15 @@ use crate::stats::{Activity, Fault, Stats};
 use crate::topics::{Catalog, Kind, Topic};
 use crate::world::{Report, settings};
 use consumer::Consumer;
+use controller::{Asked, Asker};
 use network::{Letter, Links, Message, PRODUCERS};
 use node::{Node, Seen};
 use observer::Observer;
+use operators::{OPERATORS, Operators};
 use producer::Producer;
 use quorum::Quorum;
 use transactions::Response;
 
-const BROKERS: usize = 3;
 /// How long brokers crash and messages are lost.
 const FAULTS_US: u64 = 150_000;
 /// How long it may take after that until all brokers have the same log.
@@ -96,6 +102,16 @@ enum Event {
     /// A disk becomes slow, or all are as usual.
     Disks,
     DeleteRecords,
+    /// A broker has written its snapshot of the metadata up to this offset.
+    Snapshot {
+        broker: usize,
+        incarnation: u64,
+        offset: u64,
+    },
+    Operate(usize),
+    Administer,
+    /// The request of an operator or of the administrator reaches the controller.
+    Requested(Asked),
 }
 
 struct Cluster {
@@ -105,7 +121,15 @@ struct Cluster {
     nodes: Vec<Node>,
     quorum: Quorum,
     links: Links,
+    /// How long a process runs at most, while there are faults.
+    life_max_us: u64,
+    /// How many crashes lose the disk, of those that may.
+    disk_loss_percent: u64,
+    operators: Operators,
+    lease_renewed_us: u64,
     producers: Vec<Producer>,
+    /// They begin no batches meanwhile, so that old reports of followers stay as good as new ones.
+    idle_us: Range<u64>,
     consumer: Consumer,
     /// Transactional producers, their environment, and the record of what all brokers have done.
     actors: Actors,
@@ -127,7 +151,7 @@ pub fn run(scenario: Scenario, seed: u64, bugs: Bugs, trace: bool) -> Report {
             return Report { stats: Stats::default(), trace_hash: 0, violation: Some(violation) };
         }
     };
-    let violation = cluster.run_events().err();
+    let violation = cluster.run_events(scenario).err();
     let mut stats = cluster.stats;
     let mut trace_hash = cluster.rng.next();
     for env in cluster.nodes.iter().map(|node| &node.env).chain([&cluster.clients]) {
@@ -138,7 +162,7 @@ pub fn run(scenario: Scenario, seed: u64, bugs: Bugs, trace: bool) -> Report {
     Report { stats, trace_hash, violation }
 }
 
-/// A topic with a replica on each broker.
+/// A topic with a replica on each broker that founds the cluster.
 fn replicated_topic(kind: Kind, rng: &mut Rng) -> Topic {
     Topic { is_replicated: true, ..Topic::kept(kind, rng) }
 }
@@ -160,7 +184,17 @@ impl Cluster {
             true => transactions::catalog(&mut rng),
             false => Catalog::from([(replicated(), replicated_topic(Kind::Clients, &mut rng))]),
         };
-        let nodes = (0..BROKERS).map(|n| Node::new(n, Env::new(Rng::new(rng.next()), trace))).collect();
+        let (mut founders, mut brokers, mut life_max_us) = (3, 3, 60_000);
+        let disk_loss_percent = if is_transactional { 8 } else { [8, 50, 100][rng.index(3)] };
+        let mut operators = Operators::default();
+        if scenario == Scenario::Maintenance {
+            founders = if rng.percent(50) { 1 } else { 3 };
+            brokers = if rng.percent(80) { 4 } else { 5 };
+            life_max_us = rng.between(50_000, 200_000);
+            operators.may_leave_one_replica = rng.percent(40);
+        }
+        let nodes =
+            (0..brokers).map(|n| Node::new(n, n < founders, Env::new(Rng::new(rng.next()), trace))).collect();
         let producers = if is_transactional { 0 } else { rng.between(1, 4) as i64 };
         let producers = (0..producers).map(|n| Producer::new(n + 1, &mut rng)).collect();
         let mut clients = Env::new(Rng::new(rng.next()), trace);
@@ -168,12 +202,18 @@ impl Cluster {
             true => transactions::producers(&mut clients, &catalog),
             false => Actors::default(),
         };
+        let idle_from_us = rng.between(30_000, FAULTS_US);
         Ok(Cluster {
             settings,
             nodes,
-            quorum: Quorum::found(&catalog)?,
+            quorum: Quorum::found(&catalog, founders)?,
+            life_max_us,
+            disk_loss_percent,
+            operators,
+            lease_renewed_us: 0,
             links: Links::default(),
             producers,
+            idle_us: idle_from_us..idle_from_us + 35_000,
             consumer: Consumer::default(),
             actors,
             clients,
@@ -202,9 +242,10 @@ impl Cluster {
         self.now_us < FAULTS_US
     }
 
-    fn run_events(&mut self) -> Result<(), Violation> {
-        for broker in 0..BROKERS {
-            self.after(0, Event::Start(broker));
+    fn run_events(&mut self, scenario: Scenario) -> Result<(), Violation> {
+        for broker in 0..self.nodes.len() {
+            let delay_us = if self.votes(broker) { 0 } else { self.rng.between(2000, 25_000) };
+            self.after(delay_us, Event::Start(broker));
             self.nodes[broker].env.after(700, env::Event::WriteBack);
         }
         for producer in 0..self.producers.len() {
@@ -218,9 +259,13 @@ impl Cluster {
         if !self.producers.is_empty() {
             self.after(20_000, Event::DeleteRecords);
         }
+        if scenario == Scenario::Maintenance {
+            self.after(10_000, Event::Administer);
+            (0..OPERATORS).for_each(|operator| self.after(15_000, Event::Operate(operator)));
+        }
         while let Some(((at_us, _), _)) = self.agenda.first_key_value() {
             let at_us = *at_us;
-            let all = self.nodes.iter().map(|node| &node.env).chain([&self.clients]).enumerate();
+            let all = self.nodes.iter().map(|node| &node.env).enumerate().chain([(PRODUCERS, &self.clients)]);
             let due = all.filter_map(|(n, env)| Some((env.next_at_us()?, n)));
             match due.min().filter(|(env_at_us, _)| *env_at_us <= at_us) {
                 Some((_, PRODUCERS)) => self.handle_of_clients()?,
@@ -241,31 +286,50 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether everything is acknowledged, and every broker has all of it.
+    /// Whether everything is acknowledged, every replica has all of it, and no operation is unfinished.
     fn agree(&self) -> bool {
         self.producers.iter().all(|producer| producer.batch.is_none())
             && self.catalog.keys().all(|tp| self.agree_about(*tp))
             && self.open_transactions().is_empty()
+            && self.is_settled()
+    }
+
+    fn is_settled(&self) -> bool {
+        self.voters_are_settled() && self.left_over().is_none() && self.quorum.newest().lease().is_none()
     }
 
     fn agree_about(&self, tp: TopicIdPartition) -> bool {
-        let replica =
-            |node: &Node| Some(node.broker.as_ref()?.partitions.get(&tp)?.replica.log.high_watermark());
+        let image = self.quorum.newest();
+        let Some((_, partition)) = partition_in(image, tp) else { return false };
         let leader = self.nodes.iter().find_map(|node| {
             let broker = node.broker.as_ref().filter(|broker| broker.led_epoch(tp).is_some())?;
             Some(broker.partitions.get(&tp)?.replica.log.log_end())
         });
         let is_consumed = tp != replicated() || Some(self.consumer.position) == leader;
-        let is_in_sync = |(_, partition): (_, &PartitionImage)| partition.isr.len() == BROKERS;
+        let has_its_share = |(n, node): (usize, &Node)| {
+            let here = node.broker.as_ref().and_then(|broker| broker.partitions.get(&tp));
+            here.is_some_and(|here| match partition.replicas.contains(&id(n)) {
+                true => Some(here.replica.log.high_watermark()) == leader,
+                false => here.replica.log.log_end() == 0,
+            })
+        };
+        let stays_in_sync =
+            |id: &BrokerId| partition.isr.contains(id) && !image.maintenance(*id).decommissioning;
         leader.is_some()
             && is_consumed
-            && partition_in(self.quorum.newest(), tp).is_some_and(is_in_sync)
-            && self.nodes.iter().all(|node| replica(node) == leader)
+            && partition.reassignment.is_none()
+            && partition.replicas.iter().all(stays_in_sync)
+            && self.nodes.iter().enumerate().all(has_its_share)
     }
 
     /// What is still not as it should be, long after all faults.
     fn disagreement(&self) -> Violation {
         match self.catalog.keys().find(|tp| !self.agree_about(**tp)) {
+            None if !self.is_settled() => {
+                let (voters, lease) = (&self.quorum.voters, self.quorum.newest().lease());
+                let what = format!("voters {voters:x?}, lease {lease:?}, left over {:?}", self.left_over());
+                Violation::new("invariant_15_after_repairs_all_operations_end", what)
+            }
             None => Violation::new("no_transaction_hangs", self.open_transactions().join(", ")),
             Some(tp) => {
                 let partition = partition_in(self.quorum.newest(), *tp).map(|(_, partition)| partition);
@@ -278,7 +342,8 @@ impl Cluster {
     /// At the end, all logs are the same.
     fn compare(&mut self) -> Result<(), Violation> {
         for tp in self.partitions() {
-            for broker in 0..BROKERS {
+            let replicas = partition_in(self.quorum.newest(), tp).map(|(_, p)| p.replicas.clone());
+            for broker in replicas.into_iter().flatten().map(number) {
                 let log = self.read(broker, tp, ReadUpTo::HighWatermark)?;
                 self.observers.entry(tp).or_default().has_all(&mut self.stats, &log)?;
             }
@@ -375,14 +440,17 @@ impl Cluster {
     }
 
     fn observe_replica(&mut self, broker: usize, tp: TopicIdPartition) -> Result<(), Violation> {
-        let Some(running) = &self.nodes[broker].broker else { return Ok(()) };
-        let (led, in_sync) = (running.led_epoch(tp), running.known_in_sync(tp));
+        let Node { broker: Some(running), seen, .. } = &mut self.nodes[broker] else { return Ok(()) };
         let Some(partition) = running.partitions.get(&tp) else { return Ok(()) };
-        let high_watermark = partition.replica.log.high_watermark();
-        let now =
-            Seen { high_watermark, led: led.or(self.nodes[broker].seen.get(&tp).and_then(|seen| seen.led)) };
-        let before = self.nodes[broker].seen.insert(tp, now).unwrap_or_default();
-        Observer::moved(&mut self.stats, before.high_watermark, high_watermark, led.map(|_| in_sync))?;
+        let (led, log) = (running.led_epoch(tp), &partition.replica.log);
+        let high_watermark = log.high_watermark();
+        let now = Seen { high_watermark, led: led.or(seen.get(&tp).and_then(|seen| seen.led)) };
+        let before = seen.insert(tp, now).unwrap_or_default();
+        if log.is_incomplete() && log.log_end() == 0 {
+            // The replica has moved away, and begins anew if it comes back.
+            return Ok(());
+        }
+        Observer::moved(&mut self.stats, before.high_watermark, high_watermark, led.and(running.known(tp)))?;
         if high_watermark > before.high_watermark {
             let log = self.on_broker(broker, |broker, env| {
                 let log_start = broker.partitions.get(&tp).map_or(0, |p| p.replica.log.log_start());
@@ -445,7 +513,10 @@ impl Cluster {
 
     fn handle(&mut self, event: Event) -> Result<(), Violation> {
         match event {
-            Event::Start(broker) => self.start(broker),
+            Event::Start(broker) => {
+                self.restore(broker)?;
+                self.start(broker);
+            }
             Event::Crash { broker, incarnation } if self.is_running(broker, incarnation) => {
                 self.begin_crash(broker);
             }
@@ -469,7 +540,7 @@ impl Cluster {
                 self.write(at, number);
             }
             Event::Commit { term, offset } => self.commit(term, offset)?,
-            Event::Elect => self.watch_controller(),
+            Event::Elect => self.watch_controller()?,
             Event::Announce => self.announce_again()?,
             Event::Send { producer, attempt } => self.produce(producer, attempt),
             Event::Acknowledged { producer, batch } => {
@@ -481,7 +552,7 @@ impl Cluster {
             Event::Links => {
                 self.links.repair();
                 if self.has_faults() && self.rng.percent(60) {
-                    self.links.cut(&mut self.rng, &mut self.stats);
+                    self.links.cut(self.nodes.len(), &mut self.rng, &mut self.stats);
                 }
                 let delay_us = self.rng.between(2000, 20_000);
                 self.after(delay_us, Event::Links);
@@ -489,7 +560,7 @@ impl Cluster {
             Event::Disks => {
                 self.nodes.iter_mut().for_each(|node| node.env.slowness = 1);
                 if self.has_faults() && self.rng.percent(40) {
-                    let broker = self.rng.index(BROKERS);
+                    let broker = self.rng.index(self.nodes.len());
                     self.nodes[broker].env.slowness = 20;
                     self.stats.fault(Fault::SlowDisk);
                 }
@@ -497,6 +568,13 @@ impl Cluster {
                 self.after(delay_us, Event::Disks);
             }
             Event::DeleteRecords => self.delete_records()?,
+            Event::Snapshot { broker, incarnation, offset } if self.is_running(broker, incarnation) => {
+                self.nodes[broker].writes_snapshot = false;
+                self.snapshot_written(broker, offset);
+            }
+            Event::Operate(operator) => self.operate(operator)?,
+            Event::Administer if self.has_faults() => self.administer(),
+            Event::Requested(asked) => self.quorum.leader.map_or(Ok(()), |at| self.asked(at, asked))?,
             _ => {}
         }
         Ok(())
@@ -504,8 +582,14 @@ impl Cluster {
 
     fn deliver(&mut self, Letter { from, to, message, .. }: Letter) -> Result<(), Violation> {
         match message {
-            Message::Committed { term, offset } => self.heard(to, from, term, offset),
-            Message::Ask { attempt, request } => self.asked(to, from, attempt, request),
+            Message::Committed { term, purged, offset } => {
+                self.store(to, offset, purged);
+                self.heard(to, from, term, offset)
+            }
+            Message::Ask { attempt, request } => {
+                let request = controller::Request::Broker(request);
+                self.asked(to, Asked { asker: Asker::Broker { from, attempt }, request })
+            }
             Message::Decided { attempt, answer, offset } => self.answered(to, attempt, answer, offset),
             Message::Heartbeat(heartbeat) => self.heartbeat(to, from, heartbeat),
             Message::HeartbeatAnswer(answer) => {
@@ -560,8 +644,11 @@ impl Cluster {
         }
         let (batch, bytes) = match &producer.batch {
             Some((batch, _, bytes)) => {
-                producer.target = self.rng.index(BROKERS);
+                producer.target = self.rng.index(self.nodes.len());
                 (*batch, bytes.clone())
+            }
+            None if self.idle_us.contains(&self.now_us) => {
+                return self.after(self.idle_us.end - self.now_us, Event::Send { producer: number, attempt });
             }
             None if has_faults => {
                 self.batches += 1;
@@ -586,7 +673,9 @@ impl Cluster {
         self.after(delay_us, Event::DeleteRecords);
         let leads =
             |n: &usize| self.nodes[*n].broker.as_ref().is_some_and(|b| b.led_epoch(replicated()).is_some());
-        let Some(leader) = (0..BROKERS).find(leads).filter(|_| self.has_faults()) else { return Ok(()) };
+        let Some(leader) = (0..self.nodes.len()).find(leads).filter(|_| self.has_faults()) else {
+            return Ok(());
+        };
         let up_to = self.nodes[leader].seen.get(&replicated()).map_or(0, |seen| seen.high_watermark);
         let observer = self.observers.entry(replicated()).or_default();
         let up_to = self.rng.between(observer.deleted.min(up_to) as u64, up_to as u64) as Offset;

@@ -8,20 +8,22 @@ use chronik_core::ids::{BrokerEpoch, TopicIdPartition};
 use chronik_core::log::Until;
 use chronik_core::replication::{Answer, Fetch};
 
-use super::{BROKERS, Cluster, Event};
+use super::{Cluster, Event};
 use crate::env::Request;
 use crate::rng::Rng;
 use crate::shell::PeerMessage;
 use crate::stats::{Fault, Stats};
 
 /// In the place of a broker's number, for links. These are never cut.
-pub const PRODUCERS: usize = BROKERS;
+pub const PRODUCERS: usize = usize::MAX;
 
 #[derive(Clone, Debug)]
 pub enum Message {
     /// The leader of the quorum is alive, and everything up to this offset is committed.
     Committed {
         term: u64,
+        /// It has only a snapshot of the entries up to here.
+        purged: u64,
         offset: u64,
     },
     /// A broker asks the active controller.
@@ -83,9 +85,9 @@ impl Links {
         self.cut.clear();
     }
 
-    pub fn cut(&mut self, rng: &mut Rng, stats: &mut Stats) {
-        let from = rng.index(BROKERS);
-        let to = (from + 1 + rng.index(BROKERS - 1)) % BROKERS;
+    pub fn cut(&mut self, brokers: usize, rng: &mut Rng, stats: &mut Stats) {
+        let from = rng.index(brokers);
+        let to = (from + 1 + rng.index(brokers - 1)) % brokers;
         match rng.below(3) {
             0 => {
                 self.cut.insert((from, to));
@@ -96,7 +98,7 @@ impl Links {
                 stats.fault(Fault::LinkCutBothWays);
             }
             _ => {
-                let others = (0..BROKERS).filter(|other| *other != from);
+                let others = (0..brokers).filter(|other| *other != from);
                 self.cut.extend(others.flat_map(|other| [(from, other), (other, from)]));
                 stats.fault(Fault::BrokerCutOff);
             }
@@ -105,12 +107,6 @@ impl Links {
 }
 
 impl Cluster {
-    /// Whether a broker could lead the quorum, or be elected.
-    pub fn reaches_majority(&self, broker: usize) -> bool {
-        let reached = (0..BROKERS).filter(|n| self.nodes[*n].is_up && self.links.connect(broker, *n));
-        self.nodes[broker].is_up && reached.count() > BROKERS / 2
-    }
-
     pub fn is_lost(&mut self) -> bool {
         let is_lost = self.has_faults() && self.rng.percent(3);
         if is_lost {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronik_core::controller::{
     BrokerAnswer, BrokerRequest, ControllerError, Heartbeat, HeartbeatAnswer, Join, Phase,
 };
-use chronik_core::ids::{BrokerEpoch, LeaderEpoch, Offset, TopicIdPartition};
+use chronik_core::ids::{BrokerEpoch, DiskUuid, LeaderEpoch, Offset, TopicIdPartition};
 use chronik_core::log::ReadUpTo;
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Changes, MetadataImage};
@@ -13,9 +13,13 @@ use chronik_core::replication::IsrProposal;
 use kafka_protocol::error::ResponseError;
 
 use super::controller::Office;
+use super::disruptions::copies;
 use super::network::Message;
+use super::observer::MIN_IN_SYNC;
 use super::quorum::{disk_uuid, registration};
-use super::{BROKERS, Cluster, Event, FAULTS_US, id, number};
+use super::snapshots::StoredMetadata;
+use super::voters::member_id;
+use super::{Cluster, Event, FAULTS_US, id, number};
 use crate::disk::Disk;
 use crate::env::{self, Env, Halt};
 use crate::history::History;
@@ -39,6 +43,10 @@ pub struct Node {
     pub incarnation: u64,
     /// How many disks it has lost.
     disks_lost: u64,
+    /// The id of its disk in the quorum, once that has joined.
+    pub member: Option<u64>,
+    pub stored: StoredMetadata,
+    pub writes_snapshot: bool,
     /// Up to where it has applied the metadata.
     pub offset: u64,
     /// The term and the number of the active controller, as far as it knows.
@@ -63,13 +71,16 @@ pub struct Seen {
 }
 
 impl Node {
-    pub fn new(broker: usize, mut env: Env) -> Node {
+    pub fn new(broker: usize, is_founder: bool, mut env: Env) -> Node {
         env.name = format!("broker {}: ", id(broker));
         Node {
             env,
             is_up: false,
             incarnation: 0,
             disks_lost: 0,
+            member: is_founder.then(|| member_id(broker, 0)),
+            stored: StoredMetadata::default(),
+            writes_snapshot: false,
             offset: 0,
             controller: None,
             office: None,
@@ -84,11 +95,15 @@ impl Node {
 }
 
 impl Cluster {
+    pub fn disk_of(&self, broker: usize) -> DiskUuid {
+        disk_uuid(broker, self.nodes[broker].disks_lost)
+    }
+
     /// The process starts. It needs the metadata before it opens its logs.
     pub fn start(&mut self, broker: usize) {
         let node = &mut self.nodes[broker];
         node.incarnation += 1;
-        (node.is_up, node.phase) = (true, Phase::Serving);
+        (node.is_up, node.phase, node.writes_snapshot) = (true, Phase::Serving, false);
         let incarnation = node.incarnation;
         node.env.now_us = self.now_us;
         node.env.note("start", &[broker as u64, incarnation]);
@@ -106,7 +121,7 @@ impl Cluster {
         self.after(0, Event::Tick { broker, incarnation });
         let lasts_us = match self.rng.percent(30) {
             true => self.rng.between(0, 5000),
-            false => self.rng.between(5000, 60_000),
+            false => self.rng.between(5000, self.life_max_us),
         };
         match self.rng.percent(20) {
             true => self.after(lasts_us, Event::Stop { broker, incarnation }),
@@ -166,7 +181,11 @@ impl Cluster {
         };
         let Some(Asking { proposal, .. }) = node.asking.take() else { return Ok(()) };
         match (answer, proposal) {
-            (Ok(BrokerAnswer::Joined { .. }), _) => self.ask(broker, BrokerRequest::CatchUp, None),
+            (Ok(BrokerAnswer::Joined { generation, .. }), _) => {
+                let member = *node.member.get_or_insert(member_id(broker, generation));
+                self.quorum.members.insert(member, self.disk_of(broker));
+                self.ask(broker, BrokerRequest::CatchUp, None);
+            }
             (Ok(BrokerAnswer::Done), _) => return self.open(broker),
             (Ok(BrokerAnswer::Registered(epoch)), _) => node.epoch = Some(epoch),
             (Ok(BrokerAnswer::Isrs(results)), Some((tp, proposal))) if results.iter().any(Result::is_err) => {
@@ -192,7 +211,12 @@ impl Cluster {
             let operations = env.rng.below(25);
             env.disk.crash_after(operations);
         }
-        match Broker::start(env, &self.settings, incarnation, &self.catalog) {
+        let mut catalog = self.catalog.clone();
+        for (tp, topic) in &mut catalog {
+            let partition = partition_in(self.quorum.image(node.offset), *tp);
+            topic.opens_alone = partition.is_some_and(|(_, p)| p.replicas == [id(broker)]);
+        }
+        match Broker::start(env, &self.settings, incarnation, &catalog) {
             Ok(mut started) => {
                 if let Some(state) = started.fenced.values().next() {
                     let why = state.fenced.clone().unwrap_or_default();
@@ -218,8 +242,7 @@ impl Cluster {
             let log = self.read(broker, tp, ReadUpTo::DurableEnd)?;
             self.observers.entry(tp).or_default().found(&mut self.stats, &log)?;
         }
-        let registration =
-            registration(broker, incarnation, disk_uuid(broker, self.nodes[broker].disks_lost));
+        let registration = registration(broker, incarnation, self.disk_of(broker));
         self.ask(broker, BrokerRequest::Register(registration), None);
         Ok(())
     }
@@ -227,6 +250,7 @@ impl Cluster {
     /// What a broker does regularly.
     pub fn tick(&mut self, broker: usize) -> Result<(), Violation> {
         self.ask_again(broker);
+        self.begin_snapshot(broker);
         let node = &self.nodes[broker];
         if let (Some(broker_epoch), Some((_, controller))) = (node.epoch, node.controller) {
             let (metadata_offset, phase) = (node.offset, node.phase);
@@ -308,14 +332,15 @@ impl Cluster {
     /// Applies the metadata up to here, entry by entry, or at once as from a snapshot.
     pub fn learn(&mut self, broker: usize, offset: u64) -> Result<(), Violation> {
         let known = self.nodes[broker].offset;
-        let from = if self.rng.percent(10) { offset } else { known + 1 };
+        let purged = self.nodes[broker].stored.purged;
+        let from = if self.rng.percent(10) { offset } else { purged.max(known + 1) };
         for next in from.max(known + 1)..=offset {
             if !self.nodes[broker].is_up {
                 break;
             }
             let image = self.quorum.image(next).clone();
             self.nodes[broker].offset = next;
-            let changes = match next == known + 1 || from == known + 1 {
+            let changes = match next == known + 1 || next > from {
                 true => self.quorum.changes(next).cloned().unwrap_or_default(),
                 false => Changes::between(self.quorum.image(known), &image),
             };
@@ -343,25 +368,30 @@ impl Cluster {
         let power = self.rng.percent(60);
         self.stats.fault(if power { Fault::PowerLoss } else { Fault::Kill });
         self.end(broker, power);
-        if self.has_faults() && self.rng.percent(8) && self.can_lose_a_disk() {
+        if self.has_faults() && self.rng.percent(self.disk_loss_percent) && self.can_lose_its_disk(broker) {
             let node = &mut self.nodes[broker];
             (node.env.disk, node.env.history) = (Disk::default(), History::default());
             (node.disks_lost, node.offset) = (node.disks_lost + 1, 0);
+            node.stored = StoredMetadata::default();
+            node.member.take_if(|_| !self.settings.bugs.wiped_voter_votes);
             node.env.note("disk lost", &[broker as u64]);
             self.stats.fault(Fault::DiskLost);
         }
     }
 
-    /// Nobody can keep records whose last disk is lost. So all replicas must be in sync, on the disks that they have.
-    fn can_lose_a_disk(&self) -> bool {
+    /// Nobody can keep records whose last disk is lost. So there must be two copies, now and after any reassignment, and no
+    /// other loss that the controller does not know of.
+    pub fn can_lose_its_disk(&self, broker: usize) -> bool {
         let image = self.quorum.newest();
-        let has_its_disk = |n: usize| {
-            let disk = disk_uuid(n, self.nodes[n].disks_lost);
-            image.broker(id(n)).is_some_and(|known| known.disk_uuid == disk)
+        let survives = |tp: &TopicIdPartition| {
+            partition_in(image, *tp).is_some_and(|(_, p)| copies(p).min(p.original().len()) >= MIN_IN_SYNC)
         };
-        let is_in_sync =
-            |tp: &TopicIdPartition| partition_in(image, *tp).is_some_and(|(_, p)| p.isr.len() == BROKERS);
-        self.catalog.keys().all(is_in_sync) && (0..BROKERS).all(has_its_disk)
+        let has_its_disk =
+            |n: usize| image.broker(id(n)).is_some_and(|known| known.disk_uuid == self.disk_of(n));
+        !self.operators.may_leave_one_replica
+            && self.catalog.keys().all(survives)
+            && (0..self.nodes.len()).all(has_its_disk)
+            && self.quorum_survives(broker)
     }
 
     /// The process ends. With `power`, so does the machine.
@@ -382,9 +412,10 @@ impl Cluster {
         (node.office, node.controller, node.asking) = (None, None, None);
         // It knows again what it has in its log, but not how much of that was committed.
         node.offset = self.rng.between(node.offset.saturating_sub(5), node.offset);
-        let away_us = match self.rng.percent(50) {
-            true => self.rng.between(100, 2000),
-            false => self.rng.between(2000, 20_000),
+        let away_us = match self.rng.below(10) {
+            0..3 => self.rng.between(50, 300),
+            3..5 => self.rng.between(300, 2000),
+            _ => self.rng.between(2000, 20_000),
         };
         self.after(away_us, Event::Start(broker));
     }
@@ -406,6 +437,7 @@ impl Cluster {
         for (tp, observer) in &mut self.observers {
             observer.decided(&mut self.stats, *tp, &old, &new)?;
         }
+        self.check_disruption(&old, &new)?;
         self.check_in_sync()
     }
 

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use chronik_core::log::{ReadRequest, ReadUpTo};
-use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::image::NO_LEADER;
+use chronik_core::metadata::{MetadataImage, PartitionImage};
 use chronik_core::record_batch::{Batches, Crc};
 
 use crate::env::{Env, Halt};
@@ -26,6 +26,11 @@ const ONCE: &str = "invariant_9_idempotent_batches_are_stored_once";
 
 /// `min.insync.replicas`
 pub const MIN_IN_SYNC: usize = 2;
+
+/// A partition with fewer replicas needs only those. Replicas that are being added do not count.
+pub fn min_in_sync(partition: &PartitionImage) -> usize {
+    MIN_IN_SYNC.min(partition.original().len())
+}
 
 /// A batch in the log of a broker. Producers use a new timestamp for each batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,20 +178,20 @@ impl Observer {
         }
     }
 
-    /// The high watermark of a broker may have moved. A leader knows how many replicas are `in_sync`.
+    /// The high watermark of a broker may have moved. If it leads, `led` is what it knows of the partition.
     pub fn moved(
         stats: &mut Stats,
         before: Offset,
         high_watermark: Offset,
-        in_sync: Option<usize>,
+        led: Option<&PartitionImage>,
     ) -> Result<(), Violation> {
         stats.checked(FORWARD);
-        let what = || format!("from {before} to {high_watermark}, {in_sync:?} in sync");
+        let what = || format!("from {before} to {high_watermark}, leading {led:?}");
         if high_watermark < before {
             return Err(Violation::new(FORWARD, what()));
         }
         stats.checked(ENOUGH);
-        match high_watermark > before && in_sync.is_some_and(|in_sync| in_sync < MIN_IN_SYNC) {
+        match high_watermark > before && led.is_some_and(|p| p.isr.len() < min_in_sync(p)) {
             true => Err(Violation::new(ENOUGH, what())),
             false => Ok(()),
         }

@@ -1,8 +1,11 @@
 //! The metadata quorum, by Raft's contract: a term has at most one leader; what is committed stays, in the same order for
-//! everybody; and of what is not, a new leader keeps as much as it happens to have.
+//! everybody; and of what is not, a new leader keeps as much as it happens to have. Who can commit and
+//! be elected is in [`super::voters`].
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use chronik_core::controller::{
@@ -13,8 +16,9 @@ use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Applied, Changes, LocalConfig, MetadataImage, MetadataRecord};
 
+use super::id;
 use super::observer::MIN_IN_SYNC;
-use super::{BROKERS, id};
+use super::voters::member_id;
 use crate::invariants::Violation;
 use crate::rng::Rng;
 use crate::stats::{Activity, Fault, Stats};
@@ -29,9 +33,30 @@ struct Committed {
     applied: Applied,
 }
 
+/// Who has asked for an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Author {
+    Controller,
+    Broker,
+    Administrator,
+    Operation(u64),
+}
+
+#[derive(Debug)]
+pub struct Entry {
+    pub author: Author,
+    pub records: Vec<MetadataRecord>,
+    /// The voters from here on, if they change.
+    pub voters: Option<BTreeSet<u64>>,
+}
+
 pub struct Quorum {
+    /// The disks that have ever joined, by their ids.
+    pub members: BTreeMap<u64, DiskUuid>,
+    /// As of the last committed entry.
+    pub voters: BTreeSet<u64>,
     /// All entries, each with the term in which it was written. The first one has offset 1.
-    log: Vec<(u64, Vec<MetadataRecord>)>,
+    log: Vec<(u64, Entry)>,
     /// By offset. The first one is the founded cluster.
     committed: Vec<Committed>,
     pub term: u64,
@@ -39,7 +64,11 @@ pub struct Quorum {
     pub leader: Option<usize>,
 }
 
-fn unsound(why: impl Display) -> Violation {
+fn unreadable(why: impl Display) -> Violation {
+    Violation::new("the_metadata_can_be_read", why.to_string())
+}
+
+pub fn unsound(why: impl Display) -> Violation {
     Violation::new("the_simulator_is_sound", why.to_string())
 }
 
@@ -64,7 +93,7 @@ pub fn disk_uuid(broker: usize, lost: u64) -> DiskUuid {
 }
 
 /// A cluster of brokers with these topics. Their partitions begin with different leaders.
-fn founded(catalog: &Catalog) -> Result<MetadataImage, Violation> {
+fn founded(catalog: &Catalog, brokers: usize) -> Result<MetadataImage, Violation> {
     let after = |image: &MetadataImage, records: &[MetadataRecord]| {
         image.after_batch(records, 0, 0).map(|(image, ..)| image).map_err(unsound)
     };
@@ -72,7 +101,7 @@ fn founded(catalog: &Catalog) -> Result<MetadataImage, Violation> {
     let founding = [cluster, MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }];
     let local = LocalConfig { broker_id: id(0), ..LocalConfig::default() };
     let mut image = after(&MetadataImage::empty(Arc::new(local)), &founding)?;
-    for broker in 0..BROKERS {
+    for broker in 0..brokers {
         let request = BrokerRequest::Register(registration(broker, 0, disk_uuid(broker, 0)));
         let (records, _) = decide(&image, &request, &mut TopicId::default).map_err(unsound)?;
         image = after(&image, &records)?;
@@ -82,7 +111,7 @@ fn founded(catalog: &Catalog) -> Result<MetadataImage, Violation> {
     for name in [DATA_TOPIC, OFFSETS_TOPIC, TRANSACTIONS_TOPIC] {
         let topic_id = partition_of(name, 0).topic_id;
         let partitions = catalog.keys().filter(|tp| tp.topic_id == topic_id).map(|tp| tp.partition);
-        let replicas = |first: i32| (0..BROKERS).map(|n| id((n + first as usize) % BROKERS)).collect();
+        let replicas = |first: i32| (0..brokers).map(|n| id((n + first as usize) % brokers)).collect();
         let assignments: Vec<_> = partitions.map(|index| (index, replicas(index))).collect();
         if assignments.is_empty() {
             continue;
@@ -102,10 +131,12 @@ fn founded(catalog: &Catalog) -> Result<MetadataImage, Violation> {
 }
 
 impl Quorum {
-    pub fn found(catalog: &Catalog) -> Result<Quorum, Violation> {
-        let (image, changes) = (Arc::new(founded(catalog)?), Changes::default());
+    pub fn found(catalog: &Catalog, brokers: usize) -> Result<Quorum, Violation> {
+        let (image, changes) = (Arc::new(founded(catalog, brokers)?), Changes::default());
         let committed = vec![Committed { image, changes, applied: Applied::Whole }];
-        Ok(Quorum { log: Vec::new(), committed, term: 0, leader: None })
+        let members = BTreeMap::from_iter((0..brokers).map(|n| (member_id(n, 0), disk_uuid(n, 0))));
+        let voters = members.keys().copied().collect();
+        Ok(Quorum { members, voters, log: Vec::new(), committed, term: 0, leader: None })
     }
 
     /// The offset of the last committed entry.
@@ -130,6 +161,30 @@ impl Quorum {
         self.committed.get(offset as usize).map(|committed| &committed.changes)
     }
 
+    pub fn entry(&self, offset: u64) -> Option<&Entry> {
+        self.log.get(offset.checked_sub(1)? as usize).map(|(_, entry)| entry)
+    }
+
+    /// The voters, and the next ones during a change.
+    pub fn voter_sets(&self) -> impl Iterator<Item = &BTreeSet<u64>> {
+        let uncommitted = self.log[self.offset() as usize..].iter();
+        uncommitted.filter_map(|(_, entry)| entry.voters.as_ref()).chain([&self.voters])
+    }
+
+    /// The metadata from the records of a snapshot, and these committed entries.
+    pub fn restored(
+        &self,
+        snapshot: u64,
+        mut entries: RangeInclusive<u64>,
+    ) -> Result<MetadataImage, Violation> {
+        let image = self.image(snapshot);
+        let read = MetadataImage::from_records(image.local().clone(), snapshot, &image.to_records());
+        entries.try_fold(read.map_err(unreadable)?, |image, offset| {
+            let (term, entry) = &self.log[offset as usize - 1];
+            Ok(image.after_batch(&entry.records, *term, offset).map_err(unreadable)?.0)
+        })
+    }
+
     /// For the trace: a committed entry, and what has become of it.
     pub fn describe(&self, offset: u64) -> String {
         let entry = offset.checked_sub(1).and_then(|at| self.log.get(at as usize));
@@ -150,20 +205,30 @@ impl Quorum {
         (self.term, self.leader) = (self.term + 1, Some(leader));
     }
 
-    /// The leader appends an entry. Returns its offset.
-    pub fn write(&mut self, records: Vec<MetadataRecord>) -> u64 {
-        self.log.push((self.term, records));
-        self.log.len() as u64
+    pub fn next_offset(&self) -> u64 {
+        self.log.len() as u64 + 1
+    }
+
+    /// The leader appends an entry.
+    pub fn write(&mut self, entry: Entry) {
+        self.log.push((self.term, entry));
     }
 
     /// A majority has an entry of the current term, and with it everything before.
     pub fn commit(&mut self, offset: u64, stats: &mut Stats) -> Result<(), Violation> {
         while self.offset() < offset {
             let next = self.committed.len();
-            let Some((term, records)) = self.log.get(next - 1) else { break };
-            let after = self.newest().after_batch(records, *term, next as u64);
-            let (image, changes, applied) =
-                after.map_err(|e| Violation::new("the_metadata_can_be_read", e.to_string()))?;
+            let Some((term, entry)) = self.log.get(next - 1) else { break };
+            let after = self.newest().after_batch(&entry.records, *term, next as u64);
+            let (image, changes, applied) = after.map_err(unreadable)?;
+            if let Some(voters) = &entry.voters {
+                stats.activity(match voters.len().cmp(&self.voters.len()) {
+                    Ordering::Greater => Activity::VotersAdded,
+                    Ordering::Equal => Activity::VoterReplaced,
+                    Ordering::Less => Activity::VotersRemoved,
+                });
+                self.voters.clone_from(voters);
+            }
             if applied == Applied::Overtaken {
                 stats.activity(Activity::DecisionOvertaken);
             }

@@ -3,7 +3,7 @@
 use chronik_core::ids::TopicIdPartition;
 use chronik_core::metadata::image::{NO_LEADER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
-use super::{BROKERS, Cluster, number, observer, replicated_topic};
+use super::{Cluster, number, observer, replicated_topic};
 use crate::actors::{Actors, COORDINATORS};
 use crate::env::{self, Env, Outcome, Request};
 use crate::history::Stored;
@@ -77,7 +77,7 @@ impl Cluster {
         let is_wrong = self.rng.percent(10);
         match partition_in(self.quorum.newest(), tp).map(|(_, partition)| partition.leader) {
             Some(leader) if leader != NO_LEADER && !is_wrong => number(leader),
-            _ => self.rng.index(BROKERS),
+            _ => self.rng.index(self.nodes.len()),
         }
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
     /// At the end, consumers get the same of each transaction from every broker: all or nothing.
     pub fn compare_transactions(&mut self) -> Result<(), Violation> {
         invariants::transactions_are_there(&mut self.clients)?;
-        for broker in 0..BROKERS {
+        for broker in 0..self.nodes.len() {
             for tp in self.partitions() {
                 self.on_broker(broker, |broker, env| {
                     let Some(partition) = broker.partitions.get(&tp) else { return Ok(()) };

@@ -236,7 +236,6 @@ impl Broker {
     /// Each start begins a new leader epoch for every partition, unless a controller decides on that.
     fn open(&self, topic: &Topic, replica: &mut Replica<Waiter>) -> Result<(), Halt> {
         if topic.is_replicated {
-            replica.set_commit_limit(0, drop);
             return Ok(());
         }
         replica.answer_duplicates_early = self.settings.bugs.answer_duplicates_early;

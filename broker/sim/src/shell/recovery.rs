@@ -169,9 +169,12 @@ fn walk(
 }
 
 fn reopened(tp: TopicIdPartition, topic: Topic, found: Replayed) -> Result<Partition, Halt> {
-    let found = if topic.is_replicated { found.with_other_replicas() } else { found };
-    let log = PartitionLog::new(found.log)
+    let found = if topic.opens_alone { found } else { found.with_other_replicas() };
+    let mut log = PartitionLog::new(found.log)
         .map_err(|e| Violation::new("invariant_9_the_log_is_coherent", format!("{tp}: {e}")))?;
+    if found.is_incomplete && !topic.opens_alone {
+        log.set_incomplete();
+    }
     Ok(Partition {
         replica: Replica::new(log, None),
         topic,

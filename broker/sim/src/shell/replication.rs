@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chronik_core::controller::IsrChange;
 use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
-use chronik_core::log::{Appended, LogError, ReadRequest, ReadUpTo, Until};
+use chronik_core::log::{Appended, LogError, PartitionLog, ReadRequest, ReadUpTo, Until};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
 use chronik_core::record_batch::check_produced;
@@ -76,10 +76,31 @@ fn broken(invariant: &'static str, why: impl ToString) -> Halt {
     Violation::new(invariant, why.to_string()).into()
 }
 
+/// The entry that truncates a log to `end`.
+fn truncation(tp: TopicIdPartition, end: Offset, leader_epoch: LeaderEpoch) -> Entry<TopicIdPartition> {
+    Entry {
+        kind: EntryKind::Truncate,
+        tp,
+        first: end,
+        last: end,
+        leader_epoch,
+        records: 0,
+        patch: false,
+        body: Bytes::new(),
+        profile: 0,
+        client: tp,
+    }
+}
+
 /// A partition in the metadata.
 pub fn partition_in(image: &MetadataImage, tp: TopicIdPartition) -> Option<(&TopicImage, &PartitionImage)> {
     let topic = image.topic_by_id(tp.topic_id)?;
     Some((topic, topic.partition(tp.partition)?))
+}
+
+/// Whether a log has had no other replicas since it was opened, so that it commits by itself.
+fn is_alone(decided: &PartitionImage, log: &PartitionLog) -> bool {
+    decided.replicas.len() == 1 && !log.has_other_replicas()
 }
 
 fn epoch_of(image: &MetadataImage, id: BrokerId) -> Option<BrokerEpoch> {
@@ -101,15 +122,43 @@ impl Broker {
         if epoch_of(image, self.replication.id) == self.replication.last_epoch {
             return Ok(());
         }
-        let replicas = self.replication.replicas.iter_mut();
-        let changed = replicas.filter_map(|(tp, replica)| {
-            let partition = partition_in(image, *tp).map(|(_, partition)| partition.clone());
-            let has_changed = replica.partition != partition;
-            replica.partition = partition;
-            has_changed.then_some(*tp)
-        });
-        let changed: Vec<_> = changed.collect();
-        changed.into_iter().try_for_each(|tp| self.take_role(env, tp))
+        let id = self.replication.id;
+        for tp in Vec::from_iter(self.replication.replicas.keys().copied()) {
+            let Some((_, decided)) = partition_in(image, tp) else { continue };
+            if self.known(tp) == Some(decided) {
+                continue;
+            }
+            let before = self.replication.replicas.entry(tp).or_default().partition.replace(decided.clone());
+            let was_here = before.is_some_and(|before| before.replicas.contains(&id));
+            match decided.replicas.contains(&id) {
+                true => self.take_role(env, tp)?,
+                false => self.discard(env, tp, decided.leader_epoch, was_here)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The partition has no replica on this broker in this epoch: removes its records.
+    fn discard(
+        &mut self,
+        env: &mut Env,
+        tp: TopicIdPartition,
+        epoch: LeaderEpoch,
+        was_here: bool,
+    ) -> Result<(), Halt> {
+        let Some(partition) = self.partitions.get_mut(&tp) else { return Ok(()) };
+        let log = &partition.replica.log;
+        let is_under_way = log.is_truncating() || log.is_incomplete() && log.epoch() == epoch;
+        if !was_here && (log.log_end() == 0 || is_under_way) {
+            return Ok(());
+        }
+        env.note("discard", &[epoch.0 as u64, log.log_end() as u64]);
+        env.stats.activity(Activity::ReplicaDiscarded);
+        self.replication.replicas.entry(tp).or_default().role = Role::None;
+        partition.replica.discard(epoch).map_err(|e| broken("invariant_5_epochs_only_grow", e))?;
+        self.commit.push(truncation(tp, 0, epoch), env.now_us);
+        self.resigned(env, tp)?;
+        self.pump(env)
     }
 
     /// Leads or follows as decided, as soon as the log allows it.
@@ -121,14 +170,20 @@ impl Broker {
         let Some(Assigned { role, partition: Some(decided), .. }) = replicas.get_mut(&tp) else {
             return Ok(());
         };
+        if !decided.replicas.contains(id) {
+            return Ok(());
+        }
+        let min_in_sync = partition_in(image, tp).map_or(1, |(topic, p)| topic.min_in_sync(p));
         let (replica, epoch) = (&mut partition.replica, decided.leader_epoch);
         match role {
-            Role::Leader { leader, .. } if leader.epoch() == epoch => leader.decided(decided),
+            Role::Leader { leader, .. } if leader.epoch() == epoch => {
+                leader.decided(decided);
+                leader.set_min_in_sync(min_in_sync);
+            }
             Role::Follower(follower) if follower.epoch() == epoch => {}
             _ if decided.leader == *id => match replica.log.become_leader(epoch) {
                 Ok(()) => {
                     env.note("leads", &[epoch.0 as u64, replica.log.log_end() as u64]);
-                    let min_in_sync = partition_in(image, tp).map_or(1, |(topic, p)| topic.min_in_sync(p));
                     let leader = Leader::new(*id, decided, min_in_sync, &replica.log, env.now_ms());
                     *role = Role::Leader { leader, followers: BTreeMap::new() };
                     self.resigned(env, tp)?;
@@ -140,7 +195,14 @@ impl Broker {
                 }
                 Err(e) => return Err(broken("invariant_5_epochs_only_grow", e)),
             },
+            _ if is_alone(decided, &replica.log) => {
+                replica.resign();
+                *role = Role::None;
+            }
             _ if replica.log.epoch() < epoch || decided.leader != NO_LEADER => {
+                if replica.log.is_incomplete() {
+                    env.stats.activity(Activity::ReplicaBackWhileDiscarded);
+                }
                 if matches!(role, Role::Leader { .. }) {
                     env.stats.activity(Activity::LeaderOvertaken);
                 }
@@ -166,7 +228,9 @@ impl Broker {
     fn commit_replicated(&mut self, tp: TopicIdPartition) {
         let Replication { replicas, answered, .. } = &mut self.replication;
         if let Some(partition) = self.partitions.get_mut(&tp)
-            && let Some(Assigned { role: Role::Leader { leader, .. }, .. }) = replicas.get(&tp)
+            && let Some(Assigned { role: Role::Leader { leader, .. }, partition: Some(decided), .. }) =
+                replicas.get(&tp)
+            && !is_alone(decided, &partition.replica.log)
         {
             let limit = leader.commit_limit(&partition.replica.log);
             partition.replica.set_commit_limit(limit, |waiter| answered.push((tp, waiter)));
@@ -189,10 +253,9 @@ impl Broker {
         )
     }
 
-    /// How many replicas are in sync, as far as this broker knows.
-    pub fn known_in_sync(&self, tp: TopicIdPartition) -> usize {
-        let replica = self.replication.replicas.get(&tp);
-        replica.and_then(|replica| replica.partition.as_ref()).map_or(0, |partition| partition.isr.len())
+    /// The partition, as far as this broker knows.
+    pub fn known(&self, tp: TopicIdPartition) -> Option<&PartitionImage> {
+        self.replication.replicas.get(&tp)?.partition.as_ref()
     }
 
     /// The requests to answer, with the partitions and offsets of their batches.
@@ -333,19 +396,7 @@ impl Broker {
             Step::Truncate(end) => {
                 env.note("truncate", &[end as u64, replica.log.log_end() as u64]);
                 env.stats.activity(Activity::LogTruncated);
-                let entry = Entry {
-                    kind: EntryKind::Truncate,
-                    tp,
-                    first: end,
-                    last: end,
-                    leader_epoch: epoch,
-                    records: 0,
-                    patch: false,
-                    body: Bytes::new(),
-                    profile: 0,
-                    client: tp,
-                };
-                self.commit.push(entry, env.now_us);
+                self.commit.push(truncation(tp, end, epoch), env.now_us);
             }
             Step::Append => {
                 let Found::Records { batches, high_watermark, log_start } = answer.found else {
@@ -384,8 +435,8 @@ impl Broker {
         let Assigned { role: Role::Leader { leader, followers }, .. } = replicas.get_mut(&tp)? else {
             return None;
         };
-        let proposal = leader.proposal(log, env.now_ms(), LAG_MAX_MS, &Default::default())?;
         let (image, bugs) = (image.as_ref()?, self.settings.bugs);
+        let proposal = leader.proposal(log, env.now_ms(), LAG_MAX_MS, &image.draining())?;
         let epoch_of = |id: &BrokerId| match followers.get(id) {
             Some(epoch) if !bugs.stale_incarnation_in_sync => *epoch,
             _ => epoch_of(image, *id).unwrap_or_default(),

@@ -8,7 +8,7 @@ use chronik_core::ids::TopicIdPartition;
 use chronik_core::log::{CopiedBatches, CopyProgress};
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
 
-use super::segments::Chunk;
+use super::segments::{Chunk, segment_dir};
 use super::{Broker, Partition};
 use crate::env::{Env, Event, Halt};
 use crate::invariants::{self, Violation};
@@ -155,6 +155,9 @@ impl Broker {
         if partition.producers.end_offset() > end {
             partition.producers = partition.replica.log.producers_at(end);
         }
+        if partition.replica.log.is_incomplete() && end == 0 {
+            env.history.partition(tp).log_start = 0;
+        }
         partition.segments.cut(env, end)
     }
 
@@ -196,6 +199,11 @@ impl Broker {
                 && partition.replica.log.checkpointed(state.truncated_at)
             {
                 partition.segments.remove_cut(env)?;
+                // New segments may get the names of obsolete ones.
+                let dir = segment_dir(*tp);
+                for name in self.writer.removable.extract_if(.., |name| name.starts_with(&dir)) {
+                    env.disk.remove(&name)?;
+                }
             }
         }
 

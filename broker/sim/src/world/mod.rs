@@ -55,7 +55,7 @@ const STOP_MAX_US: u64 = 2_000_000;
 
 /// Runs one seed to its end, or to the first violation.
 pub fn run(scenario: Scenario, seed: u64, bugs: Bugs, trace: bool) -> Report {
-    if let Scenario::Replicas | Scenario::Transactions = scenario {
+    if let Scenario::Replicas | Scenario::Transactions | Scenario::Maintenance = scenario {
         return cluster::run(scenario, seed, bugs, trace);
     }
     let mut world = World::new(scenario, seed, bugs, trace);
@@ -124,7 +124,7 @@ impl World {
         match scenario {
             Scenario::Storage => (0..partitions).for_each(|_| _ = world.new_partition()),
             Scenario::Coordinators => world.create_actors(partitions.min(3) as i32),
-            Scenario::Replicas | Scenario::Transactions => {}
+            Scenario::Replicas | Scenario::Transactions | Scenario::Maintenance => {}
         }
         world
     }
@@ -171,7 +171,7 @@ impl World {
                 self.env.after(1000, Event::ReadCommitted);
                 self.env.after(5000, Event::SetClock);
             }
-            Scenario::Replicas | Scenario::Transactions => {}
+            Scenario::Replicas | Scenario::Transactions | Scenario::Maintenance => {}
         }
         for client in 0..self.clients.len() {
             self.env.after(100, Event::Send { client });
@@ -284,7 +284,7 @@ impl World {
         env.after(segments, Event::Clean { incarnation });
         self.schedule_end(incarnation);
         match self.scenario {
-            Scenario::Storage | Scenario::Replicas | Scenario::Transactions => Ok(()),
+            Scenario::Storage | Scenario::Replicas | Scenario::Transactions | Scenario::Maintenance => Ok(()),
             Scenario::Coordinators => self.read_committed_everywhere(),
         }
     }
