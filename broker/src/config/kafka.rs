@@ -275,7 +275,7 @@ const TABLE: &[(&str, Meaning)] = &[
         add.partitions.to.txn.retry.backoff.max.ms add.partitions.to.txn.retry.backoff.ms
         allow.everyone.if.no.acl.found alter.log.dirs.replication.quota.window.num
         alter.log.dirs.replication.quota.window.size.seconds auto.include.jmx.reporter
-        auto.leader.rebalance.enable background.threads broker.heartbeat.interval.ms
+        background.threads broker.heartbeat.interval.ms
         broker.id.generation.enable config.providers
         connection.failed.authentication.delay.ms connections.max.reauth.ms controlled.shutdown.enable
         controlled.shutdown.max.retries controlled.shutdown.retry.backoff.ms controller.listener.names

@@ -132,6 +132,8 @@ pub(super) fn completed(
 mod tests {
     use super::super::testing::*;
     use super::*;
+    use crate::controller::Sessions;
+    use crate::metadata::ConfigResource;
 
     fn cancel() -> Reassign {
         Reassign { topic: "t".into(), partition: 0, target: None }
@@ -203,6 +205,21 @@ mod tests {
         let epoch = |target: &[i32]| partition(&reassigned(&image, target)).leader_epoch.0;
         assert_eq!((epoch(&[2, 1]), epoch(&[1]), epoch(&[1, 3])), (0, 1, 1));
         assert_eq!(shown(&reassigned(&image, &[2, 1])), "on 21, in sync 21, led by 1");
+    }
+
+    #[test]
+    fn the_new_preferred_leader_takes_over_unless_that_is_switched_off() {
+        let reordered = reassigned(&replicated(&brokers(2), "t", &[1, 2], 1), &[2, 1]);
+        for (enable, leader) in [("true", 2), ("false", 1)] {
+            let image = with_setting(
+                &reordered,
+                ConfigResource::BrokerDefault,
+                "auto.leader.rebalance.enable",
+                enable,
+            );
+            let records = Sessions::new(6_000, 0).next(&image, 10_000).unwrap();
+            assert_eq!(partition(&apply(&image, &records)).leader, BrokerId(leader));
+        }
     }
 
     #[test]

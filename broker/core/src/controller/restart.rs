@@ -246,6 +246,20 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_may_be_lost_only_if_partitions_and_quorum_are_elsewhere() {
+        use crate::controller::testing::{broker_ids, brokers, in_sync, replicated};
+        let image = replicated(&brokers(3), "t", &[1, 2], 1);
+        let risks = |isr: &[i32], caught_up: &[i32]| {
+            let quorum = Quorum { voters: broker_ids(&[1, 2, 3]), caught_up: broker_ids(caught_up) };
+            let (partitions, quorum) = disk_loss(&in_sync(&image, isr), &quorum, BrokerId(1)).unwrap();
+            (partitions.count, quorum.is_some())
+        };
+        assert_eq!(risks(&[1, 2], &[2, 3]), (0, false));
+        assert_eq!(risks(&[1], &[1, 2, 3]), (1, false));
+        assert_eq!(risks(&[1, 2], &[1, 2]), (0, true));
+    }
+
+    #[test]
     fn partitions_offline_in_any_order_are_unavoidable() {
         for (replicas, min_isr, words) in [
             (&[1][..], 1, "only one replica"),

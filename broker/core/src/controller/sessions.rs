@@ -19,6 +19,7 @@ use super::replicas::{
     PART, all_partitions, is_active, is_in_service, partition_changes, some_partitions, with_leader,
 };
 use crate::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
+use crate::metadata::config::broker_value_of;
 use crate::metadata::image::{NO_LEADER, PartitionImage};
 use crate::metadata::{BrokerRegistration, Changes, MetadataImage, MetadataRecord, TopicImage};
 
@@ -270,7 +271,7 @@ impl Sessions {
             return Ok(changes);
         }
         self.settle(image);
-        if now_ms < self.balance_at_ms {
+        if now_ms < self.balance_at_ms || broker_value_of(image, "auto.leader.rebalance.enable") == "false" {
             return Ok(Vec::new());
         }
         let balanced = partition_changes(some_partitions(image, &self.moved), PART, |(_, _, p)| {

@@ -466,7 +466,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 79] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 80] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -474,6 +474,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 79] = [
         update: Update::ReadOnly,
         check: Check::Bool,
         doc: "Whether a topic that does not exist is created when a client requests it and allows its creation.",
+    },
+    BrokerSetting {
+        name: "auto.leader.rebalance.enable",
+        kind: ConfigKind::Boolean,
+        default: "true",
+        update: Update::ReadOnly,
+        check: Check::Bool,
+        doc: "Whether partitions go back to their first replica by themselves, when it is in sync.",
     },
     BrokerSetting {
         name: "chronik.reassignment.bytes.per.second",
