@@ -1,9 +1,10 @@
 //! End-to-end tests: a real Kubernetes cluster (`bed`), functions to use it like a user (`stage`), the test scenarios,
-//! three brokers under faults without Kubernetes (`failover`), and a Kafka client that checks every record (`client`).
-//! Chronik itself is only accessed over the network.
+//! brokers without Kubernetes under faults (`failover`) and under maintenance (`lifecycle`), and a Kafka client that checks
+//! every record (`client`). Chronik itself is only accessed over the network.
 
 pub mod bed;
 pub mod client;
 pub mod failover;
+pub mod lifecycle;
 pub mod scenarios;
 pub mod stage;

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-/// Three brokers under load, with faults of their processes and of the network between them.
+/// The arguments of a test with brokers in network namespaces.
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
 pub struct Args {
@@ -22,21 +22,42 @@ pub struct Args {
 /// # Errors
 /// If it cannot be built, or fails.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
-    let target = crate::target_dir(root);
-    let (test, broker) = match &args.bin_dir {
-        Some(dir) => (dir.join("chronik-failover"), dir.join("chronik")),
-        None => (
-            crate::clients::build(root, &target, "chronik-e2e", "chronik-failover")?,
-            crate::clients::build_broker(root, &target)?,
-        ),
-    };
-    let mut test = Command::new(test);
-    for (option, default) in [("--program", broker), ("--dir", target.join("failover"))] {
-        if !args.rest.iter().any(|arg| arg.starts_with(option)) {
-            test.arg(option).arg(default);
-        }
+    args.run(root, "failover", Vec::new())
+}
+
+impl Args {
+    /// Whether this option of the test is given.
+    pub fn has(&self, option: &str) -> bool {
+        self.rest.iter().any(|arg| arg.split('=').next() == Some(option))
     }
-    let status = test.current_dir(root).args(&args.rest).status().context("cannot run chronik-failover")?;
-    ensure!(status.success(), "the test failed");
-    Ok(())
+
+    /// Whether this word is among the arguments of the test, also as in `--option=word`.
+    pub fn names(&self, word: &str) -> bool {
+        self.rest.iter().any(|arg| arg.rsplit('=').next() == Some(word))
+    }
+
+    /// Runs the program `chronik-NAME` with these further options.
+    ///
+    /// # Errors
+    /// If it cannot be built, or fails.
+    pub fn run(&self, root: &Path, name: &str, mut options: Vec<(&str, PathBuf)>) -> Result<()> {
+        let target = crate::target_dir(root);
+        let find = |package, program: &str| match &self.bin_dir {
+            Some(dir) => Ok(dir.join(program)),
+            None => crate::clients::build(root, &target, package, program),
+        };
+        let mut test = Command::new(find("chronik-e2e", &format!("chronik-{name}"))?);
+        if !self.has("--program") {
+            options.push(("--program", find("chronik-broker", "chronik")?));
+        }
+        if !self.has("--dir") {
+            options.push(("--dir", target.join(name)));
+        }
+        for (option, value) in options {
+            test.arg(option).arg(value);
+        }
+        let status = test.current_dir(root).args(&self.rest).status();
+        ensure!(status.with_context(|| format!("cannot run chronik-{name}"))?.success(), "the test failed");
+        Ok(())
+    }
 }

@@ -13,6 +13,7 @@ mod endurance;
 mod failover;
 mod fuzz;
 mod images;
+mod lifecycle;
 mod mirror;
 mod partitions;
 mod shapes;
@@ -48,6 +49,8 @@ enum Task {
     Endurance(endurance::Args),
     /// Run three brokers under load, with faults of their processes and of the network between them.
     Failover(failover::Args),
+    /// Grow, shrink, restart and upgrade a cluster under load, and replace a disk.
+    Lifecycle(failover::Args),
     /// Measure three brokers with thousands of partitions of which few are written to, and the death of a broker.
     Partitions(partitions::Args),
     /// Benchmark throughput in MB/s with Kafka's own tools, for Chronik and Kafka.
@@ -87,6 +90,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Crash(args) => crash::run(&root, args),
         Task::Endurance(args) => endurance::run(&root, args),
         Task::Failover(args) => failover::run(&root, args),
+        Task::Lifecycle(args) => lifecycle::run(&root, args),
         Task::Partitions(args) => partitions::run(&root, args),
         Task::Throughput(args) => throughput::run(&root, args),
         Task::E2e(args) => e2e::run(&root, args),

@@ -2,7 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -10,23 +10,42 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::net;
 
-pub const BROKERS: u16 = 3;
+/// Brokers have the ids from 1 to this.
+pub const BROKERS_MAX: u16 = 5;
 /// How long a broker may take to stop. It has work to finish, and the others may not answer.
 const STOPPING: Duration = Duration::from_secs(90);
+
+/// What the configuration of a broker says about others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Peers {
+    /// Nothing: it works alone.
+    None,
+    /// They can reach it. With an empty disk, it founds a cluster.
+    Listener,
+    /// It also has their addresses. With an empty disk, it joins them.
+    Seeds,
+}
 
 /// A broker that is started, killed and started again.
 pub struct Broker {
     pub id: u16,
     dir: PathBuf,
-    program: PathBuf,
+    /// What its next start runs.
+    pub program: PathBuf,
+    pub peers: Peers,
     settings: Vec<String>,
     child: Option<Child>,
     is_paused: bool,
 }
 
-/// The addresses for clients.
+/// The address of one broker for clients.
+pub fn server(id: u16) -> String {
+    format!("{}:9092", net::address(id))
+}
+
+/// The addresses for clients, also those where no broker runs at the moment.
 pub fn servers() -> String {
-    (1..=BROKERS).map(|id| format!("{}:9092", net::address(id))).collect::<Vec<_>>().join(",")
+    (1..=BROKERS_MAX).map(server).collect::<Vec<_>>().join(",")
 }
 
 impl Broker {
@@ -41,6 +60,7 @@ impl Broker {
             id,
             dir,
             program: program.to_owned(),
+            peers: Peers::Seeds,
             settings: settings.to_vec(),
             child: None,
             is_paused: false,
@@ -51,21 +71,39 @@ impl Broker {
         self.dir.join("log")
     }
 
-    /// Without seeds, a broker with an empty disk founds a cluster. All others join.
+    pub fn data(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
+    /// Leaves it with an empty disk. Returns where the old one is, until the next one is taken out.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn take_disk_out(&self) -> Result<PathBuf> {
+        let old = self.dir.join("old-data");
+        if old.exists() {
+            std::fs::remove_dir_all(&old)?;
+        }
+        std::fs::rename(self.data(), &old)?;
+        Ok(old)
+    }
+
     fn settings(&self) -> Vec<String> {
-        let (own, data) = (net::address(self.id), self.dir.join("data"));
+        let (own, data) = (net::address(self.id), self.data());
         let mut settings = vec![
             format!("broker.id={}", self.id),
             format!("listeners=PLAINTEXT://{own}:9092"),
             format!("chronik.admin.listen={own}:9292"),
-            format!("chronik.peer.listener={own}:9192"),
             format!("chronik.data.dir={}", data.display()),
             // Small files, so that they are recycled.
             "chronik.wal.file.bytes=16777216".to_owned(),
             "chronik.wal.size.bytes=67108864".to_owned(),
         ];
-        if self.id > 1 || data.exists() {
-            let others = (1..=BROKERS).filter(|id| *id != self.id);
+        if self.peers != Peers::None {
+            settings.push(format!("chronik.peer.listener={own}:9192"));
+        }
+        if self.peers == Peers::Seeds {
+            let others = (1..=BROKERS_MAX).filter(|id| *id != self.id);
             let seeds: Vec<String> = others.map(|id| format!("{}:9192", net::address(id))).collect();
             settings.push(format!("controller.quorum.bootstrap.servers={}", seeds.join(",")));
         }
@@ -147,17 +185,32 @@ impl Broker {
     pub async fn stop(&mut self) -> Result<()> {
         self.check()?;
         self.signal(Signal::TERM)?;
-        let Some(mut child) = self.child.take() else { return Ok(()) };
+        let status = self.ended().await?;
+        ensure!(status.success(), "broker {} did not stop well: {status}", self.id);
+        Ok(())
+    }
+
+    /// Starts it where that must fail. Returns the last line of its log.
+    ///
+    /// # Errors
+    /// If it keeps running, or does not end with an error.
+    pub async fn start_refused(&mut self) -> Result<String> {
+        self.start()?;
+        let status = self.ended().await.context("it is not refused")?;
+        ensure!(status.code().is_some_and(|code| code != 0), "broker {} is not refused: {status}", self.id);
+        Ok(std::fs::read_to_string(self.log())?.lines().last().unwrap_or_default().to_owned())
+    }
+
+    async fn ended(&mut self) -> Result<ExitStatus> {
         let begun = std::time::Instant::now();
-        let status = loop {
-            if let Some(status) = child.try_wait()? {
-                break status;
+        loop {
+            if let Some(status) = self.child.as_mut().context("it is not running")?.try_wait()? {
+                self.child = None;
+                return Ok(status);
             }
             ensure!(begun.elapsed() < STOPPING, "broker {} does not stop", self.id);
             tokio::time::sleep(Duration::from_millis(20)).await;
-        };
-        ensure!(status.success(), "broker {} did not stop well: {status}", self.id);
-        Ok(())
+        }
     }
 }
 

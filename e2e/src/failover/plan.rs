@@ -13,10 +13,16 @@ pub enum Kind {
     CutOneWay,
     Isolate,
     Restart,
+    Grow,
+    Shrink,
+    Drain,
+    ReplaceDisk,
+    Reassign,
+    CancelReassignment,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 7] = [
+    pub const ALL: [Kind; 13] = [
         Kind::KillLeader,
         Kind::KillController,
         Kind::Pause,
@@ -24,6 +30,12 @@ impl Kind {
         Kind::CutOneWay,
         Kind::Isolate,
         Kind::Restart,
+        Kind::Grow,
+        Kind::Shrink,
+        Kind::Drain,
+        Kind::ReplaceDisk,
+        Kind::Reassign,
+        Kind::CancelReassignment,
     ];
 
     pub fn name(self) -> &'static str {
@@ -35,6 +47,35 @@ impl Kind {
             Kind::CutOneWay => "link cut one way",
             Kind::Isolate => "leader cut off from other brokers",
             Kind::Restart => "clean restart",
+            Kind::Grow => "broker added",
+            Kind::Shrink => "broker decommissioned",
+            Kind::Drain => "broker drained",
+            Kind::ReplaceDisk => "disk replaced",
+            Kind::Reassign => "replicas moved",
+            Kind::CancelReassignment => "move of replicas cancelled",
+        }
+    }
+
+    /// Whether it is something that an administrator does.
+    pub fn is_operation(self) -> bool {
+        matches!(
+            self,
+            Kind::Grow
+                | Kind::Shrink
+                | Kind::Drain
+                | Kind::ReplaceDisk
+                | Kind::Reassign
+                | Kind::CancelReassignment
+        )
+    }
+
+    /// Whether it may begin while `first` lasts.
+    fn may_follow(self, first: Kind) -> bool {
+        match self {
+            // `disk-loss-safe` would wait for the end of the fault.
+            Kind::ReplaceDisk => false,
+            _ if self.is_operation() => !first.is_operation(),
+            _ => !(self.is_of_network() && first.is_of_network()),
         }
     }
 
@@ -87,6 +128,8 @@ impl Plan {
             // The time until others take over is measured, so they get it.
             Kind::KillLeader | Kind::KillController if is_alone => self.millis(4_000..6_000),
             Kind::Restart => self.millis(0..2_000),
+            // The next fault should come while the cluster is still busy with it.
+            _ if kind.is_operation() => self.millis(0..1_000),
             _ if is_alone => self.millis(1_000..9_000),
             _ => self.millis(100..5_000),
         };
@@ -107,12 +150,11 @@ impl Iterator for Plan {
         }
         let kind = self.bag.pop()?;
         let mut kinds = vec![kind];
-        if self.below(3) == 0 {
-            let at = self.below(self.kinds.len() as u64) as usize;
-            let second = self.kinds[at];
-            if !(kind.is_of_network() && second.is_of_network()) {
-                kinds.push(second);
-            }
+        let seconds: Vec<Kind> =
+            self.kinds.iter().copied().filter(|second| second.may_follow(kind)).collect();
+        let thirds_with_overlap = if kind.is_operation() { 2 } else { 1 };
+        if self.below(3) < thirds_with_overlap && !seconds.is_empty() {
+            kinds.push(seconds[self.below(seconds.len() as u64) as usize]);
         }
         let is_alone = kinds.len() == 1;
         let faults = kinds.into_iter().map(|kind| self.fault(kind, is_alone)).collect();
@@ -145,10 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn some_faults_overlap_but_never_two_of_the_network() {
+    fn some_faults_overlap_but_never_two_of_the_network_or_two_operations() {
         let strikes: Vec<Strike> = Plan::new(1, &Kind::ALL).take(1_000).collect();
         let overlapping: Vec<_> = strikes.iter().filter(|strike| strike.faults.len() == 2).collect();
-        assert!((100..500).contains(&overlapping.len()), "{}", overlapping.len());
+        assert!((300..700).contains(&overlapping.len()), "{}", overlapping.len());
         assert!(!overlapping.iter().any(|s| s.faults.iter().all(|fault| fault.kind.is_of_network())));
+        assert!(!overlapping.iter().any(|s| s.faults.iter().all(|fault| fault.kind.is_operation())));
+        for kind in Kind::ALL {
+            assert!(overlapping.iter().any(|strike| strike.faults[0].kind == kind), "{kind:?}");
+        }
     }
 }

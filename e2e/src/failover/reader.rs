@@ -1,7 +1,7 @@
 //! Reads partitions, and remembers each record with its offset.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use chronik_client::{Client, ClientError, Record, batches};
@@ -30,6 +30,11 @@ pub struct Clients {
 impl Clients {
     pub fn now_us(&self) -> u64 {
         self.begun.elapsed().as_micros() as u64
+    }
+
+    /// The zero of all times, since 1970.
+    pub fn begun_at(&self) -> Duration {
+        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(self.begun.elapsed())
     }
 
     /// The number of a record, if it is one that a load writes.

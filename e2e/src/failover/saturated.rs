@@ -10,8 +10,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::PATIENCE;
-use super::broker::BROKERS;
-use super::inject::Injector;
+use super::cluster::{Cluster, REPLICAS};
 use super::reader::ANSWER;
 use crate::client::retry::connect;
 
@@ -28,12 +27,12 @@ const LOADS: [&str; 2] = [
 ///
 /// # Errors
 /// If the metadata changes meanwhile, or a producer gets an error.
-pub async fn run(program: &Path, servers: &str, seconds: u32, injector: &mut Injector) -> Result<()> {
+pub async fn run(program: &Path, servers: &str, seconds: u32, cluster: &mut Cluster) -> Result<()> {
     let mut client = connect(servers, ANSWER).await?;
     let topic = NewTopic {
         name: TOPIC.to_owned(),
         partitions: Some(PARTITIONS),
-        replication_factor: Some(BROKERS as i16),
+        replication_factor: Some(REPLICAS as i16),
         configs: vec![("min.insync.replicas".to_owned(), "2".to_owned())],
     };
     client.create_topic(&topic).await?;
@@ -58,10 +57,10 @@ pub async fn run(program: &Path, servers: &str, seconds: u32, injector: &mut Inj
         let errors = report["errors"].as_object().context("an unexpected report")?;
         ensure!(errors.is_empty(), "producers got errors under load: {errors:?}");
     }
-    injector.check()?;
+    cluster.check()?;
     let mut client = connect(servers, ANSWER).await?;
     let changes = client.quorum().await?.committed - before;
     ensure!(changes == 0, "{changes} changes of the metadata under load; the logs of the brokers say which");
     client.delete_topic(TOPIC).await?;
-    injector.wait_until_well(PATIENCE).await
+    cluster.wait_until_well(PATIENCE).await
 }

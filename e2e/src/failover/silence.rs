@@ -1,6 +1,7 @@
-//! How long partitions acknowledge nothing after a fault.
+//! How long partitions acknowledge nothing after a fault, or during an operation.
 
 use std::fmt::Write as _;
+use std::ops::Range;
 
 use super::inject::Happened;
 use super::plan::Kind;
@@ -17,6 +18,25 @@ fn silence_us(ledgers: &[Ledger], partition: i32, at_us: u64) -> Option<u64> {
         })
     };
     ledgers.iter().filter_map(first).min()
+}
+
+/// The longest time that the producer of one partition got no acknowledgement. A silence that reaches into `during_us` counts
+/// in full.
+pub fn longest_us(ledgers: &[Ledger], during_us: &Range<u64>) -> u64 {
+    let mut longest = 0;
+    for ledger in ledgers {
+        let mut last_us = vec![None; ledger.head.partitions as usize];
+        for (entry, number) in ledger.entries.iter().zip(0..) {
+            if matches!(entry.delivery, Delivery::Acknowledged(_))
+                && let Some(from_us) = last_us[ledger.partition(number) as usize].replace(entry.settled_us)
+                && from_us < during_us.end
+                && entry.settled_us > during_us.start
+            {
+                longest = longest.max(entry.settled_us - from_us);
+            }
+        }
+    }
+    longest
 }
 
 /// Median and worst, in seconds.
@@ -83,6 +103,14 @@ mod tests {
         // Producers of other loads are heard, too.
         let more = [ledgers[0].clone(), ledger(&[0, 0, 0, 0, 700, 0])];
         assert_eq!(silence_us(&more, 0, 150), Some(550));
+    }
+
+    #[test]
+    fn other_partitions_do_not_hide_the_longest_silence() {
+        let ledgers = [ledger(&[160, 170, 900, 350, 910, 550])];
+        assert_eq!(longest_us(&ledgers, &(300..400)), 740);
+        assert_eq!(longest_us(&ledgers, &(900..1_000)), 10);
+        assert_eq!(longest_us(&ledgers, &(0..160)), 0);
     }
 
     #[test]

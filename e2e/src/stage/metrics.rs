@@ -47,14 +47,28 @@ impl Metrics {
     }
 }
 
-/// Sends a GET request and returns the body; any status other than 200 is an error. With HTTP/1.0 the response ends
-/// with the connection, so it needs no parsing.
+/// Sends a GET request; see [`http`].
 pub async fn http_get(address: &str, path: &str, token: Option<&str>) -> Result<String> {
+    http("GET", address, path, token, "").await
+}
+
+/// Sends a request and returns the body; any status other than 200 is an error. With HTTP/1.0 the response ends
+/// with the connection, so it needs no parsing.
+pub async fn http(
+    method: &str,
+    address: &str,
+    path: &str,
+    token: Option<&str>,
+    body: &str,
+) -> Result<String> {
     let request = async {
         let mut stream = TcpStream::connect(address).await?;
         let authorization =
             token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
-        let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n{authorization}\r\n");
+        let request = format!(
+            "{method} {path} HTTP/1.0\r\nHost: {address}\r\n{authorization}Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
         stream.write_all(request.as_bytes()).await?;
         let mut response = Vec::new();
         stream.read_to_end(&mut response).await?;
