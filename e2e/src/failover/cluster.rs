@@ -69,7 +69,7 @@ impl Cluster {
             name: TOPIC.to_owned(),
             partitions: Some(PARTITIONS),
             replication_factor: Some(count as i16),
-            configs: vec![("min.insync.replicas".to_owned(), MIN_IN_SYNC.to_string())],
+            configs: vec![("min.insync.replicas".to_owned(), MIN_IN_SYNC.min(count).to_string())],
         };
         let create = async |cluster: &Cluster| {
             cluster.is_quorum_complete().await?;

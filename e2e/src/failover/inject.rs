@@ -63,10 +63,10 @@ impl Injector {
     pub async fn strike(&mut self, strike: &Strike) -> Result<()> {
         let kills = |fault: &Fault| matches!(fault.kind, Kind::KillLeader | Kind::KillController);
         let patience = if strike.faults.iter().any(kills) { BEFORE_KILL } else { Duration::ZERO };
-        for fault in strike.faults.iter().filter(|fault| fault.kind.is_operation()) {
-            operation::prepare(&mut self.cluster, fault.kind).await?;
-        }
-        let was_well = self.cluster.wait_until_well(patience).await.is_ok();
+        let was_well = match strike.faults.iter().find(|fault| fault.kind.is_operation()) {
+            Some(fault) => operation::prepare(&mut self.cluster, fault).await.map(|()| true)?,
+            None => self.cluster.wait_until_well(patience).await.is_ok(),
+        };
         let mut mends = Vec::new();
         for fault in &strike.faults {
             let from_us = self.clients.now_us();

@@ -27,8 +27,9 @@ pub enum Unfinished {
     Reassign { moves: Vec<Move>, cancel: bool },
 }
 
-/// Makes an operation possible, before any fault.
-pub async fn prepare(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+/// Waits until the cluster is well, and makes an operation possible.
+pub async fn prepare(cluster: &mut Cluster, fault: &Fault) -> Result<()> {
+    let kind = fault.kind;
     let has_spare_broker = cluster.members().len() > REPLICAS;
     if kind == Kind::Shrink && !has_spare_broker {
         cluster.add()?;
@@ -37,6 +38,12 @@ pub async fn prepare(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     if matches!(kind, Kind::Reassign | Kind::CancelReassignment) && !has_spare_broker {
         // Replicas then return to brokers that have just discarded them.
         insist(cluster, &format!("topics alter {TOPIC} -r {}", REPLICAS - 1)).await?;
+    }
+    // Without the throttle, a fault meets the end of the moves instead of the copying. It is set now, since a request that a
+    // fault delays could arrive after the reset.
+    let is_slow = matches!(kind, Kind::Shrink | Kind::Reassign) && fault.pick > u64::MAX / 2;
+    if is_slow || kind == Kind::CancelReassignment {
+        throttle(cluster, Some(SLOW)).await?;
     }
     Ok(())
 }
@@ -59,10 +66,8 @@ pub async fn begin(cluster: &mut Cluster, fault: &Fault, id: u16) -> Result<Opti
         }
         other => bail!("{other:?} is not an operation"),
     };
-    // Without the throttle, a fault meets the end of the moves instead of the copying.
-    let rate = (cancel || next(&mut random).is_multiple_of(2)).then_some(SLOW);
     // If this fails, `finish` requests it again.
-    let _ = tokio::time::timeout(BEGINNING, operation.request(cluster, rate)).await;
+    let _ = tokio::time::timeout(BEGINNING, operation.request(cluster)).await;
     Ok(Some(operation))
 }
 
@@ -90,23 +95,19 @@ impl Unfinished {
         }
     }
 
-    async fn request(&self, cluster: &Cluster, rate: Option<u64>) -> Result<()> {
+    async fn request(&self, cluster: &Cluster) -> Result<()> {
         match self {
             Unfinished::Grow(_) | Unfinished::ReplaceDisk => Ok(()),
             Unfinished::Drain(id) => cluster.tools.run(&format!("cluster drain {id} --no-wait")).await,
             Unfinished::Shrink(id) => {
-                throttle(cluster, rate).await?;
                 cluster.tools.run(&format!("cluster decommission {id} --no-wait")).await
             }
-            Unfinished::Reassign { moves, .. } => {
-                throttle(cluster, rate).await?;
-                Ok(cluster.connect().await?.reassign(moves).await?)
-            }
+            Unfinished::Reassign { moves, .. } => Ok(cluster.connect().await?.reassign(moves).await?),
         }
     }
 
     pub async fn finish(self, cluster: &mut Cluster) -> Result<()> {
-        let request = async |cluster: &Cluster| self.request(cluster, None).await;
+        let request = async |cluster: &Cluster| self.request(cluster).await;
         match self {
             Unfinished::ReplaceDisk => Ok(()),
             Unfinished::Grow(_) => {
@@ -118,7 +119,7 @@ impl Unfinished {
                 insist(cluster, &format!("cluster drain {id} --undo")).await
             }
             Unfinished::Shrink(id) => {
-                cluster.until("the decommission has begun", PATIENCE, request).await?;
+                throttle(cluster, None).await?;
                 insist(cluster, &format!("cluster decommission {id}")).await?;
                 cluster.remove(id).await?;
                 cluster
@@ -126,14 +127,13 @@ impl Unfinished {
                     .await
             }
             Unfinished::Reassign { cancel: false, .. } => {
+                throttle(cluster, None).await?;
                 cluster.until("the moves have begun", PATIENCE, request).await?;
                 insist(cluster, "cluster reassignments --wait").await
             }
             Unfinished::Reassign { cancel: true, .. } => {
                 insist(cluster, "cluster reassignments --cancel").await?;
-                cluster
-                    .until("the throttle is reset", PATIENCE, async |cluster| throttle(cluster, None).await)
-                    .await?;
+                throttle(cluster, None).await?;
                 insist(cluster, &format!("cluster replicate -r {REPLICAS}")).await
             }
         }
@@ -154,7 +154,10 @@ async fn unregister(cluster: &Cluster, id: u16) -> Result<()> {
 }
 
 /// Sets the bytes a second of moves, or resets them.
-async fn throttle(cluster: &Cluster, rate: Option<u64>) -> Result<()> {
-    let setting = ("chronik.reassignment.bytes.per.second".to_owned(), rate.map(|rate| rate.to_string()));
-    Ok(cluster.connect().await?.alter_configs(&Resource::ClusterDefault, &[setting]).await?)
+async fn throttle(cluster: &mut Cluster, rate: Option<u64>) -> Result<()> {
+    let setting = [("chronik.reassignment.bytes.per.second".to_owned(), rate.map(|rate| rate.to_string()))];
+    let set = async |cluster: &Cluster| {
+        Ok(cluster.connect().await?.alter_configs(&Resource::ClusterDefault, &setting).await?)
+    };
+    cluster.until("the throttle is set", PATIENCE, set).await
 }

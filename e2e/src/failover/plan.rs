@@ -108,11 +108,13 @@ pub struct Plan {
     random: u64,
     kinds: Vec<Kind>,
     bag: Vec<Kind>,
+    /// How often the bag was filled.
+    rounds: u64,
 }
 
 impl Plan {
     pub fn new(seed: u64, kinds: &[Kind]) -> Plan {
-        Plan { random: seed, kinds: kinds.to_vec(), bag: Vec::new() }
+        Plan { random: seed, kinds: kinds.to_vec(), bag: Vec::new(), rounds: 0 }
     }
 
     fn below(&mut self, bound: u64) -> u64 {
@@ -142,6 +144,7 @@ impl Iterator for Plan {
 
     fn next(&mut self) -> Option<Strike> {
         if self.bag.is_empty() {
+            self.rounds += 1;
             self.bag = self.kinds.clone();
             for at in (1..self.bag.len()).rev() {
                 let other = self.below(at as u64 + 1) as usize;
@@ -150,11 +153,16 @@ impl Iterator for Plan {
         }
         let kind = self.bag.pop()?;
         let mut kinds = vec![kind];
-        let seconds: Vec<Kind> =
-            self.kinds.iter().copied().filter(|second| second.may_follow(kind)).collect();
+        // A short run ends after the first round, so that one repeats nothing.
+        let is_first_round = self.rounds == 1;
+        let mut seconds = if is_first_round { self.bag.clone() } else { self.kinds.clone() };
+        seconds.retain(|second| second.may_follow(kind));
         let thirds_with_overlap = if kind.is_operation() { 2 } else { 1 };
         if self.below(3) < thirds_with_overlap && !seconds.is_empty() {
             kinds.push(seconds[self.below(seconds.len() as u64) as usize]);
+        }
+        if is_first_round {
+            self.bag.retain(|kind| !kinds.contains(kind));
         }
         let is_alone = kinds.len() == 1;
         let faults = kinds.into_iter().map(|kind| self.fault(kind, is_alone)).collect();
@@ -179,8 +187,9 @@ mod tests {
     fn every_kind_comes_once_before_any_comes_again() {
         for seed in 0..100 {
             let first: BTreeSet<Kind> = Plan::new(seed, &Kind::ALL)
+                .flat_map(|strike| strike.faults)
                 .take(Kind::ALL.len())
-                .map(|strike| strike.faults[0].kind)
+                .map(|fault| fault.kind)
                 .collect();
             assert_eq!(first.len(), Kind::ALL.len(), "seed {seed}");
         }

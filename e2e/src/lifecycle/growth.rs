@@ -1,10 +1,11 @@
 //! One broker grows to three, to five, and shrinks to three.
 
 use anyhow::{Context, Result, ensure};
+use chronik_client::Resource;
 
 use super::run::Run;
 use crate::failover::PATIENCE;
-use crate::failover::cluster::{Cluster, REPLICAS};
+use crate::failover::cluster::{Cluster, MIN_IN_SYNC, REPLICAS};
 use crate::failover::reader::TOPIC;
 
 pub async fn run(run: &mut Run) -> Result<()> {
@@ -26,7 +27,13 @@ pub async fn run(run: &mut Run) -> Result<()> {
 pub async fn to_three(cluster: &mut Cluster) -> Result<()> {
     add_two(cluster).await?;
     cluster.replicas = REPLICAS;
-    cluster.tools.run(&format!("cluster replicate -r {REPLICAS}")).await
+    cluster.tools.run(&format!("cluster replicate -r {REPLICAS}")).await?;
+    // As that command advises.
+    let setting = [("min.insync.replicas".to_owned(), Some(MIN_IN_SYNC.to_string()))];
+    for resource in [Resource::ClusterDefault, Resource::Topic(TOPIC.to_owned())] {
+        cluster.connect().await?.alter_configs(&resource, &setting).await?;
+    }
+    Ok(())
 }
 
 async fn to_five(cluster: &mut Cluster) -> Result<()> {

@@ -4,6 +4,7 @@
 
 mod disks;
 mod growth;
+mod repair;
 mod restart;
 mod run;
 mod table;
@@ -62,6 +63,8 @@ pub enum Part {
     Restart,
     /// A disk is replaced, and the old one refused
     Disks,
+    /// A damaged segment is repaired
+    Repair,
     /// Three brokers are upgraded, go back, and are upgraded for good
     Upgrade,
     /// A broker of a version without clusters is upgraded, and grows to three
@@ -100,7 +103,7 @@ async fn run_part(part: Part, options: &Options, dir: &Path, table: &mut Table) 
     let new = &options.program;
     let (first, brokers, founder) = match part {
         Part::Growth => (new, 1, Peers::Listener),
-        Part::Restart | Part::Disks => (new, REPLICAS, Peers::Listener),
+        Part::Restart | Part::Disks | Part::Repair => (new, REPLICAS, Peers::Listener),
         Part::Upgrade => {
             (options.previous.as_ref().context("it needs --previous")?, REPLICAS, Peers::Listener)
         }
@@ -111,6 +114,7 @@ async fn run_part(part: Part, options: &Options, dir: &Path, table: &mut Table) 
         Part::Growth => growth::run(&mut run).await?,
         Part::Restart => restart::run(&mut run).await?,
         Part::Disks => disks::run(&mut run).await?,
+        Part::Repair => repair::run(&mut run).await?,
         Part::Upgrade => upgrade::three_brokers(&mut run, first, new).await?,
         Part::UpgradeSingle => upgrade::single_broker(&mut run, new).await?,
     }

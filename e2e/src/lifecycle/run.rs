@@ -39,7 +39,10 @@ impl Run {
         founder: Peers,
     ) -> Result<Run> {
         // Small segments, so that most of what is moved is in closed ones, as in a cluster of some age.
-        let settings = [format!("min.insync.replicas={MIN_IN_SYNC}"), "log.segment.bytes=1048576".to_owned()];
+        let settings = [
+            format!("min.insync.replicas={}", MIN_IN_SYNC.min(brokers)),
+            "log.segment.bytes=1048576".to_owned(),
+        ];
         let mut cluster = Cluster::new(&options.program, dir, &[&settings[..], &options.set].concat())?;
         cluster.found(first, brokers, founder).await?;
 
