@@ -273,6 +273,10 @@ impl Peers {
     ) -> Result<PeerResponse, PeerError> {
         let addresses = self.addresses_of(to);
         let first = addresses.first().cloned().ok_or(PeerError::NoAddress(to))?;
+        if to == self.me.load().broker_id {
+            // For a moment, the quorum still has the disk that this broker's has replaced.
+            return Err(PeerError::Itself { address: first });
+        }
         if self.is_isolated() {
             return Err(PeerError::Unreachable { address: first, why: "isolated".to_string() });
         }

@@ -12,6 +12,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, Storag
 use tokio::sync::watch;
 
 use super::snapshot::{self, SnapshotDir, SnapshotError};
+use super::store::QuorumOptions;
 use super::types::{Applied, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, TypeConfig};
 
 /// Called in order, once per applied batch that changes something, with the new image and the changes, before the caller of
@@ -144,7 +145,9 @@ impl Machine {
         if applied != Applied::Whole {
             tracing::warn!("metadata log entry {index} is skipped: {applied:?}");
         }
-        let count = u64::try_from(records.len()).unwrap_or(u64::MAX);
+        // A new level makes a snapshot due: by that, an older version ends at its start, before it takes part in the quorum.
+        let is_upgrade = (1..next.feature_level()).contains(&self.shared.image().feature_level());
+        let count = if is_upgrade { QuorumOptions::SNAPSHOT_EVERY } else { records.len() as u64 };
         self.shared.unsaved_records.fetch_add(count, Ordering::Relaxed);
         self.applied = Some(entry.log_id);
         self.shared.advance(next, &changes);
