@@ -93,6 +93,15 @@ impl Client {
         Ok(self.describe(resource, names, true).await?.into_iter().map(details).collect())
     }
 
+    /// The value of a setting on one broker; `None` if it has no such setting.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn broker_setting(&mut self, id: i32, name: &str) -> Result<Option<String>, ClientError> {
+        let found = self.describe(&Resource::Broker(id), &[name.to_owned()], false).await?;
+        Ok(found.first().and_then(|found| entry(found).value))
+    }
+
     async fn describe(
         &mut self,
         resource: &Resource,

@@ -16,9 +16,11 @@ mod coordinators;
 mod error;
 mod groups;
 mod guard;
+mod plan;
 mod quorum;
 mod reassignments;
 mod records;
+mod sizes;
 mod transactions;
 
 pub use admin::{ConfigEntry, ConfigSource, LogDir, NewTopic, PartitionSize, Resource};
@@ -30,9 +32,11 @@ pub use configs::{ConfigDetails, ConfigSynonym};
 pub use connection::{Connection, RequestVersion};
 pub use error::{ClientError, Refusal, error_name};
 pub use groups::{CommittedOffset, Group, GroupEpochs, GroupMember, ListedGroup, MemberProgress};
+pub use plan::{Placed, Placement, Plan};
 pub use quorum::{Members, Quorum, QuorumReplica};
 pub use reassignments::{Move, Reassignment};
 pub use records::{Acks, Fetched, Position};
+pub use sizes::{Sizes, readable};
 pub use transactions::{ListedTransaction, Transaction};
 
 pub use kafka_protocol::error::ResponseError;

@@ -36,6 +36,13 @@ pub struct Reassignment {
     pub removing: Vec<i32>,
 }
 
+impl Reassignment {
+    /// The replicas once it is complete.
+    pub fn target(&self) -> Vec<i32> {
+        self.replicas.iter().copied().filter(|id| !self.removing.contains(id)).collect()
+    }
+}
+
 impl Client {
     /// Begins or cancels reassignments.
     ///

@@ -109,9 +109,3 @@ async fn execute(client: &mut Client, command: Command, out: &mut impl Write) ->
         Command::Upgrade { dry_run } => members::upgrade(client, dry_run, out).await,
     }
 }
-
-/// The value of a setting on one broker; `None` if it has no such setting.
-async fn broker_setting(client: &mut Client, id: i32, name: &str) -> Result<Option<String>> {
-    let found = client.config_details(&chronik_client::Resource::Broker(id), &[name.to_owned()]).await?;
-    Ok(found.into_iter().next().and_then(|found| found.entry.value))
-}

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use anyhow::Result;
-use chronik_client::LogDir;
+use chronik_client::{LogDir, readable};
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -81,23 +81,6 @@ fn show(broker: i32, dir: &LogDir, exact: bool, out: &mut impl Write) -> Result<
     }
     writeln!(out)?;
     partitions(dir, |bytes| size(bytes).into()).print(out)
-}
-
-/// A size in a suitable unit.
-pub(super) fn readable(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64 / 1024.0;
-    let mut units = UNITS.iter();
-    let mut unit = units.next();
-    while let (true, Some(next)) = (value >= 1024.0, units.as_slice().first()) {
-        value /= 1024.0;
-        unit = Some(next);
-        units.next();
-    }
-    format!("{value:.1} {}", unit.unwrap_or(&"KiB"))
 }
 
 #[cfg(test)]

@@ -1,7 +1,10 @@
-//! Manages topics and settings over the Kafka protocol.
+//! Manages topics, settings, replicas and members over the Kafka protocol.
 //!
 //! A call can fail in two ways that need different reactions: no broker responded (retry soon), or the brokers rejected
 //! the request (report their error; a user has to change something). Every call has a time limit.
+
+mod members;
+mod replicas;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,6 +25,8 @@ use crate::metrics::Metrics;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for one read.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a read that asks every broker.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for one change. Thousands of partitions take a while.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -51,12 +56,16 @@ pub enum KafkaError {
 impl KafkaError {
     /// Whether a topic was not created because one with its name already exists.
     pub fn is_topic_exists(&self) -> bool {
-        matches!(self, KafkaError::Refused(refusal) if refusal.code == ResponseError::TopicAlreadyExists.code())
+        self.is(ResponseError::TopicAlreadyExists)
     }
 
     fn is_no_topic(&self) -> bool {
-        let unknown = [ResponseError::UnknownTopicOrPartition.code(), ResponseError::UnknownTopicId.code()];
-        matches!(self, KafkaError::Refused(refusal) if unknown.contains(&refusal.code))
+        self.is(ResponseError::UnknownTopicOrPartition) || self.is(ResponseError::UnknownTopicId)
+    }
+
+    /// Whether the brokers rejected the request with this error.
+    pub fn is(&self, error: ResponseError) -> bool {
+        matches!(self, KafkaError::Refused(refusal) if refusal.code == error.code())
     }
 
     /// The label of `broker_calls_total`.

@@ -17,7 +17,6 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::broker_setting;
 use crate::admin::{Failure, read_token};
 
 const CALL_LIMIT: Duration = Duration::from_secs(15);
@@ -71,7 +70,7 @@ impl AdminOptions {
 }
 
 async fn admin_address(client: &mut Client, broker: &Broker) -> Result<String> {
-    let listen = broker_setting(client, broker.id, "chronik.admin.listen").await?;
+    let listen = client.broker_setting(broker.id, "chronik.admin.listen").await?;
     let address = listen.and_then(|listen| reachable(&listen, &broker.address));
     address.with_context(|| format!("broker {} has none", broker.id))
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use chronik_client::Client;
+use chronik_client::{Client, readable};
 use chronik_core::controller::Operation;
 use clap::Args;
 use hyper::Method;
@@ -14,7 +14,6 @@ use super::admin::{AdminOptions, AdminServer};
 use super::plan::{ROWS_MAX, print_rest};
 use super::progress::Meter;
 use crate::admin::{AffectedPartition, LeaseHolder, LeaseResponse, Progress};
-use crate::cli::log_dirs::readable;
 use crate::cli::{count, table};
 
 const LEASE: &str = "/v1/disruption-lease";

@@ -1,21 +1,17 @@
 //! Commands that plan moves of replicas, show them, and carry them out: `chronik cluster rebalance` and `replicate`, and
-//! `chronik topics alter --replication-factor`. Core's [`Layout`] chooses the brokers.
+//! `chronik topics alter --replication-factor`.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::io::Write;
 
-use anyhow::{Context, Result, bail, ensure};
-use chronik_client::{Client, Move, Resource};
-use chronik_core::controller::{Host, Layout};
+use anyhow::{Result, anyhow, bail, ensure};
+use chronik_client::{Client, Move, Placed, Placement, Plan, Resource, Sizes, readable};
 use chronik_core::ids::BrokerId;
-use chronik_core::metadata::config::CORDONED;
 use chronik_core::replication::Throttle;
 use clap::Args;
 
-use super::broker_setting;
-use super::reassignments::{Sizes, wait};
-use crate::cli::log_dirs::readable;
+use super::reassignments::wait;
 use crate::cli::{Table, count, find_topic};
 
 /// The partitions that are listed before the others are only counted.
@@ -58,161 +54,79 @@ fn rate(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "expected bytes per second, such as 1000000 or 50MiB".to_owned())
 }
 
-/// A partition, and its replicas once the moves in progress are complete.
-struct Placed {
-    topic: String,
-    partition: i32,
-    is_internal: bool,
-    is_moving: bool,
-    replicas: Vec<BrokerId>,
+fn resized(current: &Placement, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>> {
+    current.resized(factor, is_selected).map_err(|p| {
+        let usable = count(current.usable(), "broker");
+        anyhow!("{} cannot have {factor} replicas with {usable} running and not cordoned", p.topic)
+    })
 }
 
-/// What a plan starts from.
-struct Current {
-    hosts: BTreeMap<BrokerId, Host>,
-    /// The brokers that are fenced.
-    stopped: Vec<i32>,
-    partitions: Vec<Placed>,
+/// Prints the largest moves, and what each broker has before and after all of them.
+fn show(current: &Placement, plan: &Plan<'_>, sizes: &Sizes, out: &mut impl Write) -> Result<()> {
+    let sized =
+        plan.iter().map(|(p, target)| (sizes.to_copy(&p.topic, p.partition, &added(p, target)), p, target));
+    let mut sized = Vec::from_iter(sized);
+    sized.sort_by_key(|(bytes, p, _)| (Reverse(*bytes), p.is_internal));
+    let rows = sized.iter().take(ROWS_MAX).map(|(bytes, p, target)| {
+        [
+            format!("{}-{}", p.topic, p.partition).into(),
+            numbers(&p.replicas).into(),
+            numbers(target).into(),
+            readable(*bytes).into(),
+        ]
+    });
+    Table::new(["PARTITION", "FROM", "TO", "TO COPY"], rows).print(out)?;
+    print_rest(plan.len(), out)?;
+    let change = |counts: &dyn Fn(&[BrokerId]) -> bool| {
+        let before = current.partitions.iter().filter(|p| counts(&p.replicas)).count();
+        let lost = plan.iter().filter(|(p, _)| counts(&p.replicas)).count();
+        format!("{before} -> {}", before - lost + plan.iter().filter(|(_, target)| counts(target)).count())
+    };
+    let rows = current.hosts.iter().map(|(id, host)| {
+        let (replicas, leads) = (change(&|ids| ids.contains(id)), change(&|ids| ids.first() == Some(id)));
+        [id.0.into(), host.rack.clone().into(), replicas.into(), leads.into()]
+    });
+    Table::new(["BROKER", "RACK", "REPLICAS", "LEADS"], rows).print(out)?;
+    let bytes = readable(sized.iter().map(|(bytes, ..)| bytes).sum());
+    Ok(writeln!(out, "\n{} to change, {bytes} to copy.", count(plan.len(), "partition"))?)
 }
 
-/// Partitions with their new replicas.
-type Plan<'a> = Vec<(&'a Placed, Vec<BrokerId>)>;
-
-impl Current {
-    async fn read(client: &mut Client) -> Result<Current> {
-        let (mut hosts, mut stopped) = (BTreeMap::new(), Vec::new());
-        for (broker, fenced) in client.members().await?.brokers {
-            let takes_replicas = !fenced
-                && broker_setting(client, broker.id, CORDONED).await?.is_none_or(|dirs| dirs.is_empty());
-            hosts.insert(BrokerId(broker.id), Host { rack: broker.rack, takes_replicas });
-            stopped.extend(fenced.then_some(broker.id));
-        }
-        Ok(Current { hosts, stopped, partitions: placed(client).await? })
+/// Shows a plan, and carries it out unless this is a dry run.
+async fn apply(
+    current: &Placement,
+    client: &mut Client,
+    plan: &Plan<'_>,
+    options: &MoveOptions,
+    out: &mut impl Write,
+) -> Result<()> {
+    show(current, plan, &client.sizes().await?, out)?;
+    if options.dry_run {
+        return Ok(writeln!(out, "Dry run: nothing was changed.")?);
     }
-
-    fn layout(&self) -> Layout<'_> {
-        Layout::new(self.hosts.clone(), self.partitions.iter().map(|p| (p.topic.as_str(), &p.replicas[..])))
+    if let Some(rate) = options.throttle {
+        let name = Throttle::Reassignment.setting();
+        client.alter_configs(&Resource::ClusterDefault, &[(name.to_owned(), Some(rate.to_string()))]).await?;
+        writeln!(out, "From now on, each broker copies at most {}/s ({name}).", readable(rate))?;
     }
-
-    /// Gives the selected partitions `factor` replicas, and spreads their leaders. Those that are moving already are in the plan, so
-    /// that a command that is run again goes on waiting.
-    fn resized(&self, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>> {
-        let selected =
-            self.partitions.iter().filter(|p| is_selected(p) && (p.is_moving || p.replicas.len() != factor));
-        let (selected, mut layout, mut targets) = (Vec::from_iter(selected), self.layout(), Vec::new());
-        for p in &selected {
-            let replicas = layout.resize(&p.topic, &p.replicas, factor).with_context(|| {
-                let usable = self.hosts.values().filter(|host| host.takes_replicas).count();
-                format!(
-                    "{} cannot have {factor} replicas with {} running and not cordoned",
-                    p.topic,
-                    count(usable, "broker")
-                )
-            })?;
-            targets.push((p.topic.as_str(), replicas));
+    // All groups and transactions depend on the internal topics, which must not wait behind large ones.
+    for (internal, which) in [(true, " of internal topics"), (false, "")] {
+        let stage = plan.iter().filter(|(p, _)| p.is_internal == internal);
+        let moves: Vec<Move> = stage.map(|(p, target)| p.move_to(target)).collect();
+        if moves.is_empty() {
+            continue;
         }
-        layout.spread_leaders(&mut targets);
-        Ok(selected.into_iter().zip(targets).map(|(p, (_, replicas))| (p, replicas)).collect())
-    }
-
-    /// Prints the largest moves, and what each broker has before and after all of them.
-    fn show(&self, plan: &Plan<'_>, sizes: &Sizes, out: &mut impl Write) -> Result<()> {
-        let sized = plan
-            .iter()
-            .map(|(p, target)| (sizes.to_copy(&p.topic, p.partition, &added(p, target)), p, target));
-        let mut sized = Vec::from_iter(sized);
-        sized.sort_by_key(|(bytes, p, _)| (Reverse(*bytes), p.is_internal));
-        let rows = sized.iter().take(ROWS_MAX).map(|(bytes, p, target)| {
-            [
-                format!("{}-{}", p.topic, p.partition).into(),
-                numbers(&p.replicas).into(),
-                numbers(target).into(),
-                readable(*bytes).into(),
-            ]
-        });
-        Table::new(["PARTITION", "FROM", "TO", "TO COPY"], rows).print(out)?;
-        print_rest(plan.len(), out)?;
-        let change = |counts: &dyn Fn(&[BrokerId]) -> bool| {
-            let before = self.partitions.iter().filter(|p| counts(&p.replicas)).count();
-            let lost = plan.iter().filter(|(p, _)| counts(&p.replicas)).count();
-            format!(
-                "{before} -> {}",
-                before - lost + plan.iter().filter(|(_, target)| counts(target)).count()
-            )
-        };
-        let rows = self.hosts.iter().map(|(id, host)| {
-            let (replicas, leads) = (change(&|ids| ids.contains(id)), change(&|ids| ids.first() == Some(id)));
-            [id.0.into(), host.rack.clone().into(), replicas.into(), leads.into()]
-        });
-        Table::new(["BROKER", "RACK", "REPLICAS", "LEADS"], rows).print(out)?;
-        let bytes = readable(sized.iter().map(|(bytes, ..)| bytes).sum());
-        Ok(writeln!(out, "\n{} to change, {bytes} to copy.", count(plan.len(), "partition"))?)
-    }
-
-    /// Shows a plan, and carries it out unless this is a dry run.
-    async fn apply(
-        &self,
-        client: &mut Client,
-        plan: &Plan<'_>,
-        options: &MoveOptions,
-        out: &mut impl Write,
-    ) -> Result<()> {
-        self.show(plan, &Sizes::read(client).await?, out)?;
-        if options.dry_run {
-            return Ok(writeln!(out, "Dry run: nothing was changed.")?);
-        }
-        if let Some(rate) = options.throttle {
-            let name = Throttle::Reassignment.setting();
-            client
-                .alter_configs(&Resource::ClusterDefault, &[(name.to_owned(), Some(rate.to_string()))])
-                .await?;
-            writeln!(out, "From now on, each broker copies at most {}/s ({name}).", readable(rate))?;
-        }
-        // All groups and transactions depend on the internal topics, which must not wait behind large ones.
-        for (internal, which) in [(true, " of internal topics"), (false, "")] {
-            let stage = plan.iter().filter(|(p, _)| p.is_internal == internal);
-            let to_move = |(p, target): &(&Placed, Vec<BrokerId>)| Move {
-                topic: p.topic.clone(),
-                partition: p.partition,
-                replicas: Some(numbers(target)),
-            };
-            let moves: Vec<Move> = stage.map(to_move).collect();
-            if moves.is_empty() {
-                continue;
-            }
-            client.reassign(&moves).await?;
-            writeln!(out, "Moving {}{which}.", count(moves.len(), "partition"))?;
-            if !options.no_wait {
-                await_moves(client, &moves, out).await?;
-            }
-        }
-        if options.no_wait {
-            return Ok(writeln!(out, "`chronik cluster reassignments --wait` shows the progress.")?);
-        }
-        // If this fails, the controller does it by itself within seconds.
-        let _ = client.elect_preferred_leaders().await;
-        Ok(writeln!(out, "Done.")?)
-    }
-}
-
-async fn placed(client: &mut Client) -> Result<Vec<Placed>> {
-    let moving = client.reassignments().await?.into_iter();
-    let removing: HashMap<_, _> = moving.map(|one| ((one.topic, one.partition), one.removing)).collect();
-    let mut partitions = Vec::new();
-    for topic in client.cluster(None).await?.topics {
-        for p in topic.partitions {
-            let removing = removing.get(&(topic.name.clone(), p.index));
-            let staying = p.replicas.into_iter().filter(|id| removing.is_none_or(|ids| !ids.contains(id)));
-            partitions.push(Placed {
-                topic: topic.name.clone(),
-                partition: p.index,
-                is_internal: topic.internal,
-                is_moving: removing.is_some(),
-                replicas: staying.map(BrokerId).collect(),
-            });
+        client.reassign(&moves).await?;
+        writeln!(out, "Moving {}{which}.", count(moves.len(), "partition"))?;
+        if !options.no_wait {
+            await_moves(client, &moves, out).await?;
         }
     }
-    Ok(partitions)
+    if options.no_wait {
+        return Ok(writeln!(out, "`chronik cluster reassignments --wait` shows the progress.")?);
+    }
+    // If this fails, the controller does it by itself within seconds.
+    let _ = client.elect_preferred_leaders().await;
+    Ok(writeln!(out, "Done.")?)
 }
 
 /// Waits until these moves have ended, and checks that they were not cancelled.
@@ -220,7 +134,7 @@ async fn await_moves(client: &mut Client, moves: &[Move], out: &mut impl Write) 
     let targets: HashMap<_, _> =
         moves.iter().map(|one| ((one.topic.clone(), one.partition), &one.replicas)).collect();
     wait(client, |one| targets.contains_key(&(one.topic.clone(), one.partition)), out).await?;
-    for Placed { topic, partition, replicas, .. } in placed(client).await? {
+    for Placed { topic, partition, replicas, .. } in client.placed(None).await? {
         let has_arrived = targets
             .get(&(topic.clone(), partition))
             .is_none_or(|target| **target == Some(numbers(&replicas)));
@@ -255,12 +169,12 @@ pub async fn resize_topic(
     out: &mut impl Write,
 ) -> Result<()> {
     find_topic(client, topic).await?;
-    let current = Current::read(client).await?;
-    let plan = current.resized(factor, |p| p.topic == topic)?;
+    let current = client.placement().await?;
+    let plan = resized(&current, factor, |p| p.topic == topic)?;
     if plan.is_empty() {
         return Ok(writeln!(out, "{topic} has {} already.", count(factor, "replica"))?);
     }
-    current.apply(client, &plan, options, out).await
+    apply(&current, client, &plan, options, out).await
 }
 
 /// `chronik cluster replicate`
@@ -270,21 +184,25 @@ pub async fn replicate(
     options: &MoveOptions,
     out: &mut impl Write,
 ) -> Result<()> {
-    let current = Current::read(client).await?;
-    let plan = current.resized(factor, |p| p.replicas.len() <= factor)?;
+    let current = client.placement().await?;
+    let plan = resized(&current, factor, |p| p.replicas.len() <= factor)?;
     match plan.is_empty() {
         true => writeln!(out, "All topics have at least {}.", count(factor, "replica"))?,
-        false => current.apply(client, &plan, options, out).await?,
+        false => apply(&current, client, &plan, options, out).await?,
     }
     advise(client, &current, factor, out).await
 }
 
 /// Names the settings of a single broker that are wrong for a cluster. This is only advice, so silent brokers are left out.
-async fn advise(client: &mut Client, current: &Current, factor: usize, out: &mut impl Write) -> Result<()> {
+async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &mut impl Write) -> Result<()> {
     const SEEDS: &str = "controller.quorum.bootstrap.servers";
     let mut said = HashSet::new();
     for id in current.hosts.keys().map(|id| id.0).filter(|id| factor > 1 && !current.stopped.contains(id)) {
-        if broker_setting(client, id, SEEDS).await.is_ok_and(|seeds| seeds.unwrap_or_default().is_empty()) {
+        let mut lacks = async |name: &str| {
+            client.broker_setting(id, name).await.is_ok_and(|value| value.unwrap_or_default().is_empty())
+        };
+        // A placement directory provides the seeds.
+        if lacks(SEEDS).await && lacks("chronik.placement.dir").await {
             writeln!(
                 out,
                 "Add the other brokers to {SEEDS} of broker {id}: with a new disk, it would found a second cluster."
@@ -292,7 +210,7 @@ async fn advise(client: &mut Client, current: &Current, factor: usize, out: &mut
         }
         for (name, usual) in [("default.replication.factor", factor), ("min.insync.replicas", factor - 1)] {
             let is_one =
-                broker_setting(client, id, name).await.is_ok_and(|value| value.as_deref() == Some("1"));
+                client.broker_setting(id, name).await.is_ok_and(|value| value.as_deref() == Some("1"));
             if is_one && usual > 1 && said.insert(name) {
                 writeln!(out, "{name} is still 1; {usual} is usual with {factor} replicas.")?;
             }
@@ -308,24 +226,18 @@ pub async fn rebalance(
     options: &MoveOptions,
     out: &mut impl Write,
 ) -> Result<()> {
-    let current = Current::read(client).await?;
+    let current = client.placement().await?;
     if let Some(id) = current.stopped.first() {
         bail!("broker {id} is not running. Start it, or decommission and unregister it");
     }
-    let mut targets: Vec<_> =
-        current.partitions.iter().map(|p| (p.topic.as_str(), p.replicas.clone())).collect();
-    let mut layout = current.layout();
-    layout.spread_replicas(&mut targets);
-    layout.spread_leaders(&mut targets);
-    let all = current.partitions.iter().zip(targets).map(|(p, (_, target))| (p, target));
-    let plan: Plan<'_> = all.filter(|(p, target)| p.is_moving || p.replicas != *target).collect();
+    let plan = current.spread(&[]);
     if plan.is_empty() {
         return Ok(writeln!(out, "Replicas and leaders are evenly spread.")?);
     }
     if execute {
-        return current.apply(client, &plan, options, out).await;
+        return apply(&current, client, &plan, options, out).await;
     }
-    current.show(&plan, &Sizes::read(client).await?, out)?;
+    show(&current, &plan, &client.sizes().await?, out)?;
     Ok(writeln!(out, "To carry this out: chronik cluster rebalance --execute")?)
 }
 

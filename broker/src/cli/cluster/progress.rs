@@ -5,9 +5,9 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use chronik_client::readable;
 
 use crate::cli::count;
-use crate::cli::log_dirs::readable;
 
 /// How long a command goes on without an answer of the cluster, for example while a controller is elected.
 const SILENCE_LIMIT: Duration = Duration::from_secs(60);

@@ -1,0 +1,134 @@
+//! Plans moves of replicas from what a cluster reports. Core's [`Layout`] chooses the brokers.
+
+use std::collections::{BTreeMap, HashMap};
+
+use chronik_core::controller::{Host, Layout};
+use chronik_core::ids::BrokerId;
+use chronik_core::metadata::config::CORDONED;
+
+use super::cluster::Client;
+use super::error::ClientError;
+use super::reassignments::Move;
+
+/// A partition, and where it is once the moves in progress are complete.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Placed {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition's index.
+    pub partition: i32,
+    /// Whether the topic is one of the cluster's own.
+    pub is_internal: bool,
+    /// Whether it is still on its way to `replicas`.
+    pub is_moving: bool,
+    /// The preferred leader first.
+    pub replicas: Vec<BrokerId>,
+}
+
+impl Placed {
+    /// The move that gives it other replicas.
+    pub fn move_to(&self, target: &[BrokerId]) -> Move {
+        let replicas = Some(target.iter().map(|id| id.0).collect());
+        Move { topic: self.topic.clone(), partition: self.partition, replicas }
+    }
+}
+
+/// What a plan starts from.
+#[derive(Debug, Clone)]
+pub struct Placement {
+    /// All registered brokers.
+    pub hosts: BTreeMap<BrokerId, Host>,
+    /// Those that are fenced.
+    pub stopped: Vec<i32>,
+    /// All partitions.
+    pub partitions: Vec<Placed>,
+}
+
+/// Partitions with their new replicas. Those that are moving already are included, so that a caller can wait for them.
+pub type Plan<'a> = Vec<(&'a Placed, Vec<BrokerId>)>;
+
+impl Placement {
+    /// How many brokers run and are not cordoned.
+    pub fn usable(&self) -> usize {
+        self.hosts.values().filter(|host| host.takes_replicas).count()
+    }
+
+    fn layout(&self) -> Layout<'_> {
+        Layout::new(self.hosts.clone(), self.partitions.iter().map(|p| (p.topic.as_str(), &p.replicas[..])))
+    }
+
+    /// Gives the selected partitions `factor` replicas, and spreads their leaders.
+    ///
+    /// # Errors
+    /// The first partition for which there are too few brokers.
+    pub fn resized(&self, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>, &Placed> {
+        let selected =
+            self.partitions.iter().filter(|p| is_selected(p) && (p.is_moving || p.replicas.len() != factor));
+        let (selected, mut layout, mut targets) = (Vec::from_iter(selected), self.layout(), Vec::new());
+        for &p in &selected {
+            targets.push((p.topic.as_str(), layout.resize(&p.topic, &p.replicas, factor).ok_or(p)?));
+        }
+        layout.spread_leaders(&mut targets);
+        Ok(selected.into_iter().zip(targets).map(|(p, (_, replicas))| (p, replicas)).collect())
+    }
+
+    /// Spreads all replicas and preferred leaders evenly. The topics in `least_factors` get at least that many replicas, as far as
+    /// there are brokers for them.
+    pub fn spread(&self, least_factors: &[(&str, usize)]) -> Plan<'_> {
+        let (mut layout, mut targets, usable) = (self.layout(), Vec::new(), self.usable());
+        for p in &self.partitions {
+            let least = least_factors.iter().find(|(topic, _)| *topic == p.topic);
+            let factor = least.map_or(0, |(_, factor)| usable.min(*factor)).max(p.replicas.len());
+            let grown = layout.resize(&p.topic, &p.replicas, factor);
+            targets.push((p.topic.as_str(), grown.unwrap_or_else(|| p.replicas.clone())));
+        }
+        layout.spread_replicas(&mut targets);
+        layout.spread_leaders(&mut targets);
+        let all = self.partitions.iter().zip(targets).map(|(p, (_, target))| (p, target));
+        all.filter(|(p, target)| p.is_moving || p.replicas != *target).collect()
+    }
+}
+
+impl Client {
+    /// The brokers, and where all partitions are.
+    ///
+    /// # Errors
+    /// [`ClientError`], also if a broker that is not fenced does not answer.
+    pub async fn placement(&mut self) -> Result<Placement, ClientError> {
+        let (mut hosts, mut stopped) = (BTreeMap::new(), Vec::new());
+        for (broker, fenced) in self.members().await?.brokers {
+            let takes_replicas =
+                !fenced && self.broker_setting(broker.id, CORDONED).await?.is_none_or(|dirs| dirs.is_empty());
+            hosts.insert(BrokerId(broker.id), Host { rack: broker.rack, takes_replicas });
+            stopped.extend(fenced.then_some(broker.id));
+        }
+        Ok(Placement { hosts, stopped, partitions: self.placed(None).await? })
+    }
+
+    /// The partitions of these topics, or of all for `None`.
+    ///
+    /// # Errors
+    /// [`ClientError`], also if one of the topics does not exist.
+    pub async fn placed(&mut self, topics: Option<&[&str]>) -> Result<Vec<Placed>, ClientError> {
+        // Metadata lists old and new replicas alike, and a move can begin or end between two requests.
+        let before = self.reassignments().await?;
+        let topics = self.cluster(topics).await?.topics;
+        let moving = before.into_iter().chain(self.reassignments().await?);
+        let mut targets: HashMap<_, _> =
+            moving.map(|one| ((one.topic.clone(), one.partition), one.target())).collect();
+        let mut partitions = Vec::new();
+        for topic in topics {
+            for p in topic.partitions {
+                let target = targets.remove(&(topic.name.clone(), p.index));
+                partitions.push(Placed {
+                    topic: topic.name.clone(),
+                    partition: p.index,
+                    is_internal: topic.internal,
+                    is_moving: target.is_some(),
+                    replicas: target.unwrap_or(p.replicas).into_iter().map(BrokerId).collect(),
+                });
+            }
+        }
+        Ok(partitions)
+    }
+}

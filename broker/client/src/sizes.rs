@@ -1,0 +1,75 @@
+//! The sizes of replicas, and how much a move has left to copy.
+
+use std::collections::HashMap;
+
+use super::cluster::Client;
+use super::error::ClientError;
+use super::reassignments::Reassignment;
+
+/// The sizes of replicas, by topic and partition, then by broker.
+#[derive(Debug)]
+pub struct Sizes(HashMap<(String, i32), HashMap<i32, u64>>);
+
+impl Sizes {
+    /// How much the replicas on the brokers `adding` lack of the largest one.
+    pub fn to_copy(&self, topic: &str, partition: i32, adding: &[i32]) -> u64 {
+        let Some(replicas) = self.0.get(&(topic.to_owned(), partition)) else { return 0 };
+        let whole = replicas.values().copied().max().unwrap_or(0);
+        adding.iter().map(|id| whole - replicas.get(id).unwrap_or(&0)).sum()
+    }
+}
+
+impl Client {
+    /// The sizes of all replicas on the brokers that answer.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no server can be reached.
+    pub async fn sizes(&mut self) -> Result<Sizes, ClientError> {
+        let mut sizes = Sizes(HashMap::new());
+        for id in self.cluster(Some(&[])).await?.brokers.into_keys() {
+            let dirs = self.log_dirs(id).await.unwrap_or_default();
+            for replica in dirs.into_iter().flat_map(|dir| dir.partitions) {
+                sizes.0.entry((replica.topic, replica.partition)).or_default().insert(id, replica.bytes);
+            }
+        }
+        Ok(sizes)
+    }
+
+    /// The selected reassignments, each with the bytes that are left to copy.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn left_to_copy(
+        &mut self,
+        is_selected: impl Fn(&Reassignment) -> bool,
+    ) -> Result<Vec<(Reassignment, u64)>, ClientError> {
+        let mut selected = self.reassignments().await?;
+        selected.retain(is_selected);
+        if selected.is_empty() {
+            return Ok(Vec::new());
+        }
+        let sizes = self.sizes().await?;
+        let with_bytes = |one: Reassignment| {
+            let bytes = sizes.to_copy(&one.topic, one.partition, &one.adding);
+            (one, bytes)
+        };
+        Ok(selected.into_iter().map(with_bytes).collect())
+    }
+}
+
+/// A size in a suitable unit.
+pub fn readable(bytes: u64) -> String {
+    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    let mut value = bytes as f64 / 1024.0;
+    let mut units = UNITS.iter();
+    let mut unit = units.next();
+    while let (true, Some(next)) = (value >= 1024.0, units.as_slice().first()) {
+        value /= 1024.0;
+        unit = Some(next);
+        units.next();
+    }
+    format!("{value:.1} {}", unit.unwrap_or(&"KiB"))
+}
