@@ -3,6 +3,7 @@
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeLogDirsRequest,
@@ -149,8 +150,17 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `KAFKA_STORAGE_ERROR`.
     pub async fn log_dirs(&mut self, broker: i32) -> Result<Vec<LogDir>, ClientError> {
+        self.log_dirs_of(broker, None).await
+    }
+
+    /// The log directories with only these partitions, or with all for `None`.
+    pub(super) async fn log_dirs_of(
+        &mut self,
+        broker: i32,
+        topics: Option<Vec<DescribableLogDirTopic>>,
+    ) -> Result<Vec<LogDir>, ClientError> {
         let what = || format!("describe the log directories of broker {broker}");
-        let request = DescribeLogDirsRequest::default().with_topics(None);
+        let request = DescribeLogDirsRequest::default().with_topics(topics);
         let response = self.broker(broker).await?.call(&request).await?;
         check(response.error_code, None, what)?;
         let dirs = response.results.into_iter().map(|dir| {

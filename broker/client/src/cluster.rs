@@ -71,6 +71,8 @@ pub struct Client {
     bootstrap: Vec<String>,
     timeout: Duration,
     connections: HashMap<String, Connection>,
+    /// The server for requests that any can answer. Another one might not know yet what this one has reported or changed.
+    preferred: String,
     brokers: BTreeMap<i32, Broker>,
     /// The last known addresses of the partition leaders.
     leaders: HashMap<(String, i32), String>,
@@ -88,6 +90,7 @@ impl Client {
             bootstrap: servers.filter(|server| !server.is_empty()).collect(),
             timeout,
             connections: HashMap::new(),
+            preferred: String::new(),
             brokers: BTreeMap::new(),
             leaders: HashMap::new(),
         };
@@ -153,7 +156,10 @@ impl Client {
         let cluster = self.cluster(Some(&[])).await?;
         let controller = cluster.controller.and_then(|id| cluster.brokers.get(&id));
         match controller {
-            Some(broker) => self.connection_to(&broker.address.clone()).await?.call(request).await,
+            Some(broker) => {
+                self.preferred.clone_from(&broker.address);
+                self.connection_to(&broker.address).await?.call(request).await
+            }
             None => self.any_connection().await?.call(request).await,
         }
     }
@@ -203,8 +209,9 @@ impl Client {
     }
 
     async fn any_connection(&mut self) -> Result<&mut Connection, ClientError> {
-        let live = self.connections.iter().find(|(_, c)| !c.is_broken()).map(|(address, _)| address.clone());
-        if let Some(address) = live {
+        let live = self.connections.iter().filter(|(_, c)| !c.is_broken()).map(|(address, _)| address);
+        if let Some(address) = live.max_by_key(|address| **address == self.preferred).cloned() {
+            self.preferred.clone_from(&address);
             return self.connection_to(&address).await;
         }
         let mut result = Err(ClientError::Connect {
@@ -217,6 +224,7 @@ impl Client {
             match Connection::connect(&address, self.timeout).await {
                 Ok(connection) => {
                     self.connections.insert(address.clone(), connection);
+                    self.preferred.clone_from(&address);
                     return self.connection_to(&address).await;
                 }
                 Err(error) => result = Err(error),

@@ -8,7 +8,7 @@ use chronik_core::metadata::config::CORDONED;
 
 use super::cluster::Client;
 use super::error::ClientError;
-use super::reassignments::Move;
+use super::reassignments::{Move, Reassignment};
 
 /// A partition, and where it is once the moves in progress are complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,6 +23,10 @@ pub struct Placed {
     pub is_moving: bool,
     /// The preferred leader first.
     pub replicas: Vec<BrokerId>,
+    /// How many replicas it has without those that are being added.
+    pub factor_before: usize,
+    /// How many replicas are in sync.
+    pub in_sync: usize,
 }
 
 impl Placed {
@@ -105,7 +109,8 @@ impl Client {
         Ok(Placement { hosts, stopped, partitions: self.placed(None).await? })
     }
 
-    /// The partitions of these topics, or of all for `None`.
+    /// The partitions of these topics, or of all for `None`. A broker gets the reassignments from the controller, and answers once
+    /// its own metadata is as new. So neither this read nor later ones miss an earlier change.
     ///
     /// # Errors
     /// [`ClientError`], also if one of the topics does not exist.
@@ -114,18 +119,24 @@ impl Client {
         let before = self.reassignments().await?;
         let topics = self.cluster(topics).await?.topics;
         let moving = before.into_iter().chain(self.reassignments().await?);
-        let mut targets: HashMap<_, _> =
-            moving.map(|one| ((one.topic.clone(), one.partition), one.target())).collect();
+        let moving: HashMap<_, _> = moving.map(|one| ((one.topic.clone(), one.partition), one)).collect();
         let mut partitions = Vec::new();
         for topic in topics {
             for p in topic.partitions {
-                let target = targets.remove(&(topic.name.clone(), p.index));
+                let moving = moving.get(&(topic.name.clone(), p.index));
                 partitions.push(Placed {
                     topic: topic.name.clone(),
                     partition: p.index,
                     is_internal: topic.internal,
-                    is_moving: target.is_some(),
-                    replicas: target.unwrap_or(p.replicas).into_iter().map(BrokerId).collect(),
+                    is_moving: moving.is_some(),
+                    factor_before: moving
+                        .map_or(p.replicas.len(), |one| one.replicas.len().saturating_sub(one.adding.len())),
+                    in_sync: p.isr.len(),
+                    replicas: moving
+                        .map_or(p.replicas, Reassignment::target)
+                        .into_iter()
+                        .map(BrokerId)
+                        .collect(),
                 });
             }
         }

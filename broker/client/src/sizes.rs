@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 
-use super::cluster::Client;
+use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
+
+use super::cluster::{Client, topic_name};
 use super::error::ClientError;
 use super::reassignments::Reassignment;
 
@@ -25,9 +27,13 @@ impl Client {
     /// # Errors
     /// [`ClientError`] if no server can be reached.
     pub async fn sizes(&mut self) -> Result<Sizes, ClientError> {
+        self.sizes_of(None).await
+    }
+
+    async fn sizes_of(&mut self, topics: Option<Vec<DescribableLogDirTopic>>) -> Result<Sizes, ClientError> {
         let mut sizes = Sizes(HashMap::new());
         for id in self.cluster(Some(&[])).await?.brokers.into_keys() {
-            let dirs = self.log_dirs(id).await.unwrap_or_default();
+            let dirs = self.log_dirs_of(id, topics.clone()).await.unwrap_or_default();
             for replica in dirs.into_iter().flat_map(|dir| dir.partitions) {
                 sizes.0.entry((replica.topic, replica.partition)).or_default().insert(id, replica.bytes);
             }
@@ -48,7 +54,13 @@ impl Client {
         if selected.is_empty() {
             return Ok(Vec::new());
         }
-        let sizes = self.sizes().await?;
+        let of_topic = |moving: &[Reassignment]| {
+            DescribableLogDirTopic::default()
+                .with_topic(topic_name(&moving[0].topic))
+                .with_partitions(moving.iter().map(|one| one.partition).collect())
+        };
+        let topics = selected.chunk_by(|one, next| one.topic == next.topic).map(of_topic).collect();
+        let sizes = self.sizes_of(Some(topics)).await?;
         let with_bytes = |one: Reassignment| {
             let bytes = sizes.to_copy(&one.topic, one.partition, &one.adding);
             (one, bytes)
