@@ -17,6 +17,7 @@ use chronik_client::{
 use kube::ResourceExt;
 use thiserror::Error;
 
+pub use self::replicas::{Moving, Replicas};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::ListenerType;
 use crate::metrics::Metrics;
@@ -113,6 +114,7 @@ pub struct Topic {
     /// Whether it is an internal topic of the brokers.
     pub internal: bool,
     pub partitions: i32,
+    pub replicas: Replicas,
     /// All settings, with the source of each value.
     pub settings: Vec<ConfigEntry>,
 }
@@ -165,11 +167,12 @@ impl Kafka {
         }
     }
 
-    /// Finds a topic by name.
+    /// Finds a topic by name, with all changes that the controller has made so far.
     pub async fn find(&mut self, name: &str) -> Result<Option<Topic>, KafkaError> {
         let client = &mut self.client;
         let work = async {
-            match client.topic(name).await {
+            let found = async { Ok((client.placed(Some(&[name])).await?, client.topic(name).await?)) };
+            match found.await {
                 Err(ClientError::Refused(refusal))
                     if refusal.code == ResponseError::UnknownTopicOrPartition.code() =>
                 {
@@ -178,7 +181,9 @@ impl Kafka {
                 other => other.map(Some),
             }
         };
-        let Some(topic) = call(&self.metrics, "metadata", READ_TIMEOUT, work).await? else { return Ok(None) };
+        let Some((placed, topic)) = call(&self.metrics, "metadata", READ_TIMEOUT, work).await? else {
+            return Ok(None);
+        };
         let settings = match self.settings(&Resource::Topic(name.to_string())).await {
             // The topic was deleted between the two requests.
             Err(error) if error.is_no_topic() => return Ok(None),
@@ -187,22 +192,24 @@ impl Kafka {
         Ok(Some(Topic {
             id: topic.id.to_string(),
             internal: topic.internal,
-            partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
+            partitions: number(placed.len()),
+            replicas: self.replicas(name, &placed).await,
             settings,
         }))
     }
 
-    /// Creates a topic and returns it.
+    /// Creates a topic and returns it. Without `replicas`, it gets the brokers' default.
     pub async fn create(
         &mut self,
         name: &str,
         partitions: i32,
+        replicas: Option<i32>,
         settings: BTreeMap<String, String>,
     ) -> Result<Topic, KafkaError> {
         let topic = NewTopic {
             name: name.to_string(),
             partitions: Some(partitions),
-            replication_factor: None,
+            replication_factor: replicas.map(|count| i16::try_from(count).unwrap_or(i16::MAX)),
             configs: settings.into_iter().collect(),
         };
         call(&self.metrics, "create_topics", CHANGE_TIMEOUT, self.client.create_topic(&topic)).await?;
@@ -240,6 +247,10 @@ impl Kafka {
     }
 }
 
+fn number(count: usize) -> i32 {
+    i32::try_from(count).unwrap_or(i32::MAX)
+}
+
 /// Runs a call with a time limit and counts its result.
 async fn call<T>(
     metrics: &Metrics,
@@ -263,6 +274,7 @@ mod tests {
     use super::*;
     use crate::crd::ChronikClusterSpec;
     use crate::crd::cluster::Listener;
+    use crate::topic::tests::settled;
 
     fn refused(code: i16) -> ClientError {
         Refusal { what: "create topic orders".into(), code, message: Some("because".into()) }.into()
@@ -329,7 +341,7 @@ mod tests {
             read_only: false,
         };
         let settings = vec![entry("a", ConfigSource::Topic), entry("b", ConfigSource::Default)];
-        let topic = Topic { id: "t".into(), internal: false, partitions: 1, settings };
+        let topic = Topic { id: "t".into(), internal: false, partitions: 1, replicas: settled(1), settings };
         assert_eq!(topic.own_settings().into_keys().collect::<Vec<_>>(), ["a"]);
         assert_eq!((topic.setting("b"), topic.setting("c")), (Some("x"), None));
     }

@@ -27,15 +27,21 @@ use super::settings;
     printcolumn = r#"{"name":"Cluster","type":"string","jsonPath":".spec.clusterRef.name"}"#,
     printcolumn = r#"{"name":"Topic","type":"string","jsonPath":".status.topicName"}"#,
     printcolumn = r#"{"name":"Partitions","type":"integer","jsonPath":".status.partitions"}"#,
+    printcolumn = r#"{"name":"Replicas","type":"integer","jsonPath":".status.replicas"}"#,
     printcolumn = r#"{"name":"Profile","type":"string","jsonPath":".status.walProfile"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].status"}"#,
     printcolumn = r#"{"name":"Status","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].reason"}"#,
+    printcolumn = r#"{"name":"Message","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type==\"Ready\")].message"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.topicName) == has(oldSelf.topicName) && (!has(self.topicName) || self.topicName == oldSelf.topicName)")
     .message("topicName cannot change"))]
 #[x_kube(validation = Rule::new("self.clusterRef.name == oldSelf.clusterRef.name").message("clusterRef cannot change"))]
+#[x_kube(validation = Rule::new("!has(self.minInSyncReplicas) || !has(self.replicas) || self.minInSyncReplicas <= self.replicas")
+    .message("minInSyncReplicas must not be greater than replicas"))]
+#[x_kube(validation = Rule::new("!has(self.minInSyncReplicas) || !has(self.config) || !('min.insync.replicas' in self.config)")
+    .message("set either minInSyncReplicas or min.insync.replicas in config, not both"))]
 pub struct ChronikTopicSpec {
     /// The ChronikCluster, in the same namespace. Immutable.
     pub cluster_ref: ClusterRef,
@@ -49,6 +55,16 @@ pub struct ChronikTopicSpec {
     #[schemars(range(min = 1, max = 10_000))]
     #[x_kube(validation = Rule::new("self >= oldSelf").message("the number of partitions can only grow"))]
     pub partitions: i32,
+    /// Number of replicas of each partition. A change adds or removes replicas while the topic is in use. If not set, a new
+    /// topic gets the brokers' `default.replication.factor`, and the operator does not change the number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 32_767))]
+    pub replicas: Option<i32>,
+    /// Number of replicas that must be in sync for writes with `acks=all`: the setting `min.insync.replicas`. It is raised only
+    /// once that many are in sync. If not set, `config` decides, as for any other setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 32_767))]
+    pub min_in_sync_replicas: Option<i32>,
     /// WAL profile of the topic: low, medium, high, ultra or one of the cluster's `walProfiles`. Applied without a
     /// restart. Default: the cluster's `defaultWalProfile`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -118,6 +134,12 @@ pub struct ChronikTopicStatus {
     /// Actual number of partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<i32>,
+    /// Actual number of replicas, without those that are being added. The smallest, if partitions differ.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<i32>,
+    /// The moves of replicas that are in progress, whoever began them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reassignment: Option<ReassignmentStatus>,
     /// Effective WAL profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_profile: Option<String>,
@@ -126,4 +148,14 @@ pub struct ChronikTopicStatus {
     pub drift: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReassignmentStatus {
+    /// Number of partitions that are still being moved.
+    pub partitions_left: i32,
+    /// Bytes that their new replicas still have to copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_left: Option<i64>,
 }

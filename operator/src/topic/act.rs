@@ -8,11 +8,11 @@ use kube::runtime::events::EventType;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
 
-use super::decide::{Action, Decision, Observed, Reason, Verdict};
+use super::decide::{Action, Decision, Observed, Reason, Verdict, rejected};
 use super::facts::{Difference, FINALIZER, topic_name};
 use super::fetch::Observation;
 use super::status::status;
-use super::{Scope, TopicError};
+use super::{Scope, TopicError, plural};
 use crate::broker::kafka::KafkaError;
 use crate::crd::topic::{AdoptionPolicy, ChronikTopicStatus};
 use crate::crd::{ChronikTopic, FIELD_MANAGER, conditions};
@@ -67,7 +67,7 @@ pub async fn carry_out(scope: &Scope, work: &mut Work, decision: &Decision) -> R
                     }
                     // The other actions can still succeed.
                     Err(KafkaError::Refused(refusal)) => {
-                        refused.get_or_insert(Verdict::new(Reason::Refused, refusal.to_string()));
+                        refused.get_or_insert(rejected(&work.object, action, &refusal));
                     }
                 }
             }
@@ -94,8 +94,8 @@ async fn change_topic(scope: &Scope, work: &mut Work, action: &Action) -> Result
     let name = topic_name(object);
     let kafka = work.observation.kafka()?;
     let (kind, reason, note) = match action {
-        Action::Create { partitions, settings, vanished } => {
-            let created = match kafka.create(&name, *partitions, settings.clone()).await {
+        Action::Create { partitions, replicas, settings, vanished } => {
+            let created = match kafka.create(&name, *partitions, *replicas, settings.clone()).await {
                 Err(error) if error.is_topic_exists() => {
                     // Another client was faster, or the brokers' metadata was outdated: decide again.
                     clear_creation_mark(object);
@@ -104,7 +104,12 @@ async fn change_topic(scope: &Scope, work: &mut Work, action: &Action) -> Result
                 other => other?,
             };
             set_topic_id(object, created.id.clone());
-            let details = format!("with {}, id {}", plural(created.partitions, "partition"), created.id);
+            let details = format!(
+                "with {} and {}, id {}",
+                plural(created.partitions, "partition"),
+                plural(created.replicas.current, "replica"),
+                created.id
+            );
             match vanished {
                 None => (EventType::Normal, "TopicCreated", format!("created the topic {name} {details}")),
                 Some(id) => (
@@ -146,6 +151,25 @@ async fn change_topic(scope: &Scope, work: &mut Work, action: &Action) -> Result
             let note = format!("grew the topic {name} from {from} to {}", plural(*to, "partition"));
             (if *drift { EventType::Warning } else { EventType::Normal }, "TopicGrown", note)
         }
+        Action::Resize { to, drift } => {
+            let moved = kafka.resize(&name, *to).await?;
+            if moved == 0 {
+                return Ok(());
+            }
+            let note = format!(
+                "changing {} of the topic {name} to {}",
+                plural(moved, "partition"),
+                plural(*to, "replica")
+            );
+            match drift {
+                true => (
+                    EventType::Warning,
+                    "DriftCorrected",
+                    format!("{note}, after a change by another client"),
+                ),
+                false => (EventType::Normal, "ReplicasChanging", note),
+            }
+        }
         Action::Delete { id } => {
             if !kafka.delete(id).await? {
                 return Ok(());
@@ -177,13 +201,6 @@ fn clear_creation_mark(object: &mut ChronikTopic) {
 fn describe(change: &Difference) -> String {
     let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "not set".to_string());
     format!("{} from {} to {}", change.setting, text(&change.found), text(&change.wanted))
-}
-
-fn plural(count: i32, what: &str) -> String {
-    match count {
-        1 => format!("1 {what}"),
-        _ => format!("{count} {what}s"),
-    }
 }
 
 /// Adds or removes the finalizer. Fails if the object has changed since it was read.

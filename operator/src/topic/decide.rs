@@ -1,14 +1,18 @@
-//! Decides what to do about a topic. Pure functions: the same facts lead to the same decision, and after its actions
-//! have been carried out, the next decision has none.
+//! Decides what to do about a topic. Pure functions: the same facts lead to the same decision, and after the actions
+//! of a few decisions have been carried out, the next one has none.
 
 use std::collections::BTreeMap;
+
+use chronik_client::{Refusal, ResponseError};
+use chronik_core::metadata::config::MIN_IN_SYNC;
 
 use super::facts::{
     ClusterFacts, ClusterView, Difference, Facts, PROFILE_SETTING, ParentDeletion, TopicFacts, differences,
     has_finalizer, is_being_deleted, topic_name, wanted_settings, wants_finalizer,
 };
+use super::replicas;
 use crate::broker::kafka::Topic;
-use crate::crd::topic::{AdoptionPolicy, ChronikTopicStatus, TopicDeletionPolicy};
+use crate::crd::topic::{AdoptionPolicy, ChronikTopicStatus, ReassignmentStatus, TopicDeletionPolicy};
 use crate::crd::{ChronikTopic, conditions};
 
 /// One step towards the wanted state.
@@ -24,6 +28,7 @@ pub enum Action {
     /// `vanished`: the id of the topic that this object managed, if it no longer exists.
     Create {
         partitions: i32,
+        replicas: Option<i32>,
         settings: BTreeMap<String, String>,
         vanished: Option<String>,
     },
@@ -39,6 +44,11 @@ pub enum Action {
     },
     Grow {
         from: i32,
+        to: i32,
+        drift: bool,
+    },
+    /// Begins the moves that give each partition this many replicas.
+    Resize {
         to: i32,
         drift: bool,
     },
@@ -64,6 +74,10 @@ pub enum Reason {
     TopicExists,
     Conflict,
     TooManyPartitions,
+    Reassigning,
+    TooFewBrokers,
+    TooFewInSync,
+    FeatureLevelTooLow,
     Refused,
     BrokerUnreachable,
 }
@@ -81,6 +95,10 @@ impl Reason {
             Reason::TopicExists => "TopicExists",
             Reason::Conflict => "Conflict",
             Reason::TooManyPartitions => "TooManyPartitions",
+            Reason::Reassigning => "Reassigning",
+            Reason::TooFewBrokers => "TooFewBrokers",
+            Reason::TooFewInSync => "TooFewInSync",
+            Reason::FeatureLevelTooLow => "FeatureLevelTooLow",
             Reason::Refused => "Refused",
             Reason::BrokerUnreachable => "BrokerUnreachable",
         }
@@ -116,6 +134,8 @@ pub struct Observed {
     /// The topic that this object manages.
     pub id: Option<String>,
     pub partitions: Option<i32>,
+    pub replicas: Option<i32>,
+    pub reassignment: Option<ReassignmentStatus>,
     pub wal_profile: Option<String>,
     pub drift: Vec<String>,
 }
@@ -211,8 +231,12 @@ fn create_topic(object: &ChronikTopic, cluster: &ClusterView) -> Decision {
     if let Some(verdict) = wait {
         return Decision { actions: Vec::new(), verdict, observed: Some(observed) };
     }
-    let create =
-        Action::Create { partitions: object.spec.partitions, settings: wanted_settings(object), vanished };
+    let create = Action::Create {
+        partitions: object.spec.partitions,
+        replicas: object.spec.replicas,
+        settings: wanted_settings(object),
+        vanished,
+    };
     let verdict = Verdict::new(Reason::Creating, format!("the topic {name} is being created"));
     Decision { actions: vec![create], verdict, observed: Some(observed) }
 }
@@ -230,10 +254,7 @@ fn adopt_topic(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> D
     if topic.internal {
         return exists("it is an internal topic of the brokers".to_string());
     }
-    let mut unequal: Vec<String> = differences(object, topic).iter().map(ToString::to_string).collect();
-    if topic.partitions != object.spec.partitions {
-        unequal.insert(0, partitions_differ(object, topic));
-    }
+    let unequal = all_differences(object, topic);
     // If the response to the creation got lost, this object has created the topic.
     let created_here = was_creating(object) && unequal.is_empty();
     match object.spec.adoption_policy {
@@ -275,23 +296,25 @@ fn update_topic(
     let drifted = actions.is_empty() && drifts(object);
     let mut observed = Observed { id: Some(topic.id.clone()), ..observe(topic) };
     if drifted {
-        if missing || surplus {
-            observed.drift.push(partitions_differ(object, topic));
-        }
-        observed.drift.extend(differences.iter().map(ToString::to_string));
+        observed.drift = all_differences(object, topic);
     }
 
     let mut changes = Vec::new();
+    let held = differences.iter().find(|d| replicas::is_premature(object, topic, d));
     if !cluster.paused {
-        let (profile, others): (Vec<Difference>, Vec<Difference>) =
-            differences.iter().cloned().partition(|d| d.setting == PROFILE_SETTING);
-        // In separate requests, so that a rejected setting does not block the profile. An unknown profile is not sent.
+        let due = differences.iter().filter(|d| Some(*d) != held).cloned();
+        let (profile, others): (Vec<_>, Vec<_>) = due.partition(|d| d.setting == PROFILE_SETTING);
+        let (minimum, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|d| d.setting == MIN_IN_SYNC);
+        // Replicas go only once a lower minimum is in effect.
+        let factor = replicas::next_factor(object, topic).filter(|_| minimum.is_empty());
+        // In separate requests, so that a rejected setting blocks neither profile nor replicas. An unknown profile is not sent.
         let profile = if unknown_profile.is_some() { Vec::new() } else { profile };
-        for changed in [profile, others] {
+        for changed in [profile, minimum, others] {
             if !changed.is_empty() {
                 changes.push(Action::Alter { changes: changed, drift: drifted });
             }
         }
+        changes.extend(factor.map(|to| Action::Resize { to, drift: drifted }));
         if missing {
             let (from, to) = (topic.partitions, object.spec.partitions);
             changes.push(Action::Grow { from, to, drift: drifted });
@@ -304,13 +327,12 @@ fn update_topic(
         Verdict::new(Reason::Applying, "changes are being applied")
     } else if let Some(unknown) = unknown_profile {
         unknown
-    } else if cluster.paused && (missing || !differences.is_empty()) {
-        let waiting: Vec<String> = missing
-            .then(|| partitions_differ(object, topic))
-            .into_iter()
-            .chain(differences.iter().map(ToString::to_string))
-            .collect();
-        paused(object, &waiting.join("; "))
+    } else if cluster.paused
+        && (missing || !differences.is_empty() || replicas::difference(object, topic).is_some())
+    {
+        paused(object, &all_differences(object, topic).join("; "))
+    } else if let Some(waiting) = replicas::waiting(object, topic, held) {
+        waiting
     } else if surplus {
         Verdict::new(
             Reason::TooManyPartitions,
@@ -398,11 +420,40 @@ pub fn owned_id(object: &ChronikTopic) -> Option<&String> {
 /// The observed state of a topic, without its id: that is only set if the object manages the topic.
 fn observe(topic: &Topic) -> Observed {
     let wal_profile = topic.setting(PROFILE_SETTING).map(str::to_string);
-    Observed { id: None, partitions: Some(topic.partitions), wal_profile, drift: Vec::new() }
+    let reassignment = topic.replicas.moving.as_ref().map(|moving| ReassignmentStatus {
+        partitions_left: moving.partitions,
+        bytes_left: moving.bytes.and_then(|bytes| bytes.try_into().ok()),
+    });
+    let (partitions, replicas) = (Some(topic.partitions), Some(topic.replicas.current));
+    Observed { id: None, partitions, replicas, reassignment, wal_profile, drift: Vec::new() }
 }
 
-fn partitions_differ(object: &ChronikTopic, topic: &Topic) -> String {
-    format!("partitions: {} instead of {}", topic.partitions, object.spec.partitions)
+/// How partitions, replicas and settings differ from the spec.
+fn all_differences(object: &ChronikTopic, topic: &Topic) -> Vec<String> {
+    let (found, wanted) = (topic.partitions, object.spec.partitions);
+    let partitions = (found != wanted).then(|| format!("partitions: {found} instead of {wanted}"));
+    let settings = differences(object, topic).into_iter().map(|d| d.to_string());
+    partitions.into_iter().chain(replicas::difference(object, topic)).chain(settings).collect()
+}
+
+/// What the conditions say after the brokers have rejected an action.
+pub fn rejected(object: &ChronikTopic, action: &Action, refusal: &Refusal) -> Verdict {
+    let cluster = &object.spec.cluster_ref.name;
+    let (reason, step) = match (ResponseError::try_from_code(refusal.code), action) {
+        (Some(ResponseError::InvalidReplicationFactor), _) => (
+            Reason::TooFewBrokers,
+            format!(
+                "This is retried. Unless some are just starting, add brokers to the cluster {cluster}, or set a lower spec.replicas"
+            ),
+        ),
+        (Some(ResponseError::UnsupportedVersion), Action::Resize { .. }) => (
+            Reason::FeatureLevelTooLow,
+            format!("The brokers' version is set by spec.image of the cluster {cluster}"),
+        ),
+        _ => return Verdict::new(Reason::Refused, refusal.to_string()),
+    };
+    let cause = refusal.message.as_deref().unwrap_or(&refusal.what).trim_end_matches('.');
+    Verdict::new(reason, format!("{cause}. {step}"))
 }
 
 fn unknown_profile(object: &ChronikTopic, cluster: &ClusterView) -> Option<Verdict> {

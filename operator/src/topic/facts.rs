@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core::metadata::config::MIN_IN_SYNC;
 use kube::{Resource, ResourceExt};
 
 use crate::broker::kafka::Topic;
@@ -82,7 +83,7 @@ impl ClusterView {
     }
 }
 
-/// The brokers are only queried if the cluster has its id and its conditions say that it works. Otherwise each topic of
+/// The brokers are only queried if the cluster has its id and its status says that some of them work. Otherwise each topic of
 /// a cluster that is down would run into a timeout.
 fn ready(cluster: &ChronikCluster) -> Result<(), String> {
     let name = cluster.name_any();
@@ -92,7 +93,10 @@ fn ready(cluster: &ChronikCluster) -> Result<(), String> {
     if status.cluster_id.is_none() {
         return Err(format!("the cluster {name} has no id yet"));
     }
-    if ["Available", "Ready"].iter().any(|kind| conditions::is_true(&status.conditions, kind)) {
+    // One partition that lacks replicas makes the cluster unavailable. That must stop neither the other topics, nor the change
+    // of `minInSyncReplicas` that ends it.
+    let has_broker = status.brokers.iter().any(|broker| broker.phase == "Ready");
+    if has_broker || ["Available", "Ready"].iter().any(|kind| conditions::is_true(&status.conditions, kind)) {
         return Ok(());
     }
     let ready = status.conditions.iter().find(|c| c.type_ == "Ready");
@@ -151,6 +155,9 @@ pub fn wanted_settings(object: &ChronikTopic) -> BTreeMap<String, String> {
     if let Some(profile) = &object.spec.wal_profile {
         settings.insert(PROFILE_SETTING.to_string(), profile.clone());
     }
+    if let Some(count) = object.spec.min_in_sync_replicas {
+        settings.insert(MIN_IN_SYNC.to_string(), count.to_string());
+    }
     settings
 }
 
@@ -169,12 +176,13 @@ impl std::fmt::Display for Difference {
     }
 }
 
-/// The settings that differ, by name. Without `config`, only the WAL profile is compared.
+/// The settings that differ, by name. Without `config`, only the WAL profile and `minInSyncReplicas` are compared.
 pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
     let own = topic.own_settings();
     let wanted = wanted_settings(object);
     let names: BTreeSet<&String> = own.keys().chain(wanted.keys()).collect();
-    let managed = |name: &str| name == PROFILE_SETTING || object.spec.config.is_some();
+    let managed =
+        |name: &str| name == PROFILE_SETTING || wanted.contains_key(name) || object.spec.config.is_some();
     let differ = |name: &&String| managed(name) && !same_value(own.get(*name), wanted.get(*name));
     let difference = |name: &String| Difference {
         setting: name.clone(),

@@ -8,6 +8,7 @@ mod act;
 mod decide;
 mod facts;
 mod fetch;
+mod replicas;
 mod status;
 mod triggers;
 
@@ -208,15 +209,28 @@ async fn report_ready(scope: &Scope, object: &ChronikTopic, before: Option<&str>
     if before == Some(verdict.reason.name()) {
         return;
     }
-    let kind = if verdict.is_ready() { EventType::Normal } else { EventType::Warning };
+    let is_normal = matches!(verdict.reason, Reason::Synced | Reason::Reassigning);
+    let kind = if is_normal { EventType::Normal } else { EventType::Warning };
     scope.record_event(object, kind, verdict.reason.name(), &verdict.message).await;
 }
 
 /// The delay until the next reconciliation, if the object and its cluster do not change before.
 fn requeue_delay(reason: Reason, resync: Duration) -> Duration {
     match reason {
-        Reason::BrokerUnreachable | Reason::Creating | Reason::Applying => SHORT_DELAY.min(resync),
-        Reason::Refused | Reason::Conflict => LONG_DELAY.min(resync),
+        Reason::BrokerUnreachable
+        | Reason::Creating
+        | Reason::Applying
+        | Reason::Reassigning
+        | Reason::TooFewBrokers
+        | Reason::TooFewInSync => SHORT_DELAY.min(resync),
+        Reason::Refused | Reason::Conflict | Reason::FeatureLevelTooLow => LONG_DELAY.min(resync),
         _ => resync,
+    }
+}
+
+fn plural(count: i32, what: &str) -> String {
+    match count {
+        1 => format!("1 {what}"),
+        _ => format!("{count} {what}s"),
     }
 }

@@ -19,6 +19,8 @@ pub fn status(
     if let Some(observed) = observed {
         status.topic_id = observed.id.clone();
         status.partitions = observed.partitions;
+        status.replicas = observed.replicas;
+        status.reassignment = observed.reassignment.clone();
         status.wal_profile = observed.wal_profile.clone();
         status.drift = observed.drift.clone();
     } else if status.observed_generation != generation {

@@ -25,6 +25,9 @@ spec:
     - jsonPath: .status.partitions
       name: Partitions
       type: integer
+    - jsonPath: .status.replicas
+      name: Replicas
+      type: integer
     - jsonPath: .status.walProfile
       name: Profile
       type: string
@@ -33,6 +36,10 @@ spec:
       type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Status
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
       type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
@@ -89,6 +96,15 @@ spec:
                 - Retain
                 - Delete
                 type: string
+              minInSyncReplicas:
+                description: |-
+                  Number of replicas that must be in sync for writes with `acks=all`: the setting `min.insync.replicas`. It is raised only
+                  once that many are in sync. If not set, `config` decides, as for any other setting.
+                format: int32
+                maximum: 32767.0
+                minimum: 1.0
+                nullable: true
+                type: integer
               partitions:
                 default: 1
                 description: Number of partitions. Can be increased, never decreased.
@@ -99,6 +115,15 @@ spec:
                 x-kubernetes-validations:
                 - message: the number of partitions can only grow
                   rule: self >= oldSelf
+              replicas:
+                description: |-
+                  Number of replicas of each partition. A change adds or removes replicas while the topic is in use. If not set, a new
+                  topic gets the brokers' `default.replication.factor`, and the operator does not change the number.
+                format: int32
+                maximum: 32767.0
+                minimum: 1.0
+                nullable: true
+                type: integer
               topicName:
                 description: 'Name of the Kafka topic. Default: the name of this object. Immutable.'
                 maxLength: 249
@@ -125,6 +150,10 @@ spec:
               rule: has(self.topicName) == has(oldSelf.topicName) && (!has(self.topicName) || self.topicName == oldSelf.topicName)
             - message: clusterRef cannot change
               rule: self.clusterRef.name == oldSelf.clusterRef.name
+            - message: minInSyncReplicas must not be greater than replicas
+              rule: '!has(self.minInSyncReplicas) || !has(self.replicas) || self.minInSyncReplicas <= self.replicas'
+            - message: set either minInSyncReplicas or min.insync.replicas in config, not both
+              rule: '!has(self.minInSyncReplicas) || !has(self.config) || !(''min.insync.replicas'' in self.config)'
           status:
             description: Observed state, as of the last reconciliation.
             nullable: true
@@ -173,6 +202,27 @@ spec:
                 type: integer
               partitions:
                 description: Actual number of partitions.
+                format: int32
+                nullable: true
+                type: integer
+              reassignment:
+                description: The moves of replicas that are in progress, whoever began them.
+                nullable: true
+                properties:
+                  bytesLeft:
+                    description: Bytes that their new replicas still have to copy.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  partitionsLeft:
+                    description: Number of partitions that are still being moved.
+                    format: int32
+                    type: integer
+                required:
+                - partitionsLeft
+                type: object
+              replicas:
+                description: Actual number of replicas, without those that are being added. The smallest, if partitions differ.
                 format: int32
                 nullable: true
                 type: integer

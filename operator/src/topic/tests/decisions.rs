@@ -4,6 +4,7 @@ use chronik_core::wal::profile::built_in;
 use kube::Resource;
 
 use super::*;
+use crate::crd::cluster::BrokerStatus;
 use crate::crd::cluster::ChronikClusterStatus;
 use crate::crd::{ChronikCluster, ChronikClusterSpec};
 use crate::topic::decide::{Observed, Verdict};
@@ -30,6 +31,7 @@ fn a_missing_topic_is_created_according_to_the_spec() {
     });
     let create = Action::Create {
         partitions: 3,
+        replicas: None,
         settings: map(&[(PROFILE_SETTING, "bulk"), ("max.message.bytes", "2000000")]),
         vanished: None,
     };
@@ -40,6 +42,8 @@ fn a_missing_topic_is_created_according_to_the_spec() {
     let observed = Observed {
         id: Some("t-101".into()),
         partitions: Some(3),
+        replicas: Some(1),
+        reassignment: None,
         wal_profile: Some("bulk".into()),
         drift: Vec::new(),
     };
@@ -337,6 +341,9 @@ fn a_cluster_is_queried_once_it_is_available() {
     status.cluster_id = Some("abc".into());
     cluster.status = Some(status.clone());
     assert_eq!(why(&cluster).unwrap(), "the cluster demo is not ready: Starting: broker 0 is starting");
+    let brokers = vec![BrokerStatus { phase: "Ready".into(), ..Default::default() }];
+    cluster.status = Some(ChronikClusterStatus { brokers, ..status.clone() });
+    assert_eq!(why(&cluster), None, "one broker is enough");
     conditions::set(&mut status.conditions, &time(1), None, "Available", true, "Available", "");
     cluster.status = Some(status);
     assert_eq!(why(&cluster), None);

@@ -3,11 +3,13 @@
 mod decisions;
 mod deletions;
 mod properties;
+mod replicas;
 mod statuses;
 
 use std::collections::BTreeMap;
 
 use chronik_client::{ConfigEntry, ConfigSource};
+use chronik_core::metadata::config::MIN_IN_SYNC;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
@@ -18,7 +20,7 @@ use super::facts::{
     is_being_deleted,
 };
 use super::status::status;
-use crate::broker::kafka::Topic;
+use crate::broker::kafka::{Moving, Replicas, Topic};
 use crate::crd::topic::{
     AdoptionPolicy, ChronikTopicSpec, ChronikTopicStatus, ClusterRef, TopicDeletionPolicy,
 };
@@ -85,7 +87,12 @@ pub fn topic(id: &str, partitions: i32, own: &[(&str, &str)]) -> Topic {
         None => entry(PROFILE_SETTING.into(), "high".into(), ConfigSource::Default),
     }];
     settings.extend(own.into_iter().map(|(name, value)| entry(name, value, ConfigSource::Topic)));
-    Topic { id: id.into(), internal: false, partitions, settings }
+    Topic { id: id.into(), internal: false, partitions, replicas: settled(1), settings }
+}
+
+/// This many replicas, all in sync.
+pub fn settled(count: i32) -> Replicas {
+    Replicas { current: count, in_sync: count, target: count..=count, moving: None }
 }
 
 pub fn view() -> ClusterView {
@@ -139,13 +146,25 @@ impl Simulation {
         self.object.status.get_or_insert_default().topic_id = Some(id);
     }
 
+    pub fn replicas(&mut self) -> &mut Replicas {
+        let TopicFacts::Found(found) = &mut self.facts.topic else { panic!("there is no topic") };
+        &mut found.replicas
+    }
+
+    /// Completes all moves, and brings all replicas in sync.
+    pub fn catch_up(&mut self) {
+        if let TopicFacts::Found(Topic { replicas, .. }) = &mut self.facts.topic {
+            *replicas = Replicas { target: replicas.target.clone(), ..settled(*replicas.target.start()) };
+        }
+    }
+
     pub fn carry_out(&mut self, action: &Action) {
         let found = self.facts.topic.clone();
         match action {
             Action::AddFinalizer => self.object.meta_mut().finalizers = Some(vec![FINALIZER.into()]),
             Action::RemoveFinalizer => self.object.meta_mut().finalizers = None,
             Action::AllowDeletion { .. } => self.released = true,
-            Action::Create { partitions, settings, .. } => {
+            Action::Create { partitions, replicas, settings, .. } => {
                 assert!(matches!(found, TopicFacts::Missing), "creates an existing topic");
                 self.next_id += 1;
                 let id = format!("t-{}", self.next_id);
@@ -153,6 +172,7 @@ impl Simulation {
                     settings.iter().map(|(n, v)| (n.as_str(), normalized(v))).collect();
                 let own: Vec<(&str, &str)> = own.iter().map(|(n, v)| (*n, v.as_str())).collect();
                 self.facts.topic = TopicFacts::Found(topic(&id, *partitions, &own));
+                *self.replicas() = settled(replicas.unwrap_or(1));
                 self.set_topic_id(id);
             }
             Action::Adopt { id, .. } => self.set_topic_id(id.clone()),
@@ -167,12 +187,19 @@ impl Simulation {
                 }
                 let own: Vec<(&str, &str)> = own.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
                 let altered = topic(&found.id, found.partitions, &own);
-                self.facts.topic = TopicFacts::Found(Topic { internal: found.internal, ..altered });
+                self.facts.topic = TopicFacts::Found(Topic { settings: altered.settings, ..found });
             }
             Action::Grow { from, to, .. } => {
                 let TopicFacts::Found(found) = &mut self.facts.topic else { panic!("grows a missing topic") };
                 assert!(found.partitions == *from && to > from, "a topic only grows");
                 found.partitions = *to;
+            }
+            Action::Resize { to, .. } => {
+                let partitions = found.topic().expect("resizes a missing topic").partitions;
+                let replicas = self.replicas();
+                assert!(replicas.moving.iter().all(|m| m.resizing == m.partitions), "disturbs a rebalance");
+                replicas.target = *to..=*to;
+                replicas.moving = Some(Moving { partitions, resizing: partitions, bytes: Some(2048) });
             }
             Action::Delete { id } => {
                 let TopicFacts::Found(found) = found else { panic!("deletes a missing topic") };

@@ -21,15 +21,35 @@ fn id() -> impl Strategy<Value = String> {
     prop::sample::select(vec!["t-1", "t-2"]).prop_map(str::to_string)
 }
 
+fn replicas() -> impl Strategy<Value = Replicas> {
+    (1..4, 0..4, 0..2, prop::option::weighted(0.3, 1..4)).prop_map(
+        |(current, in_sync, uneven, to): (i32, i32, i32, Option<i32>)| Replicas {
+            current,
+            in_sync: in_sync.min(current),
+            target: to.map_or(current..=current + uneven, |to| to..=to),
+            moving: to.map(|to| Moving { partitions: 1, resizing: (to != current).into(), bytes: None }),
+        },
+    )
+}
+
+fn count() -> impl Strategy<Value = Option<i32>> {
+    prop::option::of(1..4)
+}
+
+fn accepts_writes(topic: &Topic) -> bool {
+    let minimum = topic.setting(MIN_IN_SYNC).map_or(1, |text| text.parse().unwrap());
+    topic.replicas.in_sync >= topic.replicas.current.min(minimum)
+}
+
 fn found() -> impl Strategy<Value = TopicFacts> {
-    let there = (id(), 1..6i32, settings(), profile(), prop::bool::weighted(0.1)).prop_map(
-        |(id, partitions, mut own, profile, internal)| {
+    let there = (id(), 1..6i32, settings(), profile(), prop::bool::weighted(0.1), replicas(), count())
+        .prop_map(|(id, partitions, mut own, profile, internal, replicas, minimum)| {
+            own.extend(minimum.map(|count| (MIN_IN_SYNC.to_string(), count.to_string())));
             own.values_mut().for_each(|value| *value = normalized(value));
             own.extend(profile.map(|profile| (PROFILE_SETTING.to_string(), profile)));
             let own: Vec<(&str, &str)> = own.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
-            TopicFacts::Found(Topic { internal, ..topic(&id, partitions, &own) })
-        },
-    );
+            TopicFacts::Found(Topic { internal, replicas, ..topic(&id, partitions, &own) })
+        });
     prop_oneof![
         6 => there,
         3 => Just(TopicFacts::Missing),
@@ -52,12 +72,14 @@ fn objects() -> impl Strategy<Value = ChronikTopic> {
         prop::sample::select(vec![AdoptionPolicy::Never, AdoptionPolicy::IfEqual, AdoptionPolicy::Always]),
         prop::sample::select(vec![TopicDeletionPolicy::Retain, TopicDeletionPolicy::Delete]),
     );
-    let wanted = (1..6i32, profile(), prop::option::of(settings()));
+    let wanted = (1..6i32, profile(), prop::option::of(settings()), count(), count());
     let life = (prop::option::of(id()), any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>());
-    (policies, wanted, life).prop_map(|((adoption, deletion), (partitions, profile, config), life)| {
+    (policies, wanted, life).prop_map(|((adoption, deletion), wanted, life)| {
+        let (partitions, profile, config, replicas, minimum) = wanted;
         let (owned, fresh, creating, finalizer, deleted) = life;
         let mut made = object(|spec| {
             (spec.partitions, spec.wal_profile, spec.config) = (partitions, profile, config);
+            (spec.replicas, spec.min_in_sync_replicas) = (replicas, minimum);
             (spec.adoption_policy, spec.deletion_policy) = (adoption, deletion);
         });
         if let Some(id) = owned {
@@ -110,6 +132,9 @@ proptest! {
             prop_assert_eq!(owned_id(&simulation.object), Some(&found.id));
             prop_assert_eq!(found.partitions, simulation.object.spec.partitions);
             prop_assert_eq!(differences(&simulation.object, found), vec![]);
+            if let Some(wanted) = simulation.object.spec.replicas {
+                prop_assert_eq!((found.replicas.current, &found.replicas.target), (wanted, &(wanted..=wanted)));
+            }
         }
         // The written status leads to the same decision.
         let written = simulation.object.status.clone();
@@ -139,7 +164,20 @@ proptest! {
         } else {
             Reason::Synced
         };
+        // The moves of others end, and then its own.
+        for _ in 0..2 {
+            simulation.reconcile();
+            simulation.catch_up();
+        }
         prop_assert_eq!(simulation.reconcile().verdict.reason, expected);
+    }
+
+    #[test]
+    fn no_change_stops_producers(mut simulation in simulations()) {
+        if simulation.facts.topic.topic().is_some_and(accepts_writes) {
+            simulation.reconcile();
+            prop_assert!(simulation.facts.topic.topic().is_none_or(accepts_writes));
+        }
     }
 
     /// An object that is being deleted can be deleted, unless its topic has to be deleted first and the brokers cannot

@@ -13,6 +13,8 @@ fn observed() -> Observed {
     Observed {
         id: Some("t-1".into()),
         partitions: Some(3),
+        replicas: Some(1),
+        reassignment: None,
         wal_profile: Some("low".into()),
         drift: Vec::new(),
     }
