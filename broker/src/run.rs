@@ -268,7 +268,7 @@ fn log_startup_summary(
             image.feature_level()
         );
     }
-    if image.brokers().len() > 1 && config.seeds.is_empty() {
+    if image.brokers().len() > 1 && config.seeds.is_empty() && config.placement_dir.is_none() {
         tracing::warn!(
             "add the other brokers to controller.quorum.bootstrap.servers: if this one lost its disk, it would found a second cluster"
         );

@@ -171,7 +171,7 @@ fn join(dir: &Path, seed: u16, more: &str) -> Result<Broker> {
 
 fn strangers_are_refused(cluster: &Cluster) -> Result<()> {
     let other_cluster = "broker.id: 4\nchronik.cluster.id: other";
-    for (more, why) in [("", "broker 3 already runs at"), (other_cluster, "this is cluster")] {
+    for (more, why) in [("", "broker 3 already runs at"), (other_cluster, "belongs to cluster")] {
         let dir = tempfile::tempdir()?;
         let refused = join(dir.path(), cluster.port + 100, more)?.wait_exit()?;
         let log = String::from_utf8(refused.stderr)?;

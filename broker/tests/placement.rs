@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, BatchBuilder, Client, NewRecord, NewTopic};
 
-use crate::common::{self, Broker, TIMEOUT, get};
+use crate::common::{self, Broker, TIMEOUT, free_ports, get};
 
 /// A broker that reads its placement from files.
 fn start(dir: &Path) -> Result<Broker> {
@@ -138,5 +138,42 @@ fn an_unexpected_empty_disk_is_rejected_with_one_line() -> Result<()> {
     ensure!(refused.status.code() == Some(1), "{}: {log}", refused.status);
     ensure!(last.starts_with("chronik: the data directory ") && last.contains("holds no data"), "{log}");
     ensure!(!dir.path().join("data").exists(), "the disk was written to");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_disk_joins_through_the_seeds_of_its_placement() -> Result<()> {
+    const READY: &str = "\"ready\":true";
+    let (dirs, port) = ([dir()?, dir()?, dir()?], usize::from(free_ports(&[0, 1, 2])?));
+    let peer = |n: usize| format!("localhost:{}", port + n);
+    let start = |n: usize, bootstrap: &str, more: &str| {
+        let (dir, placement) = &dirs[n];
+        write(placement, "bootstrap", bootstrap)?;
+        write(placement, "advertised-listeners", "INTERNAL://127.0.0.1:0")?;
+        let peers =
+            format!("chronik.peer.listener: 127.0.0.1:{}\nchronik.peer.advertised: {}", port + n, peer(n));
+        common::start(dir.path(), &format!("{}\n{peers}\n{more}", settings(dir.path(), "n1")))
+    };
+    let ours = "chronik.cluster.id: 3q2PDKHuTUqvcxJM-WVxsA";
+    let mut founder = start(0, "allowed", &format!("{ours}\nbroker.id: 0\ncordoned.log.dirs: '*'"))?;
+    let mut stranger = start(1, "allowed", "")?;
+    let mut joining = start(2, &format!("join {}", peer(2)), ours)?;
+    joining.wait_for("/readyz", "joined: waiting for a cluster to join: this broker is its only seed")?;
+
+    // A name leads to a broker of another cluster, which even has the same id.
+    stranger.wait_for("/readyz", READY)?;
+    write(&dirs[2].1, "bootstrap", &format!("join {}", peer(1)))?;
+    joining.wait_for("/readyz", "belongs to cluster")?;
+    founder.wait_for("/readyz", READY)?;
+    write(&dirs[2].1, "bootstrap", &format!("join {},{}", peer(1), peer(0)))?;
+    joining.wait_for("/readyz", READY)?;
+    acks_all_is_accepted(joining.kafka).await?;
+    joining.wait_for("/v1/cluster", r#""voter":true,"replicas":0"#)?;
+    founder.wait_for("/v1/cluster", r#""voter":false,"replicas":1"#)?;
+    let log = String::from_utf8(joining.stop()?.stderr)?;
+    ensure!(!log.contains("controller.quorum.bootstrap.servers"), "{log}");
+
+    // The seeds mean nothing to a used disk.
+    start(2, &format!("join {}", peer(1)), ours)?.wait_for("/readyz", READY)?;
     Ok(())
 }

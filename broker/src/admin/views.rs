@@ -1,5 +1,7 @@
 //! The responses of `/v1/identity` and `/v1/cluster`.
 
+use std::collections::BTreeMap;
+
 use chronik_core::metadata::config::broker_value_of;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::record::FEATURE_LEVEL;
@@ -65,6 +67,12 @@ pub struct ClusterBroker {
     pub draining: bool,
     pub cordoned: bool,
     pub decommissioning: bool,
+    /// Whether it votes in the metadata quorum, with its current disk.
+    #[serde(default)]
+    pub voter: bool,
+    /// The partitions with a replica on it, including replicas that are being added or removed.
+    #[serde(default)]
+    pub replicas: usize,
     pub rack: Option<String>,
     pub disk_uuid: String,
     /// `NAME://host:port` of each advertised listener.
@@ -119,6 +127,10 @@ impl Identity {
 impl Cluster {
     pub fn of(broker: &Broker) -> Cluster {
         let image = broker.metadata.image();
+        let mut replicas = BTreeMap::new();
+        for id in image.topics().flat_map(|topic| &topic.partitions).flat_map(|p| &p.replicas) {
+            *replicas.entry(*id).or_insert(0) += 1;
+        }
         let brokers = image.brokers().values().map(|b| ClusterBroker {
             id: b.broker_id.0,
             epoch: b.broker_epoch.0,
@@ -126,6 +138,8 @@ impl Cluster {
             draining: b.maintenance.draining,
             cordoned: image.is_cordoned(b.broker_id),
             decommissioning: b.maintenance.decommissioning,
+            voter: broker.metadata.votes(b.disk_uuid),
+            replicas: replicas.get(&b.broker_id).copied().unwrap_or(0),
             rack: b.rack.clone(),
             disk_uuid: b.disk_uuid.to_string(),
             listeners: b.listeners.iter().map(|l| format!("{}://{}:{}", l.name, l.host, l.port)).collect(),

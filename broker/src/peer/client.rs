@@ -7,18 +7,22 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::ids::BrokerId;
+use chronik_core::ids::{BrokerId, Uuid};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::frame::{Messages, encode, send};
 use super::server::{Answer, Numbered};
-use super::{Introduction, PeerError, PeerRequest, PeerResponse, Peers, Purpose, handshake, lock};
+use super::{Introduction, PeerError, PeerRequest, PeerResponse, Peers, Purpose, Route, handshake, lock};
 
 /// How long connecting may take.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+/// How long one route to a broker is tried alone, before the next one is tried as well.
+const HEAD_START: Duration = Duration::from_millis(100);
 /// The time after a failed attempt until the next one; doubled after each further failure.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -39,6 +43,8 @@ struct State {
     open: Option<Arc<Connection>>,
     /// The last attempts since there was a connection: their number, the last error, and when to try again.
     failed: Option<(u32, PeerError, Instant)>,
+    /// The broker's process as it was known at the last attempt. A new one is tried without a pause.
+    tried: Uuid,
 }
 
 impl Link {
@@ -73,25 +79,29 @@ impl Link {
         if let Some(open) = &state.open {
             return Ok(open.clone());
         }
+        let mut process = peers.process_of(self.to);
         if let Some((_, why, retry_at)) = &state.failed
+            && state.tried == *process.borrow()
             && Instant::now() < *retry_at
         {
             return Err(why.clone());
         }
         let (peers, to, purpose) = (peers.clone(), self.to, self.purpose);
         let attempt = peers.clone().runtime(purpose).spawn(async move {
-            let mut opened = Err(PeerError::NoAddress(to));
-            for address in &addresses {
-                opened = Connection::open(&peers, address, Some(to), purpose).await;
-                if opened.is_ok() {
-                    break;
+            let opened = loop {
+                state.tried = *process.borrow_and_update();
+                tokio::select! {
+                    biased;
+                    opened = open_any(&peers, to, purpose) => break opened,
+                    // It may be somewhere else now.
+                    Ok(()) = process.changed() => {}
                 }
-            }
+            };
             match opened {
-                Ok((connection, _)) => {
+                Ok(connection) => {
                     let connection = Arc::new(connection);
                     peers.found(to);
-                    *state = State { open: Some(connection.clone()), failed: None };
+                    (state.open, state.failed) = (Some(connection.clone()), None);
                     Ok(connection)
                 }
                 Err(why) => {
@@ -111,6 +121,27 @@ impl Link {
     }
 }
 
+/// Connects on the first route that leads to the broker; otherwise the error is that of its likeliest address. Handshakes are
+/// made one at a time, because a broker closes the earlier of two connections.
+async fn open_any(peers: &Peers, to: BrokerId, purpose: Purpose) -> Result<Connection, PeerError> {
+    let mut dialing = FuturesUnordered::new();
+    for (rank, Route { address, target }) in (0_u32..).zip(peers.routes_to(to)) {
+        dialing.push(async move {
+            sleep(HEAD_START * rank).await;
+            (rank, address, peers.dialer.connect(&target, CONNECT_LIMIT).await)
+        });
+    }
+    let mut error = PeerError::NoAddress(to);
+    while let Some((rank, address, dialed)) = dialing.next().await {
+        match Connection::open(peers, &address, dialed, Some(to), purpose).await {
+            Ok((connection, _)) => return Ok(connection),
+            Err(why) if rank == 0 => error = why,
+            Err(_) => {}
+        }
+    }
+    Err(error)
+}
+
 /// Sends one request on a connection of its own.
 pub async fn ask(
     peers: &Arc<Peers>,
@@ -119,7 +150,8 @@ pub async fn ask(
     limit: Duration,
 ) -> Result<(Introduction, PeerResponse), PeerError> {
     let call = async {
-        let (connection, other) = Connection::open(peers, address, None, Purpose::Single).await?;
+        let dialed = peers.dialer.connect(address, CONNECT_LIMIT).await;
+        let (connection, other) = Connection::open(peers, address, dialed, None, Purpose::Single).await?;
         Ok((other, connection.call(request, limit).await?))
     };
     let address = address.to_string();
@@ -149,6 +181,7 @@ impl Connection {
     async fn open(
         peers: &Peers,
         address: &str,
+        dialed: io::Result<TcpStream>,
         to: Option<BrokerId>,
         purpose: Purpose,
     ) -> Result<(Connection, Introduction), PeerError> {
@@ -157,18 +190,29 @@ impl Connection {
         if peers.is_isolated() {
             return Err(failed(io::ErrorKind::NetworkUnreachable.into()));
         }
-        let connecting = timeout(CONNECT_LIMIT, TcpStream::connect(address)).await;
-        let stream = connecting.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
+        let stream = dialed.map_err(failed)?;
+        let seen = stream.peer_addr().map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let (read, mut write) = stream.into_split();
         let mut messages = Messages::new(read);
         let other = handshake::connect(peers, address, to, purpose, &mut messages, &mut write).await?;
         messages.accept_large();
+        peers.met(&other, seen);
+        let replaced = replaced(peers.process_of(other.broker_id), other.process);
 
         let (queue, mut queued) = mpsc::channel::<Bytes>(QUEUE);
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let sent = peers.metrics.sent(purpose);
-        let reader = tokio::spawn(read_answers(messages, waiting.clone())).abort_handle();
+        let reader = tokio::spawn({
+            let waiting = waiting.clone();
+            async move {
+                tokio::select! {
+                    () = read_answers(messages, waiting.clone()) => {}
+                    () = replaced => close(&waiting, "it has been started again".to_string()),
+                }
+            }
+        });
+        let reader = reader.abort_handle();
         tokio::spawn({
             let waiting = waiting.clone();
             // Ends with the connection, whose queue it empties. Dropping `write` then tells the other side.
@@ -250,6 +294,17 @@ fn close(waiting: &Mutex<Waiting>, why: String) {
     waiting.closed.get_or_insert(why);
     // Dropping the senders ends the calls.
     waiting.answers.clear();
+}
+
+/// Resolves when another process of a broker is met than the `connected` one, whose machine may have gone without closing
+/// anything.
+async fn replaced(mut process: watch::Receiver<Uuid>, connected: Uuid) {
+    while process.changed().await.is_ok() {
+        if *process.borrow() != connected {
+            return;
+        }
+    }
+    std::future::pending().await
 }
 
 async fn read_answers(mut messages: Messages, waiting: Arc<Mutex<Waiting>>) {

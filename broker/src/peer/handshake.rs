@@ -5,7 +5,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerEpoch, BrokerId, DiskUuid};
+use chronik_core::ids::{BrokerEpoch, BrokerId, DiskUuid, Uuid};
 use serde::{Deserialize, Serialize};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::time::timeout;
@@ -53,12 +53,37 @@ impl Purpose {
 pub struct Introduction {
     /// `None`: it does not belong to a cluster yet.
     pub cluster_id: Option<String>,
+    /// The only cluster that it may found or join (`chronik.cluster.id`).
+    #[serde(default)]
+    pub configured_cluster_id: Option<String>,
     pub broker_id: BrokerId,
+    /// Random for each start.
+    #[serde(default)]
+    pub process: Uuid,
     pub disk_uuid: DiskUuid,
     /// `None`: it has not registered yet.
     pub broker_epoch: Option<BrokerEpoch>,
     /// Where other brokers reach it, as `HOST:PORT`.
     pub address: String,
+}
+
+impl Introduction {
+    /// A broker that has just started, and has no cluster.
+    pub fn new(broker_id: BrokerId, disk_uuid: DiskUuid, address: String) -> Introduction {
+        Introduction {
+            cluster_id: None,
+            configured_cluster_id: None,
+            broker_id,
+            process: Uuid::new_v4(),
+            disk_uuid,
+            broker_epoch: None,
+            address,
+        }
+    }
+
+    fn cluster(&self) -> Option<&String> {
+        self.cluster_id.as_ref().or(self.configured_cluster_id.as_ref())
+    }
 }
 
 impl fmt::Display for Introduction {
@@ -109,8 +134,8 @@ impl Message for Hello {}
 impl Message for Reply {}
 
 /// Why two brokers cannot talk to each other, in the same words for both; `None` if they can.
-fn objection(me: &Introduction, other: &Introduction) -> Option<(String, Reason)> {
-    if let (Some(mine), Some(theirs)) = (&me.cluster_id, &other.cluster_id)
+pub fn objection(me: &Introduction, other: &Introduction) -> Option<(String, Reason)> {
+    if let (Some(mine), Some(theirs)) = (me.cluster(), other.cluster())
         && mine != theirs
     {
         let why = format!("{me} belongs to cluster {mine}, but {other} to cluster {theirs}");
@@ -240,9 +265,7 @@ mod tests {
 
     #[test]
     fn clocks_that_differ_by_minutes_are_reported() {
-        let address = "b:1".to_string();
-        let (broker_id, disk_uuid) = (BrokerId(2), DiskUuid::default());
-        let other = Introduction { cluster_id: None, broker_id, disk_uuid, broker_epoch: None, address };
+        let other = Introduction::new(BrokerId(2), DiskUuid::default(), "b:1".to_string());
         let error = |minutes: i64| clock_error(&other, minutes * MINUTE_MS, 1_000);
         assert_eq!(error(0), None);
         let ahead = error(185).unwrap();

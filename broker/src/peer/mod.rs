@@ -10,6 +10,7 @@
 //! the cluster has a feature level at which all brokers know it.
 
 mod client;
+mod dial;
 mod frame;
 mod handshake;
 mod message;
@@ -19,19 +20,19 @@ mod services;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use chronik_core::ids::BrokerId;
+use chronik_core::ids::{BrokerId, Uuid};
 use thiserror::Error;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use client::Link;
+use dial::Dialer;
 pub use handshake::{Introduction, Purpose, Reason};
 pub use message::{Blob, PeerRequest, PeerResponse};
 pub use services::Services;
@@ -78,6 +79,19 @@ struct Addresses {
     met: Option<String>,
     /// According to the metadata.
     registered: Option<String>,
+    /// Where it was at its last connection, if `met` is a name. For a while after a broker has moved, as a pod does with each
+    /// restart, its name leads nowhere or to somebody else.
+    seen: Option<SocketAddr>,
+    /// [`Introduction::process`] at its last connection.
+    process: watch::Sender<Uuid>,
+}
+
+/// One way to a broker.
+struct Route {
+    /// What the broker advertises.
+    address: String,
+    /// What is connected to: the same, or where it was seen.
+    target: String,
 }
 
 /// The other brokers, as this one reaches them and is reached by them.
@@ -85,6 +99,7 @@ pub struct Peers {
     me: ArcSwap<Introduction>,
     workers: Handle,
     control: Handle,
+    dialer: Dialer,
     addresses: Mutex<HashMap<BrokerId, Addresses>>,
     links: Mutex<HashMap<(BrokerId, Purpose), Arc<Link>>>,
     /// Brokers to which no connection could be opened at last, and why.
@@ -119,6 +134,7 @@ impl Peers {
         Arc::new(Peers {
             me: ArcSwap::from_pointee(me),
             workers: Handle::current(),
+            dialer: Dialer::new(control.clone()),
             control,
             addresses: Mutex::default(),
             links: Mutex::default(),
@@ -170,10 +186,20 @@ impl Peers {
 
     /// Remembers the address of a broker that has introduced itself. One that does not belong to the cluster yet may have to
     /// take another id.
-    fn met(&self, other: &Introduction) {
-        if other.cluster_id.is_some() {
-            lock(&self.addresses).entry(other.broker_id).or_default().met = Some(other.address.clone());
+    fn met(&self, other: &Introduction, seen: SocketAddr) {
+        if other.cluster_id.is_none() {
+            return;
         }
+        let mut addresses = lock(&self.addresses);
+        let known = addresses.entry(other.broker_id).or_default();
+        known.met = Some(other.address.clone());
+        known.seen = other.address.parse::<SocketAddr>().is_err().then_some(seen);
+        known.process.send_if_modified(|process| std::mem::replace(process, other.process) != other.process);
+    }
+
+    /// Changes when another process of this broker is met.
+    fn process_of(&self, id: BrokerId) -> watch::Receiver<Uuid> {
+        lock(&self.addresses).entry(id).or_default().process.subscribe()
     }
 
     /// No connection to a broker could be opened. Logged once until there is one again, and when it gives a reason.
@@ -206,15 +232,15 @@ impl Peers {
     /// Whether a broker's process has ended: each of its addresses refuses connections. Any other failure says nothing about
     /// the broker.
     pub async fn refuses(&self, id: BrokerId) -> bool {
-        let addresses = self.addresses_of(id);
-        for address in &addresses {
-            let connected = timeout(REFUSAL_LIMIT, TcpStream::connect(address)).await;
-            let refused = matches!(connected, Ok(Err(e)) if e.kind() == io::ErrorKind::ConnectionRefused);
+        let routes = self.routes_to(id);
+        for Route { target, .. } in &routes {
+            let connected = self.dialer.connect(target, REFUSAL_LIMIT).await;
+            let refused = connected.is_err_and(|e| e.kind() == io::ErrorKind::ConnectionRefused);
             if !refused {
                 return false;
             }
         }
-        !addresses.is_empty()
+        !routes.is_empty()
     }
 
     /// Resolves with the reason when another broker has said that this one can never be a part of the cluster again.
@@ -227,28 +253,37 @@ impl Peers {
 
     /// Connects to all known brokers, and to whoever is at the addresses `seeds`, so that they learn where this one is.
     pub async fn announce(self: &Arc<Self>, seeds: &[String]) {
+        let known = lock(&self.addresses).keys().copied().collect();
+        self.clone().greet(known, seeds).await;
+    }
+
+    /// Like [`Peers::announce`], for these brokers only.
+    pub async fn greet(self: Arc<Self>, brokers: Vec<BrokerId>, seeds: &[String]) {
         let mut greetings = JoinSet::new();
-        let known: Vec<BrokerId> = lock(&self.addresses).keys().copied().collect();
-        for id in known.into_iter().filter(|id| *id != self.me().broker_id) {
+        for id in brokers.into_iter().filter(|id| *id != self.me().broker_id) {
             let peers = self.clone();
             greetings.spawn(async move { drop(peers.call(id, PeerRequest::Ping).await) });
         }
         for seed in seeds {
             let (peers, seed) = (self.clone(), seed.clone());
-            greetings.spawn(async move {
-                if let Ok((other, _)) = peers.ask(&seed, PeerRequest::Ping).await {
-                    peers.met(&other);
-                }
-            });
+            greetings.spawn(async move { drop(peers.ask(&seed, PeerRequest::Ping).await) });
         }
         while greetings.join_next().await.is_some() {}
     }
 
     /// The addresses at which a broker may be, the likeliest first.
     fn addresses_of(&self, id: BrokerId) -> Vec<String> {
-        let Addresses { met, registered } = lock(&self.addresses).get(&id).cloned().unwrap_or_default();
+        let Addresses { met, registered, .. } = lock(&self.addresses).get(&id).cloned().unwrap_or_default();
         let registered = registered.filter(|address| met.as_ref() != Some(address));
         met.into_iter().chain(registered).collect()
+    }
+
+    /// Its addresses, and then where it was seen, which may be a proxy or on another network than the intended one.
+    fn routes_to(&self, id: BrokerId) -> Vec<Route> {
+        let seen = lock(&self.addresses).get(&id).and_then(|known| known.met.clone().zip(known.seen));
+        let seen = seen.map(|(address, seen)| Route { address, target: seen.to_string() });
+        let direct = |address: String| Route { target: address.clone(), address };
+        self.addresses_of(id).into_iter().map(direct).chain(seen).collect()
     }
 
     /// Sends a request, and waits for its answer. Connects first if necessary.

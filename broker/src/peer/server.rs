@@ -17,6 +17,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::frame::{Message, Messages, encode, send};
 use super::{Introduction, PeerRequest, PeerResponse, Peers, Purpose, handshake};
+use crate::config::HostPort;
 
 /// Connections beyond this number are closed at once.
 const CONNECTIONS_MAX: usize = 1_000;
@@ -108,7 +109,9 @@ async fn connection(
         return Ok(());
     };
     tracing::debug!(%from, "{caller} has connected for {purpose:?}");
-    peers.met(&caller);
+    if let Ok(HostPort { port, .. }) = HostPort::parse(&caller.address) {
+        peers.met(&caller, SocketAddr::new(from.ip().to_canonical(), port));
+    }
     let key = (caller.broker_id, caller.disk_uuid, purpose);
     match super::lock(open).entry(key) {
         // After a pause of this process, given up connections may still be waiting.
@@ -174,6 +177,10 @@ async fn serve_requests(
         };
         if peers.is_isolated() {
             continue;
+        }
+        if let Some((why, _)) = handshake::objection(&peers.me.load(), &caller) {
+            // This broker had no cluster at the handshake, and has another one now.
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
         if request.body.purpose() == Purpose::Heartbeat
             && let Err(why) = peers.services.admit(&caller)

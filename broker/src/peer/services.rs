@@ -70,7 +70,7 @@ impl Services {
                 let joined = metadata.request(BrokerRequest::Join(join)).await;
                 Ok(PeerResponse::Controller(joined.map(|answer| (answer, metadata.applied_offset()))))
             }
-            PeerRequest::Voters => Ok(PeerResponse::Voters(self.metadata()?.known_quorum())),
+            PeerRequest::Voters => Ok(PeerResponse::Voters(self.metadata()?.settled_quorum().await)),
             PeerRequest::Heartbeat(heartbeat) => {
                 let controller = self.controller.get().and_then(Weak::upgrade);
                 let controller = controller.ok_or("the broker is starting or stopping")?;

@@ -26,10 +26,7 @@ async fn one_on(control: Handle, id: i32, disk: u128) -> One {
     let address = listener.local_addr().unwrap().to_string();
     let me = Introduction {
         cluster_id: Some("c".to_string()),
-        broker_id: BrokerId(id),
-        disk_uuid: DiskUuid(Uuid::from_u128(disk)),
-        broker_epoch: None,
-        address: address.clone(),
+        ..Introduction::new(BrokerId(id), DiskUuid(Uuid::from_u128(disk)), address.clone())
     };
     let peers = Peers::new(me, control.clone(), PeerMetrics::default());
     let serving = control.spawn(peers.clone().serve(listener));
@@ -62,6 +59,49 @@ async fn brokers_find_each_other_again() {
     assert_eq!(late, Err(PeerError::TimedOut { address: again.address.clone(), limit }));
     again.peers.isolated.store(false, Ordering::SeqCst);
     assert_eq!(ping().await, Ok(PeerResponse::Done));
+}
+
+#[tokio::test]
+async fn a_broker_is_reached_where_it_was_seen_whatever_its_name_leads_to() {
+    let stranger = one(2, 9).await;
+    stranger.peers.introduce(|me| me.cluster_id = Some("d".to_string()));
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    for found in [None, stranger.address.parse().ok(), closed.local_addr().ok()] {
+        let (a, b) = (one(1, 1).await, one(2, 2).await);
+        let name = b.address.replace("127.0.0.1", "b.invalid");
+        b.peers.introduce(|me| me.address = name.clone());
+        b.peers.ask(&a.address, PeerRequest::Ping).await.unwrap();
+        a.peers.dialer.answer(&name, found);
+        assert!(!a.peers.refuses(BrokerId(2)).await, "{found:?}");
+        a.peers.dialer.answer(&name, found);
+        assert_eq!(a.peers.call(BrokerId(2), PeerRequest::Ping).await, Ok(PeerResponse::Done), "{found:?}");
+    }
+}
+
+#[tokio::test]
+async fn requests_to_a_vanished_process_end_when_the_next_one_connects() {
+    let (a, b, again) = (one(1, 1).await, one(2, 2).await, one(2, 2).await);
+    a.peers.learn(BrokerId(2), &b.address);
+    let ping = || a.peers.call(BrokerId(2), PeerRequest::Ping);
+    ping().await.unwrap();
+    b.peers.isolated.store(true, Ordering::SeqCst);
+    let (unanswered, _) = tokio::join!(ping(), again.peers.ask(&a.address, PeerRequest::Ping));
+    assert!(matches!(unanswered, Err(PeerError::Closed { .. })), "{unanswered:?}");
+    assert_eq!(ping().await, Ok(PeerResponse::Done));
+}
+
+#[tokio::test]
+async fn a_new_broker_of_another_cluster_is_not_taken_for_one_of_this() {
+    let (a, new) = (one(1, 1).await, one(2, 2).await);
+    new.peers.introduce(|me| me.cluster_id = None);
+    a.peers.learn(BrokerId(2), &new.address);
+    let ping = || a.peers.call(BrokerId(2), PeerRequest::Ping);
+    ping().await.unwrap();
+    new.peers.introduce(|me| me.cluster_id = Some("d".to_string()));
+    assert!(matches!(ping().await, Err(PeerError::Closed { .. })));
+    new.peers.introduce(|me| me.configured_cluster_id = me.cluster_id.take());
+    assert!(matches!(ping().await, Err(PeerError::Refused { reason: Reason::OtherCluster, .. })));
 }
 
 #[tokio::test]

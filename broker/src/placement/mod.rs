@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use chronik_core::metadata::{Listener as AdvertisedListener, SecurityProtocol};
 use thiserror::Error;
 
-use crate::config::{Config, Listener};
+use crate::config::{Config, HostPort, Listener};
 
-pub use watch::{PlacementWatcher, wait, watch};
+pub use watch::{PlacementWatcher, read_seeds, wait, watch};
 
 const LISTENERS: &str = "advertised-listeners";
 const RACK: &str = "rack";
@@ -27,8 +27,26 @@ pub struct Files {
     /// In the format of `advertised.listeners`.
     pub listeners: String,
     pub rack: String,
-    /// Whether the broker may start with an empty disk: `allowed`, or `forbidden` if it has had a disk before.
+    /// Whether the broker may start with an empty disk: `allowed`; `join HOST:PORT,…` if only to join the cluster of these
+    /// seeds; or `forbidden` if it has had a disk before.
     pub bootstrap: String,
+}
+
+impl Files {
+    /// The seeds that `bootstrap` names, at least one.
+    ///
+    /// # Errors
+    /// When it is not a valid `join`.
+    pub fn seeds(&self) -> Result<Vec<String>, String> {
+        let Some(("join", seeds)) = self.bootstrap.split_once(char::is_whitespace) else {
+            return Err(format!("{:?} is not allowed, forbidden, or join HOST:PORT,…", self.bootstrap));
+        };
+        let one = |text: &str| match HostPort::parse(text.trim())? {
+            seed if seed.is_wildcard() || seed.port == 0 => Err(format!("no broker can connect to {seed}")),
+            seed => Ok(seed.to_string()),
+        };
+        seeds.split(',').map(one).collect()
+    }
 }
 
 /// The settings read from the files.
@@ -46,17 +64,19 @@ pub enum NotPlaced {
     #[error("waiting for a valid {file} in {}: {why}", dir.display())]
     Invalid { file: &'static str, dir: PathBuf, why: String },
     #[error(
-        "the data directory {} holds no data, but this broker has had a disk before ({}: forbidden), which was replaced or lost. Nothing was written to the new disk. Restore the old disk; or, to give up its data, allow the broker to start with an empty one (on Kubernetes: remove the annotation chronik.io/disk-uuid from the volume claim), and start it again",
+        "the data directory {} holds no data, but this broker has had a disk before ({}: forbidden), which was replaced or lost. Nothing was written to the new disk. Restore the old disk; or, to give it up, allow the broker to start with an empty one (on Kubernetes: remove the annotation chronik.io/disk-uuid from the volume claim), and start it again. In a cluster, it then copies its replicas from the other brokers; a single broker loses its records",
         data_dir.display(),
         file.display()
     )]
     DiskLost { data_dir: PathBuf, file: PathBuf },
+    #[error("{} says to join a cluster, which needs a listener for other brokers: set chronik.peer.listener", file.display())]
+    NoPeerListener { file: PathBuf },
 }
 
 impl NotPlaced {
     /// Whether the files may still become valid, so that waiting makes sense.
     pub fn is_temporary(&self) -> bool {
-        !matches!(self, NotPlaced::DiskLost { .. })
+        !matches!(self, NotPlaced::DiskLost { .. } | NotPlaced::NoPeerListener { .. })
     }
 }
 
@@ -78,7 +98,12 @@ impl Placement {
             }
             "" if is_used => {}
             "" => return Err(missing(BOOTSTRAP)),
-            other => return Err(invalid(BOOTSTRAP, format!("{other:?} is neither allowed nor forbidden"))),
+            _ => {
+                files.seeds().map_err(|why| invalid(BOOTSTRAP, why))?;
+                if !is_used && config.peer_listener.is_none() {
+                    return Err(NotPlaced::NoPeerListener { file: dir.join(BOOTSTRAP) });
+                }
+            }
         }
         if files.listeners.is_empty() {
             return Err(missing(LISTENERS));
@@ -161,6 +186,9 @@ mod tests {
                 false,
                 "listener OUTSIDE is bound to the wildcard address",
             ),
+            (files(BOTH, "", "join"), false, "or join HOST:PORT"),
+            (files(BOTH, "", "join a:1,b"), false, "has no port"),
+            (files(BOTH, "", "join :1"), false, "no broker can connect"),
             (files("OTHER://a:1", "", "allowed"), false, "advertised.listeners"),
             (files("INTERNAL://a:1,OUTSIDE://b:port", "", "allowed"), false, "not a port"),
             (files("INTERNAL://a:1,OUTSIDE://b:2,MORE://c:3", "", "allowed"), false, "no listener MORE"),
@@ -170,6 +198,15 @@ mod tests {
             let why = of(&files, is_used).unwrap_err();
             assert!(why.is_temporary() && why.to_string().contains(words), "{files:?}: {why}");
         }
+    }
+
+    #[test]
+    fn only_an_empty_disk_needs_a_peer_listener_to_join() {
+        let files = files(BOTH, "", "join a:1, [::1]:2");
+        assert_eq!(files.seeds().unwrap(), ["a:1", "[::1]:2"]);
+        assert!(of(&files, true).is_ok());
+        let why = of(&files, false).unwrap_err();
+        assert!(!why.is_temporary() && why.to_string().contains("set chronik.peer.listener"), "{why}");
     }
 
     #[test]

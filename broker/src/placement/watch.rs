@@ -109,6 +109,12 @@ async fn read_placement(
     Ok(reading.await??)
 }
 
+/// The seeds that the files in `dir` name at this moment, if any.
+pub async fn read_seeds(dir: &Path) -> Option<Vec<String>> {
+    let dir = dir.to_path_buf();
+    tokio::task::spawn_blocking(move || Files::read(&dir).ok()?.seeds().ok()).await.ok()?
+}
+
 /// Watches the placement files of a running broker.
 pub struct PlacementWatcher {
     pub dir: PathBuf,
@@ -149,7 +155,7 @@ impl PlacementWatcher {
         let dir = self.dir.clone();
         let reading = tokio::task::spawn_blocking(move || Files::read(&dir)).await;
         let files = reading.map_err(|e| e.to_string())?.map_err(|why| why.to_string())?;
-        if files == self.files {
+        if files.listeners == self.files.listeners && files.rack == self.files.rack {
             return Ok(());
         }
         // A running broker holds data.

@@ -90,10 +90,7 @@ impl Node {
         let is_new = self.wal.replay().is_empty();
         let me = Introduction {
             cluster_id: (!is_new).then(|| self.cluster_id.clone()),
-            broker_id,
-            disk_uuid,
-            broker_epoch: None,
-            address: address.to_string(),
+            ..Introduction::new(broker_id, disk_uuid, address.to_string())
         };
         let peers = Peers::new(me, Handle::current(), PeerMetrics::default());
         let serving = tokio::spawn(peers.clone().serve(listener));
@@ -105,8 +102,8 @@ impl Node {
                 disk_uuid,
                 address: address.to_string(),
             };
-            let seeds = [seed.peers().me().address.clone()];
-            let (cluster_id, generation) = join_cluster(&peers, &seeds, &join).await.unwrap();
+            let mut seeds = Seeds { addresses: vec![seed.peers().me().address.clone()], placement_dir: None };
+            let (cluster_id, generation) = join_cluster(&peers, &mut seeds, &join, |_| {}).await.unwrap();
             assert_eq!(cluster_id, self.cluster_id);
             self.generation = generation;
             peers.introduce(|me| me.cluster_id = Some(cluster_id.clone()));
@@ -430,4 +427,26 @@ async fn a_member_that_is_slow_with_each_message_catches_up() {
         })
     };
     until("the leader knows that it has all entries", is_known).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_is_a_moment_behind_counts_as_caught_up() {
+    let mut nodes = three().await;
+    let slow = (leader(&nodes).await + 1) % 3;
+    let asked = (slow + 2) % 3;
+    nodes[slow].peers().entries_delay_ms.store(100, Ordering::SeqCst);
+    // On a busy machine, it may really be too slow at times.
+    for attempt in 0.. {
+        assert!(attempt < 10, "it never counts as caught up just after a change");
+        define(&nodes[asked], &format!("p{attempt}")).await;
+        if nodes[asked].store().quorum().await.caught_up.len() == 3 {
+            break;
+        }
+    }
+    nodes[slow].stop().await;
+    // The metrics of the quorum may be one change behind.
+    for profile in ["missed", "too"] {
+        define(&nodes[asked], profile).await;
+    }
+    assert!(!nodes[asked].store().quorum().await.caught_up.contains(&BrokerId(nodes[slow].id)));
 }

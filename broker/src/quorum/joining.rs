@@ -1,5 +1,6 @@
 //! How a broker with an empty disk finds a cluster, and how one that has a cluster finds out that its seeds have another.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use tokio::time::timeout;
 
 use super::waiting::Waiting;
 use crate::peer::{PeerError, PeerRequest, PeerResponse, Peers, Reason};
+use crate::placement;
 
 /// The pause after all seeds were asked.
 const RETRY: Duration = Duration::from_millis(500);
@@ -27,20 +29,38 @@ pub enum JoinError {
     OtherCluster(String),
 }
 
+/// The peer addresses at which a broker looks for its cluster.
+pub struct Seeds {
+    pub addresses: Vec<String>,
+    /// The directory of the placement files, if the broker has any. They may name other seeds at any time.
+    pub placement_dir: Option<PathBuf>,
+}
+
 /// Asks the brokers at the addresses `seeds` until one belongs to a cluster that takes this broker. Returns the cluster's id
-/// and the generation of the disk.
+/// and the generation of the disk. Meanwhile, `report` is told what it waits for.
 ///
 /// # Errors
 /// When a cluster refuses this broker. Waiting would not help.
 pub async fn join_cluster(
     peers: &Arc<Peers>,
-    seeds: &[String],
+    seeds: &mut Seeds,
     join: &Join,
+    report: impl Fn(&str),
 ) -> Result<(String, u32), JoinError> {
     let mut waiting = Waiting::new();
+    let is_placed = seeds.placement_dir.is_some();
     loop {
+        if let Some(dir) = &seeds.placement_dir
+            && let Some(addresses) = placement::read_seeds(dir).await
+        {
+            seeds.addresses = addresses;
+        }
+        seeds.addresses.retain(|seed| *seed != join.address);
         let mut reasons = Vec::new();
-        for seed in seeds {
+        if seeds.addresses.is_empty() {
+            reasons.push("this broker is its only seed".to_string());
+        }
+        for seed in &seeds.addresses {
             let refused = |why: String| JoinError::Refused { seed: seed.clone(), why };
             match peers.ask(seed, PeerRequest::Join(join.clone())).await {
                 Ok((_, PeerResponse::Controller(Ok((answer, _))))) => {
@@ -53,15 +73,21 @@ pub async fn join_cluster(
                 }
                 Ok((_, PeerResponse::Controller(Err(e)))) => reasons.push(format!("{seed}: {}", e.message)),
                 Ok(_) => reasons.push(format!("{seed}: an unexpected answer")),
-                Err(PeerError::Refused { why, .. }) => return Err(refused(why)),
+                // Where brokers are placed, addresses are reused: a name may still lead to a stranger.
+                Err(PeerError::Refused { why, .. }) if !is_placed => return Err(refused(why)),
                 Err(e) => reasons.push(e.to_string()),
             }
         }
         let reasons = reasons.join("; ");
-        if waiting.is_due(&reasons) {
-            tracing::info!(
+        let why = match is_placed {
+            true => format!("waiting for a cluster to join: {reasons}"),
+            false => format!(
                 "waiting for a cluster to join (controller.quorum.bootstrap.servers): {reasons}. If there is none yet, start one broker without this setting"
-            );
+            ),
+        };
+        report(&why);
+        if waiting.is_due(&why) {
+            tracing::info!("{why}");
         }
         tokio::time::sleep(RETRY).await;
     }

@@ -26,7 +26,7 @@ mod wal;
 
 pub use disk::{DiskWal, DiskWalError};
 pub use inspection::{Dirs, DiskReport, Disks, InspectError, Mismatch, StoppedDisk};
-pub use joining::{JoinError, join_cluster};
+pub use joining::{JoinError, Seeds, join_cluster};
 pub use machine::Publisher;
 pub use network::{QuorumRequest, QuorumResponse};
 pub use recovery::{RecoveryError, RecoveryPlan};

@@ -30,7 +30,7 @@ use super::machine::{Machine, Publisher, Shared};
 use super::network::{Network, QuorumRequest, QuorumResponse};
 use super::snapshot::{SnapshotDir, SnapshotError};
 use super::state::QuorumState;
-use super::types::{Applied, Membership, NodeId, Raft, Voter, broker_id as broker_id_of, node_id};
+use super::types::{Applied, LogId, Membership, NodeId, Raft, Voter, broker_id as broker_id_of, node_id};
 use super::waiting::Waiting;
 use super::wal::{MemoryWal, MetaWal, Replayed};
 use super::{election, members};
@@ -47,6 +47,10 @@ const ANSWER_DELAY: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(50);
 /// A follower that starts tells the others where it is as often as this, until it has caught up.
 const ANNOUNCE: Duration = Duration::from_millis(500);
+/// A voter counts as caught up if it gets the committed entries within this time.
+const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
+/// How long the active controller may take to say which voters are caught up.
+const VOTERS_LIMIT: Duration = Duration::from_secs(3);
 /// A part of a snapshot must be answered within this time, and the last part when the snapshot is installed.
 const SNAPSHOT_LIMIT_MS: u64 = 30_000;
 const SNAPSHOT_PART_BYTES: u64 = 1 << 20;
@@ -767,24 +771,40 @@ impl MetadataStore {
     /// known of other voters.
     pub async fn quorum(&self) -> Quorum {
         if let (false, Some(peers), Some(controller)) = (self.leads(), &self.peers, self.leader())
-            && let Ok(PeerResponse::Voters(quorum)) = peers.call(controller, PeerRequest::Voters).await
+            && let Ok(PeerResponse::Voters(quorum)) =
+                peers.call_within(VOTERS_LIMIT, controller, PeerRequest::Voters).await
         {
             return quorum;
         }
-        self.known_quorum()
+        self.settled_quorum().await
+    }
+
+    /// Like [`MetadataStore::known_quorum`], but gives the voters a moment. An entry is committed as soon as a majority has it,
+    /// so the others are behind after each change.
+    pub async fn settled_quorum(&self) -> Quorum {
+        let mut metrics = self.raft.metrics();
+        let committed = metrics.borrow().last_applied;
+        let settled = metrics.wait_for(|metrics| {
+            let quorum = quorum_at(metrics, committed);
+            !leads(metrics) || quorum.caught_up == quorum.voters
+        });
+        // Those that take longer are not caught up.
+        drop(timeout(CATCH_UP_LIMIT, settled).await);
+        quorum_at(&metrics.borrow(), committed)
     }
 
     /// What this broker itself knows of the voters. Only the leader knows which others have all entries.
     pub fn known_quorum(&self) -> Quorum {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        let matched = |voter: &NodeId| {
-            let matched = metrics.replication.as_ref().and_then(|all| all.get(voter).copied().flatten());
-            *voter == metrics.id || matched.is_some_and(|log| Some(log) >= metrics.last_applied)
-        };
-        let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
-        let caught_up = voters.iter().copied().filter(matched).map(broker_id_of).collect();
-        Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up }
+        quorum_at(&metrics, metrics.last_applied)
+    }
+
+    /// Whether this disk votes, as far as this broker knows. A disk does not inherit the vote of the one that it replaces.
+    pub fn votes(&self, disk_uuid: DiskUuid) -> bool {
+        let config = self.raft.metrics().borrow().membership_config.clone();
+        let membership = config.membership();
+        membership.voter_ids().filter_map(|id| membership.get_node(&id)).any(|v| v.disk_uuid == disk_uuid)
     }
 
     /// The log ends of all replicas; `None` if this broker is not the leader.
@@ -881,6 +901,17 @@ impl MetadataStore {
         }
         self.snapshots.close().await;
     }
+}
+
+/// The voters, and those of them that are known to have the entry `committed`.
+fn quorum_at(metrics: &RaftMetrics<NodeId, Voter>, committed: Option<LogId>) -> Quorum {
+    let matched = |voter: &NodeId| {
+        let matched = metrics.replication.as_ref().and_then(|all| all.get(voter).copied().flatten());
+        *voter == metrics.id || matched.is_some_and(|log| Some(log) >= committed)
+    };
+    let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
+    let caught_up = voters.iter().copied().filter(matched).map(broker_id_of).collect();
+    Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up }
 }
 
 /// Whether a disk has lost its place in the cluster to another one of the same broker.

@@ -27,7 +27,7 @@ use crate::net::listener::bind;
 use crate::partition::Logs;
 use crate::peer::{Introduction, PEER_LISTENER, Peers};
 use crate::placement::{self, Placement, PlacementWatcher};
-use crate::quorum::{DiskWal, MetadataStore, QuorumOptions, join_cluster};
+use crate::quorum::{DiskWal, MetadataStore, QuorumOptions, Seeds, join_cluster};
 use crate::replication::Replication;
 use crate::storage::admission::Admission;
 use crate::storage::disk::{DataObserver, Disk};
@@ -63,11 +63,18 @@ pub(super) async fn open(
     started_at: SystemTime,
 ) -> Result<Open> {
     identity::check_not_kafkas(&config.data_dir)?;
+    let mut seeds = Seeds {
+        addresses: config.seeds.iter().map(ToString::to_string).collect(),
+        placement_dir: config.placement_dir.clone(),
+    };
     if let Some(dir) = &config.placement_dir
         && !identity::is_used(&config.data_dir)?
     {
         // Whether the disk may be empty has to be known before anything is written.
-        placement::wait(dir, &config, health).await?;
+        let (_, files) = placement::wait(dir, &config, health).await?;
+        if let Ok(addresses) = files.seeds() {
+            seeds.addresses = addresses;
+        }
     }
     // The locks are held until the process ends.
     let apart = Some(&config.metadata_dir).filter(|dir| !dir.starts_with(&config.data_dir));
@@ -79,13 +86,13 @@ pub(super) async fn open(
     clock::open(&config.data_dir);
     let listeners = bind_all(&config).await?;
     let peers = listen_to_peers(&config, &data_id, metrics).await?;
-    let seeds: Vec<String> = config.seeds.iter().map(ToString::to_string).collect();
     if let Some((peers, _)) = &peers
         && !data_id.bootstrapped
-        && !seeds.is_empty()
+        && !seeds.addresses.is_empty()
     {
-        join_seeds(&config, peers, &seeds, &mut data_id, &mut wal_id).await?;
+        join_seeds(&config, health, peers, &mut seeds, &mut data_id, &mut wal_id).await?;
     }
+    let seeds = seeds.addresses;
     let wal_setup = {
         let config = config.clone();
         tokio::task::spawn_blocking(move || WalSetup::choose(&config)).await??
@@ -190,6 +197,10 @@ pub(super) async fn open(
     let broker_epoch = register(&metadata, &seeds, registration).await?;
     if let Some((peers, _)) = &peers {
         peers.introduce(|me| me.broker_epoch = Some(broker_epoch));
+        // Any of them may need this broker next, while its name still leads to where it was before.
+        let running =
+            metadata.image().brokers().values().filter(|b| !b.fenced).map(|b| b.broker_id).collect();
+        peers.control().spawn(peers.clone().greet(running, &[]));
     }
     health.met("registered");
     let space = logs.clone();
@@ -274,10 +285,8 @@ async fn listen_to_peers(
     }
     let me = Introduction {
         cluster_id: data.bootstrapped.then(|| data.cluster_id.clone()),
-        broker_id: config.broker_id,
-        disk_uuid: data.disk_uuid,
-        broker_epoch: None,
-        address: advertised.to_string(),
+        configured_cluster_id: config.cluster_id.clone(),
+        ..Introduction::new(config.broker_id, data.disk_uuid, advertised.to_string())
     };
     let peers = Peers::new(me, control.clone(), metrics.peers.clone());
     tracing::info!("listening for other brokers on {}, which reach it at {advertised}", listener.bind);
@@ -294,8 +303,9 @@ async fn listen_to_peers(
 /// Joins the cluster of the seeds with an empty disk, which then belongs to that cluster.
 async fn join_seeds(
     config: &Config,
+    health: &Health,
     peers: &Arc<Peers>,
-    seeds: &[String],
+    seeds: &mut Seeds,
     data: &mut DirIdentity,
     wal: &mut DirIdentity,
 ) -> Result<()> {
@@ -306,7 +316,9 @@ async fn join_seeds(
         address: peers.me().address.clone(),
         feature_level: FEATURE_LEVEL,
     };
-    let (cluster_id, generation) = join_cluster(peers, seeds, &join).await?;
+    let report = |why: &str| health.unmet("joined", why);
+    let (cluster_id, generation) = join_cluster(peers, seeds, &join, report).await?;
+    health.met("joined");
     tracing::info!("joining cluster {cluster_id}");
     for (dir, disk) in [(&config.wal_dir, wal), (&config.data_dir, data)] {
         (disk.cluster_id, disk.generation) = (cluster_id.clone(), generation);
