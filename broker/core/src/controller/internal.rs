@@ -3,6 +3,7 @@
 use kafka_protocol::error::ResponseError;
 
 use super::ControllerError;
+use super::placement::uncordoned;
 use super::topics::{NewTopic, create_topics};
 use crate::ids::TopicId;
 use crate::metadata::config::table::broker_setting;
@@ -40,8 +41,7 @@ fn replication_factor(image: &MetadataImage, setting: &str) -> i16 {
         return 1;
     };
     let factor = value.parse().unwrap_or(1);
-    let brokers =
-        image.brokers().values().filter(|b| b.is_active() && !image.is_cordoned(b.broker_id)).count();
+    let brokers = uncordoned(image).count();
     match source {
         ConfigSource::Default => factor.min(i16::try_from(brokers).unwrap_or(i16::MAX)).max(1),
         _ => factor,

@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::ControllerError;
 use crate::ids::BrokerId;
-use crate::metadata::MetadataImage;
+use crate::metadata::{BrokerRegistration, MetadataImage};
 
 /// The maximum number of partitions that one request may create, as in Kafka.
 pub const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
@@ -46,9 +46,13 @@ pub fn check_assignment(
     Ok(())
 }
 
-/// Brokers that may get replicas, ordered so that neighbours are in different racks where possible.
+pub(super) fn uncordoned(image: &MetadataImage) -> impl Iterator<Item = &BrokerRegistration> {
+    image.brokers().values().filter(|b| !image.is_cordoned(b.broker_id)).map(|b| &**b)
+}
+
+/// Running brokers that may get replicas, ordered so that neighbours are in different racks where possible.
 fn candidates(image: &MetadataImage) -> Vec<(BrokerId, Option<&str>)> {
-    let usable = image.brokers().values().filter(|b| b.is_active() && !image.is_cordoned(b.broker_id));
+    let usable = uncordoned(image).filter(|b| b.is_active());
     let mut racks: std::collections::BTreeMap<Option<&str>, Vec<BrokerId>> = Default::default();
     for broker in usable {
         racks.entry(broker.rack.as_deref()).or_default().push(broker.broker_id);
@@ -80,10 +84,12 @@ pub fn place(
             "Unable to replicate the partition {factor} time(s): All brokers are currently fenced, or have all their log directories cordoned."
         )));
     }
-    if wanted > brokers.len() {
-        let any_cordoned = image.brokers().keys().any(|id| image.is_cordoned(*id));
-        let state = if any_cordoned { "unfenced and not cordoned" } else { "registered and unfenced" };
-        return Err(unreachable(&format!("only {} broker(s) are {state}", brokers.len())));
+    // As in Kafka, stopped brokers make up the number: topics must not have to wait for the end of a restart.
+    let stopped = Vec::from_iter(uncordoned(image).filter(|b| !b.is_active()).map(|b| b.broker_id));
+    let usable = brokers.len() + stopped.len();
+    if wanted > usable {
+        let state = if usable < image.brokers().len() { "not cordoned" } else { "registered" };
+        return Err(unreachable(&format!("only {usable} broker(s) are {state}")));
     }
     let n = brokers.len();
     let start = usize::try_from(spread % n as u128).unwrap_or(0);
@@ -107,6 +113,9 @@ pub fn place(
                 }
             }
         }
+        replicas.extend(
+            stopped.iter().cycle().skip(number % stopped.len().max(1)).take(wanted.saturating_sub(n)),
+        );
         replicas
     };
     Ok((first..first + count).map(place_one).collect())
@@ -114,7 +123,8 @@ pub fn place(
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::cluster;
+    use super::super::testing::{apply, cluster};
+    use super::super::{fence_broker, internal::internal_topic};
     use super::*;
 
     #[test]
@@ -133,6 +143,17 @@ mod tests {
             let all = place(&image, 0, 8, 4, spread).unwrap();
             assert!(all.iter().all(|r| r.iter().collect::<BTreeSet<_>>().len() == 4));
         }
+    }
+
+    #[test]
+    fn a_stopped_broker_gets_replicas_only_where_the_others_are_too_few() {
+        let (image, stopped) = (cluster(&[(1, None), (2, None), (3, None)]), BrokerId(2));
+        let epoch = image.broker(stopped).unwrap().broker_epoch;
+        let image = apply(&image, &fence_broker(&image, stopped, epoch, &[]).unwrap().0);
+        assert!(place(&image, 0, 6, 2, 0).unwrap().iter().all(|replicas| !replicas.contains(&stopped)));
+        assert!(place(&image, 0, 6, 3, 0).unwrap().iter().all(|replicas| replicas[2..] == [stopped]));
+        assert!(place(&image, 0, 6, 4, 0).is_err());
+        assert_eq!(internal_topic(&image, "__consumer_offsets").unwrap().replication_factor, 3);
     }
 
     #[test]
