@@ -25,6 +25,9 @@ spec:
     - jsonPath: .status.operation.type
       name: Operation
       type: string
+    - jsonPath: .status.operation.brokerId
+      name: Broker
+      type: integer
     - jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Status
       type: string
@@ -35,6 +38,9 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.operation.blockedBy[0]
+      name: Waiting For
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -49,12 +55,12 @@ spec:
                   x-kubernetes-int-or-string: true
                 description: |-
                   Broker settings, Kafka's and Chronik's own: texts or whole numbers. Live settings are applied without a restart,
-                  all others restart the broker.
+                  all others restart the brokers.
                 maxProperties: 128
                 type: object
                 x-kubernetes-validations:
                 - message: a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config
-                  rule: self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node']) && !k.startsWith('chronik.wal.profile.'))
+                  rule: self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))
               defaultWalProfile:
                 description: 'WAL profile of topics that do not set one. Applied without a restart. Default: `high`.'
                 maxLength: 64
@@ -68,6 +74,16 @@ spec:
                 - Retain
                 - Delete
                 type: string
+              disruptionBudget:
+                default:
+                  enabled: true
+                description: The PodDisruptionBudget of the brokers.
+                properties:
+                  enabled:
+                    default: true
+                    description: Without it, node drains evict brokers even if that makes partitions unavailable.
+                    type: boolean
+                type: object
               image:
                 description: 'Broker image. Default: the operator''s default broker image.'
                 maxLength: 512
@@ -144,6 +160,12 @@ spec:
                 items:
                   description: A listener for Kafka clients, and the address that brokers advertise for it.
                   properties:
+                    bootstrapAnnotations:
+                      additionalProperties:
+                        type: string
+                      description: Annotations of the bootstrap Service. Internal listeners share one.
+                      maxProperties: 32
+                      type: object
                     bootstrapNodePort:
                       description: 'Node port of the bootstrap Service. Default: assigned by Kubernetes.'
                       format: int32
@@ -151,8 +173,16 @@ spec:
                       minimum: 1.0
                       nullable: true
                       type: integer
+                    brokerAnnotations:
+                      additionalProperties:
+                        type: string
+                      description: Annotations of each broker's Service. `{brokerId}` is replaced in the values.
+                      maxProperties: 32
+                      type: object
                     firstNodePort:
-                      description: 'Node port of the first broker; the others are numbered consecutively. Default: assigned by Kubernetes.'
+                      description: |-
+                        Node port of the broker `status.firstBrokerId`; those of the others differ as their ids do.
+                        Default: assigned by Kubernetes.
                       format: int32
                       maximum: 65535.0
                       minimum: 1.0
@@ -161,12 +191,21 @@ spec:
                     hostTemplate:
                       description: |-
                         Host name that brokers advertise to outside clients. `{nodeAddress}` and `{brokerId}` are replaced. Default: the
-                        external address of the broker's node or, if it has none, the internal one.
+                        address of the broker's node, load balancer or Service.
                       maxLength: 253
                       minLength: 1
                       nullable: true
                       pattern: ^(([-A-Za-z0-9.]|\{nodeAddress\}|\{brokerId\})+|[0-9A-Fa-f]*:[0-9A-Fa-f:]*:[0-9A-Fa-f:.]*)$
                       type: string
+                    loadBalancerClass:
+                      description: The implementation of the load balancers, if it is not the default one.
+                      nullable: true
+                      type: string
+                    loadBalancerSourceRanges:
+                      description: 'The networks that may connect to the load balancers, such as `10.0.0.0/8`. Default: all.'
+                      items:
+                        type: string
+                      type: array
                     name:
                       maxLength: 15
                       minLength: 1
@@ -175,6 +214,69 @@ spec:
                       x-kubernetes-validations:
                       - message: the name admin is reserved for the admin server
                         rule: self != 'admin'
+                    networkPolicyPeers:
+                      description: 'Who may connect, as `from` of a NetworkPolicy, besides the operator and the brokers. Default: everyone.'
+                      items:
+                        properties:
+                          ipBlock:
+                            properties:
+                              cidr:
+                                type: string
+                              except:
+                                items:
+                                  type: string
+                                type: array
+                            required:
+                            - cidr
+                            type: object
+                          namespaceSelector:
+                            properties:
+                              matchExpressions:
+                                items:
+                                  properties:
+                                    key:
+                                      type: string
+                                    operator:
+                                      type: string
+                                    values:
+                                      items:
+                                        type: string
+                                      type: array
+                                  required:
+                                  - key
+                                  - operator
+                                  type: object
+                                type: array
+                              matchLabels:
+                                additionalProperties:
+                                  type: string
+                                type: object
+                            type: object
+                          podSelector:
+                            properties:
+                              matchExpressions:
+                                items:
+                                  properties:
+                                    key:
+                                      type: string
+                                    operator:
+                                      type: string
+                                    values:
+                                      items:
+                                        type: string
+                                      type: array
+                                  required:
+                                  - key
+                                  - operator
+                                  type: object
+                                type: array
+                              matchLabels:
+                                additionalProperties:
+                                  type: string
+                                type: object
+                            type: object
+                        type: object
+                      type: array
                     port:
                       description: Container port.
                       format: int32
@@ -184,22 +286,33 @@ spec:
                       x-kubernetes-validations:
                       - message: port 9644 is reserved for the admin server
                         rule: self != 9644
+                    portTemplate:
+                      description: 'Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker''s Service.'
+                      nullable: true
+                      pattern: ^[1-9][0-9]{0,4}( ?\+ ?\{brokerId\})?$
+                      type: string
                     type:
                       default: internal
                       description: |-
-                        `internal`: for clients in the Kubernetes cluster. `nodeport`: for clients outside, through a port of the
-                        broker's node.
+                        `internal`: for clients in the Kubernetes cluster. The others have a Service of that type for each broker: `nodeport`,
+                        `loadbalancer`, and `clusterip` for an ingress controller or gateway that forwards TCP.
                       enum:
                       - internal
                       - nodeport
+                      - loadbalancer
+                      - clusterip
                       type: string
                   required:
                   - name
                   - port
                   type: object
                   x-kubernetes-validations:
-                  - message: hostTemplate, bootstrapNodePort and firstNodePort can only be set for listeners of type nodeport
-                    rule: self.type == 'nodeport' || (!has(self.hostTemplate) && !has(self.bootstrapNodePort) && !has(self.firstNodePort))
+                  - message: bootstrapNodePort and firstNodePort can only be set for listeners of type nodeport
+                    rule: self.type == 'nodeport' || (!has(self.bootstrapNodePort) && !has(self.firstNodePort))
+                  - message: hostTemplate, portTemplate and brokerAnnotations can only be set for listeners of type nodeport, loadbalancer or clusterip
+                    rule: self.type != 'internal' || (!has(self.hostTemplate) && !has(self.portTemplate) && !has(self.brokerAnnotations))
+                  - message: loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer
+                    rule: self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))
                 maxItems: 8
                 minItems: 1
                 type: array
@@ -211,6 +324,12 @@ spec:
                   rule: self.exists(l, l.type == 'internal')
                 - message: two listeners share a port
                   rule: self.all(l, self.exists_one(m, m.port == l.port))
+              logLevel:
+                description: 'Log level of the brokers, optionally followed by those of modules: `warn,chronik_broker::net=debug`. Default: `info`.'
+                maxLength: 1024
+                nullable: true
+                pattern: ^(?i)(off|error|warn|info|debug)(,[a-z0-9_:]+=(off|error|warn|info|debug))*$
+                type: string
               networkPolicy:
                 default:
                   enabled: true
@@ -219,8 +338,8 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Create a NetworkPolicy that opens the Kafka listeners to everyone, and the admin port to the operator and to
-                      `metricsFrom`.
+                      Create a NetworkPolicy that opens the Kafka listeners to their `networkPolicyPeers`, the port between brokers to the
+                      cluster's pods, and the admin port to the operator and to `metricsFrom`.
                     type: boolean
                   metricsFrom:
                     additionalProperties:
@@ -229,16 +348,433 @@ spec:
                     maxProperties: 16
                     type: object
                 type: object
+              onNodeLost:
+                default:
+                  after: 10m
+                  allowUnreplicatedLoss: false
+                  replace: true
+                description: |-
+                  What happens to a broker whose volumes were on a lost node: one whose Node object is deleted, or that is not ready and has the
+                  taint `node.kubernetes.io/out-of-service`.
+                properties:
+                  after:
+                    default: 10m
+                    description: How long the node must have been lost, such as `90s`, `10m` or `1h30m`.
+                    minLength: 2
+                    pattern: ^([0-9]{1,4}h)?([0-9]{1,4}m)?([0-9]{1,5}s)?$
+                    type: string
+                  allowUnreplicatedLoss:
+                    default: false
+                    description: Also replace the disk of a cluster's only broker. It starts without its topics and records.
+                    type: boolean
+                  replace:
+                    default: true
+                    description: Delete its PersistentVolumeClaims, so that it starts on another node and copies its partitions from the other brokers.
+                    type: boolean
+                type: object
               paused:
                 description: 'Pause reconciliation: the operator changes nothing while this is true, but keeps the status up to date.'
                 type: boolean
               pools:
-                description: |-
-                  Groups of brokers with the same configuration. Limited to one pool with one broker until replication is
-                  supported.
+                description: Groups of brokers with the same configuration.
                 items:
                   description: 'A group of brokers with the same configuration: one StatefulSet.'
                   properties:
+                    affinity:
+                      description: Affinity of the broker pods, in addition to `antiAffinity`.
+                      properties:
+                        nodeAffinity:
+                          properties:
+                            preferredDuringSchedulingIgnoredDuringExecution:
+                              items:
+                                properties:
+                                  preference:
+                                    properties:
+                                      matchExpressions:
+                                        items:
+                                          properties:
+                                            key:
+                                              type: string
+                                            operator:
+                                              type: string
+                                            values:
+                                              items:
+                                                type: string
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        type: array
+                                      matchFields:
+                                        items:
+                                          properties:
+                                            key:
+                                              type: string
+                                            operator:
+                                              type: string
+                                            values:
+                                              items:
+                                                type: string
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        type: array
+                                    type: object
+                                  weight:
+                                    format: int32
+                                    type: integer
+                                required:
+                                - preference
+                                - weight
+                                type: object
+                              type: array
+                            requiredDuringSchedulingIgnoredDuringExecution:
+                              properties:
+                                nodeSelectorTerms:
+                                  items:
+                                    properties:
+                                      matchExpressions:
+                                        items:
+                                          properties:
+                                            key:
+                                              type: string
+                                            operator:
+                                              type: string
+                                            values:
+                                              items:
+                                                type: string
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        type: array
+                                      matchFields:
+                                        items:
+                                          properties:
+                                            key:
+                                              type: string
+                                            operator:
+                                              type: string
+                                            values:
+                                              items:
+                                                type: string
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        type: array
+                                    type: object
+                                  type: array
+                              required:
+                              - nodeSelectorTerms
+                              type: object
+                          type: object
+                        podAffinity:
+                          properties:
+                            preferredDuringSchedulingIgnoredDuringExecution:
+                              items:
+                                properties:
+                                  podAffinityTerm:
+                                    properties:
+                                      labelSelector:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  type: string
+                                                operator:
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    type: string
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            type: array
+                                          matchLabels:
+                                            additionalProperties:
+                                              type: string
+                                            type: object
+                                        type: object
+                                      matchLabelKeys:
+                                        items:
+                                          type: string
+                                        type: array
+                                      mismatchLabelKeys:
+                                        items:
+                                          type: string
+                                        type: array
+                                      namespaceSelector:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  type: string
+                                                operator:
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    type: string
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            type: array
+                                          matchLabels:
+                                            additionalProperties:
+                                              type: string
+                                            type: object
+                                        type: object
+                                      namespaces:
+                                        items:
+                                          type: string
+                                        type: array
+                                      topologyKey:
+                                        type: string
+                                    required:
+                                    - topologyKey
+                                    type: object
+                                  weight:
+                                    format: int32
+                                    type: integer
+                                required:
+                                - podAffinityTerm
+                                - weight
+                                type: object
+                              type: array
+                            requiredDuringSchedulingIgnoredDuringExecution:
+                              items:
+                                properties:
+                                  labelSelector:
+                                    properties:
+                                      matchExpressions:
+                                        items:
+                                          properties:
+                                            key:
+                                              type: string
+                                            operator:
+                                              type: string
+                                            values:
+                                              items:
+                                                type: string
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        type: array
+                                      matchLabels:
+                                        additionalProperties:
+                                          type: string
+                                        type: object
+                                    type: object
+                                  matchLabelKeys:
+                                    items:
+                                      type: string
+                                    type: array
+                                  mismatchLabelKeys:
+                                    items:
+                                      type: string
+                                    type: array
+                                  namespaceSelector:
+                                    properties:
+                                      matchExpressions:
+                                        items:
+                                          properties:
+                                            key:
+                                              type: string
+                                            operator:
+                                              type: string
+                                            values:
+                                              items:
+                                                type: string
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        type: array
+                                      matchLabels:
+                                        additionalProperties:
+                                          type: string
+                                        type: object
+                                    type: object
+                                  namespaces:
+                                    items:
+                                      type: string
+                                    type: array
+                                  topologyKey:
+                                    type: string
+                                required:
+                                - topologyKey
+                                type: object
+                              type: array
+                          type: object
+                        podAntiAffinity:
+                          properties:
+                            preferredDuringSchedulingIgnoredDuringExecution:
+                              items:
+                                properties:
+                                  podAffinityTerm:
+                                    properties:
+                                      labelSelector:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  type: string
+                                                operator:
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    type: string
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            type: array
+                                          matchLabels:
+                                            additionalProperties:
+                                              type: string
+                                            type: object
+                                        type: object
+                                      matchLabelKeys:
+                                        items:
+                                          type: string
+                                        type: array
+                                      mismatchLabelKeys:
+                                        items:
+                                          type: string
+                                        type: array
+                                      namespaceSelector:
+                                        properties:
+                                          matchExpressions:
+                                            items:
+                                              properties:
+                                                key:
+                                                  type: string
+                                                operator:
+                                                  type: string
+                                                values:
+                                                  items:
+                                                    type: string
+                                                  type: array
+                                              required:
+                                              - key
+                                              - operator
+                                              type: object
+                                            type: array
+                                          matchLabels:
+                                            additionalProperties:
+                                              type: string
+                                            type: object
+                                        type: object
+                                      namespaces:
+                                        items:
+                                          type: string
+                                        type: array
+                                      topologyKey:
+                                        type: string
+                                    required:
+                                    - topologyKey
+                                    type: object
+                                  weight:
+                                    format: int32
+                                    type: integer
+                                required:
+                                - podAffinityTerm
+                                - weight
+                                type: object
+                              type: array
+                            requiredDuringSchedulingIgnoredDuringExecution:
+                              items:
+                                properties:
+                                  labelSelector:
+                                    properties:
+                                      matchExpressions:
+                                        items:
+                                          properties:
+                                            key:
+                                              type: string
+                                            operator:
+                                              type: string
+                                            values:
+                                              items:
+                                                type: string
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        type: array
+                                      matchLabels:
+                                        additionalProperties:
+                                          type: string
+                                        type: object
+                                    type: object
+                                  matchLabelKeys:
+                                    items:
+                                      type: string
+                                    type: array
+                                  mismatchLabelKeys:
+                                    items:
+                                      type: string
+                                    type: array
+                                  namespaceSelector:
+                                    properties:
+                                      matchExpressions:
+                                        items:
+                                          properties:
+                                            key:
+                                              type: string
+                                            operator:
+                                              type: string
+                                            values:
+                                              items:
+                                                type: string
+                                              type: array
+                                          required:
+                                          - key
+                                          - operator
+                                          type: object
+                                        type: array
+                                      matchLabels:
+                                        additionalProperties:
+                                          type: string
+                                        type: object
+                                    type: object
+                                  namespaces:
+                                    items:
+                                      type: string
+                                    type: array
+                                  topologyKey:
+                                    type: string
+                                required:
+                                - topologyKey
+                                type: object
+                              type: array
+                          type: object
+                      type: object
+                    antiAffinity:
+                      description: 'Whether brokers of the cluster must run on different nodes, or only should. Default: Required.'
+                      enum:
+                      - Required
+                      - Preferred
+                      - null
+                      nullable: true
+                      type: string
                     firstBrokerId:
                       default: 0
                       description: Broker id of the first broker; the others are numbered consecutively. Immutable.
@@ -270,6 +806,1143 @@ spec:
                       description: Extra labels for the broker pods.
                       maxProperties: 32
                       type: object
+                    podTemplate:
+                      description: Additions to the broker pods.
+                      nullable: true
+                      properties:
+                        containerSecurityContext:
+                          description: Fields that override those in the security context of the broker container.
+                          properties:
+                            allowPrivilegeEscalation:
+                              type: boolean
+                            appArmorProfile:
+                              properties:
+                                localhostProfile:
+                                  type: string
+                                type:
+                                  type: string
+                              required:
+                              - type
+                              type: object
+                            capabilities:
+                              properties:
+                                add:
+                                  items:
+                                    type: string
+                                  type: array
+                                drop:
+                                  items:
+                                    type: string
+                                  type: array
+                              type: object
+                            privileged:
+                              type: boolean
+                            procMount:
+                              type: string
+                            readOnlyRootFilesystem:
+                              type: boolean
+                            runAsGroup:
+                              format: int64
+                              type: integer
+                            runAsNonRoot:
+                              type: boolean
+                            runAsUser:
+                              format: int64
+                              type: integer
+                            seLinuxOptions:
+                              properties:
+                                level:
+                                  type: string
+                                role:
+                                  type: string
+                                type:
+                                  type: string
+                                user:
+                                  type: string
+                              type: object
+                            seccompProfile:
+                              properties:
+                                localhostProfile:
+                                  type: string
+                                type:
+                                  type: string
+                              required:
+                              - type
+                              type: object
+                            windowsOptions:
+                              properties:
+                                gmsaCredentialSpec:
+                                  type: string
+                                gmsaCredentialSpecName:
+                                  type: string
+                                hostProcess:
+                                  type: boolean
+                                runAsUserName:
+                                  type: string
+                              type: object
+                          type: object
+                        env:
+                          description: 'Environment variables of the broker container. Names that begin with `CHRONIK_` are reserved: use `config`.'
+                          items:
+                            properties:
+                              name:
+                                type: string
+                              value:
+                                type: string
+                              valueFrom:
+                                properties:
+                                  configMapKeyRef:
+                                    properties:
+                                      key:
+                                        type: string
+                                      name:
+                                        type: string
+                                      optional:
+                                        type: boolean
+                                    required:
+                                    - key
+                                    - name
+                                    type: object
+                                  fieldRef:
+                                    properties:
+                                      apiVersion:
+                                        type: string
+                                      fieldPath:
+                                        type: string
+                                    required:
+                                    - fieldPath
+                                    type: object
+                                  fileKeyRef:
+                                    properties:
+                                      key:
+                                        type: string
+                                      optional:
+                                        type: boolean
+                                      path:
+                                        type: string
+                                      volumeName:
+                                        type: string
+                                    required:
+                                    - key
+                                    - path
+                                    - volumeName
+                                    type: object
+                                  resourceFieldRef:
+                                    properties:
+                                      containerName:
+                                        type: string
+                                      divisor:
+                                        nullable: true
+                                        x-kubernetes-int-or-string: true
+                                      resource:
+                                        type: string
+                                    required:
+                                    - resource
+                                    type: object
+                                  secretKeyRef:
+                                    properties:
+                                      key:
+                                        type: string
+                                      name:
+                                        type: string
+                                      optional:
+                                        type: boolean
+                                    required:
+                                    - key
+                                    - name
+                                    type: object
+                                type: object
+                            required:
+                            - name
+                            type: object
+                          type: array
+                        livenessProbe:
+                          description: 'Default: every 10 s, a timeout of 5 s, 6 failures.'
+                          nullable: true
+                          properties:
+                            failureThreshold:
+                              format: int32
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                            initialDelaySeconds:
+                              format: int32
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            periodSeconds:
+                              format: int32
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                            timeoutSeconds:
+                              format: int32
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                          type: object
+                        readinessProbe:
+                          description: 'Default: every second, a timeout of 2 s, 3 failures.'
+                          nullable: true
+                          properties:
+                            failureThreshold:
+                              format: int32
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                            initialDelaySeconds:
+                              format: int32
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            periodSeconds:
+                              format: int32
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                            timeoutSeconds:
+                              format: int32
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                          type: object
+                        securityContext:
+                          description: Security context of the pod. It replaces the default user, group and fsGroup 10001.
+                          properties:
+                            appArmorProfile:
+                              properties:
+                                localhostProfile:
+                                  type: string
+                                type:
+                                  type: string
+                              required:
+                              - type
+                              type: object
+                            fsGroup:
+                              format: int64
+                              type: integer
+                            fsGroupChangePolicy:
+                              type: string
+                            runAsGroup:
+                              format: int64
+                              type: integer
+                            runAsNonRoot:
+                              type: boolean
+                            runAsUser:
+                              format: int64
+                              type: integer
+                            seLinuxChangePolicy:
+                              type: string
+                            seLinuxOptions:
+                              properties:
+                                level:
+                                  type: string
+                                role:
+                                  type: string
+                                type:
+                                  type: string
+                                user:
+                                  type: string
+                              type: object
+                            seccompProfile:
+                              properties:
+                                localhostProfile:
+                                  type: string
+                                type:
+                                  type: string
+                              required:
+                              - type
+                              type: object
+                            supplementalGroups:
+                              items:
+                                format: int64
+                                type: integer
+                              type: array
+                            supplementalGroupsPolicy:
+                              type: string
+                            sysctls:
+                              items:
+                                properties:
+                                  name:
+                                    type: string
+                                  value:
+                                    type: string
+                                required:
+                                - name
+                                - value
+                                type: object
+                              type: array
+                            windowsOptions:
+                              properties:
+                                gmsaCredentialSpec:
+                                  type: string
+                                gmsaCredentialSpecName:
+                                  type: string
+                                hostProcess:
+                                  type: boolean
+                                runAsUserName:
+                                  type: string
+                              type: object
+                          type: object
+                        volumeMounts:
+                          description: Where the broker container mounts them.
+                          items:
+                            properties:
+                              mountPath:
+                                type: string
+                              mountPropagation:
+                                type: string
+                              name:
+                                type: string
+                              readOnly:
+                                type: boolean
+                              recursiveReadOnly:
+                                type: string
+                              subPath:
+                                type: string
+                              subPathExpr:
+                                type: string
+                            required:
+                            - mountPath
+                            - name
+                            type: object
+                          type: array
+                        volumes:
+                          description: Volumes of the pod.
+                          items:
+                            properties:
+                              awsElasticBlockStore:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  partition:
+                                    format: int32
+                                    type: integer
+                                  readOnly:
+                                    type: boolean
+                                  volumeID:
+                                    type: string
+                                required:
+                                - volumeID
+                                type: object
+                              azureDisk:
+                                properties:
+                                  cachingMode:
+                                    type: string
+                                  diskName:
+                                    type: string
+                                  diskURI:
+                                    type: string
+                                  fsType:
+                                    type: string
+                                  kind:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                required:
+                                - diskName
+                                - diskURI
+                                type: object
+                              azureFile:
+                                properties:
+                                  readOnly:
+                                    type: boolean
+                                  secretName:
+                                    type: string
+                                  shareName:
+                                    type: string
+                                required:
+                                - secretName
+                                - shareName
+                                type: object
+                              cephfs:
+                                properties:
+                                  monitors:
+                                    items:
+                                      type: string
+                                    type: array
+                                  path:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                  secretFile:
+                                    type: string
+                                  secretRef:
+                                    properties:
+                                      name:
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  user:
+                                    type: string
+                                required:
+                                - monitors
+                                type: object
+                              cinder:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                  secretRef:
+                                    properties:
+                                      name:
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  volumeID:
+                                    type: string
+                                required:
+                                - volumeID
+                                type: object
+                              configMap:
+                                properties:
+                                  defaultMode:
+                                    format: int32
+                                    type: integer
+                                  items:
+                                    items:
+                                      properties:
+                                        key:
+                                          type: string
+                                        mode:
+                                          format: int32
+                                          type: integer
+                                        path:
+                                          type: string
+                                      required:
+                                      - key
+                                      - path
+                                      type: object
+                                    type: array
+                                  name:
+                                    type: string
+                                  optional:
+                                    type: boolean
+                                required:
+                                - name
+                                type: object
+                              csi:
+                                properties:
+                                  driver:
+                                    type: string
+                                  fsType:
+                                    type: string
+                                  nodePublishSecretRef:
+                                    properties:
+                                      name:
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  readOnly:
+                                    type: boolean
+                                  volumeAttributes:
+                                    additionalProperties:
+                                      type: string
+                                    type: object
+                                required:
+                                - driver
+                                type: object
+                              downwardAPI:
+                                properties:
+                                  defaultMode:
+                                    format: int32
+                                    type: integer
+                                  items:
+                                    items:
+                                      properties:
+                                        fieldRef:
+                                          properties:
+                                            apiVersion:
+                                              type: string
+                                            fieldPath:
+                                              type: string
+                                          required:
+                                          - fieldPath
+                                          type: object
+                                        mode:
+                                          format: int32
+                                          type: integer
+                                        path:
+                                          type: string
+                                        resourceFieldRef:
+                                          properties:
+                                            containerName:
+                                              type: string
+                                            divisor:
+                                              nullable: true
+                                              x-kubernetes-int-or-string: true
+                                            resource:
+                                              type: string
+                                          required:
+                                          - resource
+                                          type: object
+                                      required:
+                                      - path
+                                      type: object
+                                    type: array
+                                type: object
+                              emptyDir:
+                                properties:
+                                  medium:
+                                    type: string
+                                  sizeLimit:
+                                    nullable: true
+                                    x-kubernetes-int-or-string: true
+                                type: object
+                              ephemeral:
+                                properties:
+                                  volumeClaimTemplate:
+                                    properties:
+                                      metadata:
+                                        properties:
+                                          annotations:
+                                            additionalProperties:
+                                              type: string
+                                            type: object
+                                          creationTimestamp:
+                                            format: date-time
+                                            type: string
+                                          deletionGracePeriodSeconds:
+                                            format: int64
+                                            type: integer
+                                          deletionTimestamp:
+                                            format: date-time
+                                            type: string
+                                          finalizers:
+                                            items:
+                                              type: string
+                                            type: array
+                                          generateName:
+                                            type: string
+                                          generation:
+                                            format: int64
+                                            type: integer
+                                          labels:
+                                            additionalProperties:
+                                              type: string
+                                            type: object
+                                          managedFields:
+                                            items:
+                                              properties:
+                                                apiVersion:
+                                                  type: string
+                                                fieldsType:
+                                                  type: string
+                                                fieldsV1:
+                                                  type: object
+                                                manager:
+                                                  type: string
+                                                operation:
+                                                  type: string
+                                                subresource:
+                                                  type: string
+                                                time:
+                                                  format: date-time
+                                                  type: string
+                                              type: object
+                                            type: array
+                                          name:
+                                            type: string
+                                          namespace:
+                                            type: string
+                                          ownerReferences:
+                                            items:
+                                              properties:
+                                                apiVersion:
+                                                  type: string
+                                                blockOwnerDeletion:
+                                                  type: boolean
+                                                controller:
+                                                  type: boolean
+                                                kind:
+                                                  type: string
+                                                name:
+                                                  type: string
+                                                uid:
+                                                  type: string
+                                              required:
+                                              - apiVersion
+                                              - kind
+                                              - name
+                                              - uid
+                                              type: object
+                                            type: array
+                                          resourceVersion:
+                                            type: string
+                                          selfLink:
+                                            type: string
+                                          uid:
+                                            type: string
+                                        type: object
+                                      spec:
+                                        properties:
+                                          accessModes:
+                                            items:
+                                              type: string
+                                            type: array
+                                          dataSource:
+                                            properties:
+                                              apiGroup:
+                                                type: string
+                                              kind:
+                                                type: string
+                                              name:
+                                                type: string
+                                            required:
+                                            - kind
+                                            - name
+                                            type: object
+                                          dataSourceRef:
+                                            properties:
+                                              apiGroup:
+                                                type: string
+                                              kind:
+                                                type: string
+                                              name:
+                                                type: string
+                                              namespace:
+                                                type: string
+                                            required:
+                                            - kind
+                                            - name
+                                            type: object
+                                          resources:
+                                            properties:
+                                              limits:
+                                                additionalProperties:
+                                                  x-kubernetes-int-or-string: true
+                                                type: object
+                                              requests:
+                                                additionalProperties:
+                                                  x-kubernetes-int-or-string: true
+                                                type: object
+                                            type: object
+                                          selector:
+                                            properties:
+                                              matchExpressions:
+                                                items:
+                                                  properties:
+                                                    key:
+                                                      type: string
+                                                    operator:
+                                                      type: string
+                                                    values:
+                                                      items:
+                                                        type: string
+                                                      type: array
+                                                  required:
+                                                  - key
+                                                  - operator
+                                                  type: object
+                                                type: array
+                                              matchLabels:
+                                                additionalProperties:
+                                                  type: string
+                                                type: object
+                                            type: object
+                                          storageClassName:
+                                            type: string
+                                          volumeAttributesClassName:
+                                            type: string
+                                          volumeMode:
+                                            type: string
+                                          volumeName:
+                                            type: string
+                                        type: object
+                                    required:
+                                    - spec
+                                    type: object
+                                type: object
+                              fc:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  lun:
+                                    format: int32
+                                    type: integer
+                                  readOnly:
+                                    type: boolean
+                                  targetWWNs:
+                                    items:
+                                      type: string
+                                    type: array
+                                  wwids:
+                                    items:
+                                      type: string
+                                    type: array
+                                type: object
+                              flexVolume:
+                                properties:
+                                  driver:
+                                    type: string
+                                  fsType:
+                                    type: string
+                                  options:
+                                    additionalProperties:
+                                      type: string
+                                    type: object
+                                  readOnly:
+                                    type: boolean
+                                  secretRef:
+                                    properties:
+                                      name:
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                required:
+                                - driver
+                                type: object
+                              flocker:
+                                properties:
+                                  datasetName:
+                                    type: string
+                                  datasetUUID:
+                                    type: string
+                                type: object
+                              gcePersistentDisk:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  partition:
+                                    format: int32
+                                    type: integer
+                                  pdName:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                required:
+                                - pdName
+                                type: object
+                              gitRepo:
+                                properties:
+                                  directory:
+                                    type: string
+                                  repository:
+                                    type: string
+                                  revision:
+                                    type: string
+                                required:
+                                - repository
+                                type: object
+                              glusterfs:
+                                properties:
+                                  endpoints:
+                                    type: string
+                                  path:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                required:
+                                - endpoints
+                                - path
+                                type: object
+                              hostPath:
+                                properties:
+                                  path:
+                                    type: string
+                                  type:
+                                    type: string
+                                required:
+                                - path
+                                type: object
+                              image:
+                                properties:
+                                  pullPolicy:
+                                    type: string
+                                  reference:
+                                    type: string
+                                type: object
+                              iscsi:
+                                properties:
+                                  chapAuthDiscovery:
+                                    type: boolean
+                                  chapAuthSession:
+                                    type: boolean
+                                  fsType:
+                                    type: string
+                                  initiatorName:
+                                    type: string
+                                  iqn:
+                                    type: string
+                                  iscsiInterface:
+                                    type: string
+                                  lun:
+                                    format: int32
+                                    type: integer
+                                  portals:
+                                    items:
+                                      type: string
+                                    type: array
+                                  readOnly:
+                                    type: boolean
+                                  secretRef:
+                                    properties:
+                                      name:
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  targetPortal:
+                                    type: string
+                                required:
+                                - iqn
+                                - lun
+                                - targetPortal
+                                type: object
+                              name:
+                                type: string
+                              nfs:
+                                properties:
+                                  path:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                  server:
+                                    type: string
+                                required:
+                                - path
+                                - server
+                                type: object
+                              persistentVolumeClaim:
+                                properties:
+                                  claimName:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                required:
+                                - claimName
+                                type: object
+                              photonPersistentDisk:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  pdID:
+                                    type: string
+                                required:
+                                - pdID
+                                type: object
+                              portworxVolume:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                  volumeID:
+                                    type: string
+                                required:
+                                - volumeID
+                                type: object
+                              projected:
+                                properties:
+                                  defaultMode:
+                                    format: int32
+                                    type: integer
+                                  sources:
+                                    items:
+                                      properties:
+                                        clusterTrustBundle:
+                                          properties:
+                                            labelSelector:
+                                              properties:
+                                                matchExpressions:
+                                                  items:
+                                                    properties:
+                                                      key:
+                                                        type: string
+                                                      operator:
+                                                        type: string
+                                                      values:
+                                                        items:
+                                                          type: string
+                                                        type: array
+                                                    required:
+                                                    - key
+                                                    - operator
+                                                    type: object
+                                                  type: array
+                                                matchLabels:
+                                                  additionalProperties:
+                                                    type: string
+                                                  type: object
+                                              type: object
+                                            name:
+                                              type: string
+                                            optional:
+                                              type: boolean
+                                            path:
+                                              type: string
+                                            signerName:
+                                              type: string
+                                          required:
+                                          - path
+                                          type: object
+                                        configMap:
+                                          properties:
+                                            items:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  mode:
+                                                    format: int32
+                                                    type: integer
+                                                  path:
+                                                    type: string
+                                                required:
+                                                - key
+                                                - path
+                                                type: object
+                                              type: array
+                                            name:
+                                              type: string
+                                            optional:
+                                              type: boolean
+                                          required:
+                                          - name
+                                          type: object
+                                        downwardAPI:
+                                          properties:
+                                            items:
+                                              items:
+                                                properties:
+                                                  fieldRef:
+                                                    properties:
+                                                      apiVersion:
+                                                        type: string
+                                                      fieldPath:
+                                                        type: string
+                                                    required:
+                                                    - fieldPath
+                                                    type: object
+                                                  mode:
+                                                    format: int32
+                                                    type: integer
+                                                  path:
+                                                    type: string
+                                                  resourceFieldRef:
+                                                    properties:
+                                                      containerName:
+                                                        type: string
+                                                      divisor:
+                                                        nullable: true
+                                                        x-kubernetes-int-or-string: true
+                                                      resource:
+                                                        type: string
+                                                    required:
+                                                    - resource
+                                                    type: object
+                                                required:
+                                                - path
+                                                type: object
+                                              type: array
+                                          type: object
+                                        podCertificate:
+                                          properties:
+                                            certificateChainPath:
+                                              type: string
+                                            credentialBundlePath:
+                                              type: string
+                                            keyPath:
+                                              type: string
+                                            keyType:
+                                              type: string
+                                            maxExpirationSeconds:
+                                              format: int32
+                                              type: integer
+                                            signerName:
+                                              type: string
+                                            userAnnotations:
+                                              additionalProperties:
+                                                type: string
+                                              type: object
+                                          required:
+                                          - keyType
+                                          - signerName
+                                          type: object
+                                        secret:
+                                          properties:
+                                            items:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  mode:
+                                                    format: int32
+                                                    type: integer
+                                                  path:
+                                                    type: string
+                                                required:
+                                                - key
+                                                - path
+                                                type: object
+                                              type: array
+                                            name:
+                                              type: string
+                                            optional:
+                                              type: boolean
+                                          required:
+                                          - name
+                                          type: object
+                                        serviceAccountToken:
+                                          properties:
+                                            audience:
+                                              type: string
+                                            expirationSeconds:
+                                              format: int64
+                                              type: integer
+                                            path:
+                                              type: string
+                                          required:
+                                          - path
+                                          type: object
+                                      type: object
+                                    type: array
+                                type: object
+                              quobyte:
+                                properties:
+                                  group:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                  registry:
+                                    type: string
+                                  tenant:
+                                    type: string
+                                  user:
+                                    type: string
+                                  volume:
+                                    type: string
+                                required:
+                                - registry
+                                - volume
+                                type: object
+                              rbd:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  image:
+                                    type: string
+                                  keyring:
+                                    type: string
+                                  monitors:
+                                    items:
+                                      type: string
+                                    type: array
+                                  pool:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                  secretRef:
+                                    properties:
+                                      name:
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  user:
+                                    type: string
+                                required:
+                                - image
+                                - monitors
+                                type: object
+                              scaleIO:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  gateway:
+                                    type: string
+                                  protectionDomain:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                  secretRef:
+                                    properties:
+                                      name:
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  sslEnabled:
+                                    type: boolean
+                                  storageMode:
+                                    type: string
+                                  storagePool:
+                                    type: string
+                                  system:
+                                    type: string
+                                  volumeName:
+                                    type: string
+                                required:
+                                - gateway
+                                - secretRef
+                                - system
+                                type: object
+                              secret:
+                                properties:
+                                  defaultMode:
+                                    format: int32
+                                    type: integer
+                                  items:
+                                    items:
+                                      properties:
+                                        key:
+                                          type: string
+                                        mode:
+                                          format: int32
+                                          type: integer
+                                        path:
+                                          type: string
+                                      required:
+                                      - key
+                                      - path
+                                      type: object
+                                    type: array
+                                  optional:
+                                    type: boolean
+                                  secretName:
+                                    type: string
+                                type: object
+                              storageos:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  readOnly:
+                                    type: boolean
+                                  secretRef:
+                                    properties:
+                                      name:
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  volumeName:
+                                    type: string
+                                  volumeNamespace:
+                                    type: string
+                                type: object
+                              vsphereVolume:
+                                properties:
+                                  fsType:
+                                    type: string
+                                  storagePolicyID:
+                                    type: string
+                                  storagePolicyName:
+                                    type: string
+                                  volumePath:
+                                    type: string
+                                required:
+                                - volumePath
+                                type: object
+                            required:
+                            - name
+                            type: object
+                          type: array
+                      type: object
                     priorityClassName:
                       description: PriorityClass of the broker pods.
                       maxLength: 253
@@ -278,15 +1951,15 @@ spec:
                       type: string
                     replicas:
                       default: 1
-                      description: Number of brokers. Must be 1 until replication is supported.
+                      description: |-
+                        Number of brokers. New ones get their share of the partitions; with a smaller number, those with the highest ids hand
+                        theirs over, and their volumes are deleted.
                       format: int32
-                      minimum: 1.0
+                      maximum: 1000.0
+                      minimum: 0.0
                       type: integer
-                      x-kubernetes-validations:
-                      - message: a cluster can only have one broker until replication is supported
-                        rule: self <= 1
                     resources:
-                      description: Resource requests and limits of each broker container.
+                      description: 'Resource requests and limits of each broker container; `{}` for none. Default: `status.defaultResources`.'
                       nullable: true
                       properties:
                         claims:
@@ -322,6 +1995,17 @@ spec:
                           description: 'Requests describes the minimum amount of compute resources required. If Requests is omitted for a container, it defaults to Limits if that is explicitly specified, otherwise to an implementation-defined value. Requests cannot exceed Limits. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/'
                           type: object
                       type: object
+                    roles:
+                      description: '`broker`: they hold partitions. `controller`: they may vote in the metadata quorum. Default: both. Immutable.'
+                      items:
+                        enum:
+                        - broker
+                        - controller
+                        type: string
+                      maxItems: 2
+                      minItems: 1
+                      type: array
+                      x-kubernetes-list-type: set
                     storage:
                       description: The volumes of one broker.
                       properties:
@@ -400,6 +2084,57 @@ spec:
                         type: object
                       maxItems: 32
                       type: array
+                    topologySpreadConstraints:
+                      description: How the broker pods are spread, for example over zones. Without a `labelSelector`, the pods of this pool count.
+                      items:
+                        properties:
+                          labelSelector:
+                            properties:
+                              matchExpressions:
+                                items:
+                                  properties:
+                                    key:
+                                      type: string
+                                    operator:
+                                      type: string
+                                    values:
+                                      items:
+                                        type: string
+                                      type: array
+                                  required:
+                                  - key
+                                  - operator
+                                  type: object
+                                type: array
+                              matchLabels:
+                                additionalProperties:
+                                  type: string
+                                type: object
+                            type: object
+                          matchLabelKeys:
+                            items:
+                              type: string
+                            type: array
+                          maxSkew:
+                            format: int32
+                            type: integer
+                          minDomains:
+                            format: int32
+                            type: integer
+                          nodeAffinityPolicy:
+                            type: string
+                          nodeTaintsPolicy:
+                            type: string
+                          topologyKey:
+                            type: string
+                          whenUnsatisfiable:
+                            type: string
+                        required:
+                        - maxSkew
+                        - topologyKey
+                        - whenUnsatisfiable
+                        type: object
+                      type: array
                   required:
                   - name
                   - storage
@@ -411,6 +2146,8 @@ spec:
                     rule: has(self.storage.walVolume) == has(oldSelf.storage.walVolume)
                   - message: resources.claims is not supported
                     rule: '!has(self.resources) || !has(self.resources.claims)'
+                  - message: 'the roles of a pool cannot change: add another pool, and scale this one to 0'
+                    rule: '[''broker'', ''controller''].all(r, (!has(self.roles) || r in self.roles) == (!has(oldSelf.roles) || r in oldSelf.roles))'
                 maxItems: 8
                 minItems: 1
                 type: array
@@ -418,10 +2155,16 @@ spec:
                 - name
                 x-kubernetes-list-type: map
                 x-kubernetes-validations:
-                - message: a cluster can only have one pool until replication is supported
-                  rule: self.size() <= 1
-                - message: 'a pool cannot be renamed or removed: the records of its brokers would be left behind'
-                  rule: oldSelf.all(o, self.exists(p, p.name == o.name))
+                - message: a cluster needs at least one replica with the role broker, and one with the role controller
+                  rule: '[''broker'', ''controller''].all(r, self.exists(p, p.replicas > 0 && (!has(p.roles) || r in p.roles)))'
+                - message: 'the broker ids of two pools overlap: give each pool a firstBrokerId with room to grow, such as 0, 100, 200'
+                  rule: self.all(p, self.all(q, p.name == q.name || q.firstBrokerId < p.firstBrokerId || (q.firstBrokerId > p.firstBrokerId && q.firstBrokerId >= p.firstBrokerId + p.replicas)))
+              rackLabel:
+                description: 'The node label whose value is a broker''s rack. Default: `topology.kubernetes.io/zone`.'
+                maxLength: 317
+                minLength: 1
+                nullable: true
+                type: string
               restart:
                 description: Request to restart brokers. A new `requestedAt` is a new request.
                 nullable: true
@@ -450,6 +2193,38 @@ spec:
                   unavoidable: Proceed
                 description: How brokers are restarted.
                 properties:
+                  maintenanceWindows:
+                    description: 'When running brokers may be restarted for a change. Requested restarts and repairs do not wait. Default: at any time.'
+                    items:
+                      description: A time of day in UTC.
+                      properties:
+                        days:
+                          description: 'The days on which it begins. Default: all.'
+                          items:
+                            enum:
+                            - Mon
+                            - Tue
+                            - Wed
+                            - Thu
+                            - Fri
+                            - Sat
+                            - Sun
+                            type: string
+                          type: array
+                        end:
+                          description: On the next day, if it is not after `start`.
+                          pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
+                          type: string
+                        start:
+                          description: Such as `22:00`.
+                          pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
+                          type: string
+                      required:
+                      - end
+                      - start
+                      type: object
+                    maxItems: 16
+                    type: array
                   unavoidable:
                     default: Proceed
                     description: |-
@@ -459,6 +2234,12 @@ spec:
                     - Proceed
                     - Wait
                     type: string
+                type: object
+              serviceAccountAnnotations:
+                additionalProperties:
+                  type: string
+                description: Annotations of the brokers' ServiceAccount.
+                maxProperties: 32
                 type: object
               walProfiles:
                 additionalProperties:
@@ -539,6 +2320,13 @@ spec:
             description: Observed state, as of the last reconciliation.
             nullable: true
             properties:
+              activePools:
+                description: The pools that have brokers or their volumes. Only others can be removed from the spec.
+                items:
+                  maxLength: 16
+                  type: string
+                maxItems: 8
+                type: array
               brokers:
                 description: State of each broker.
                 items:
@@ -562,10 +2350,28 @@ spec:
                       description: Node that the pod runs on.
                       nullable: true
                       type: string
+                    nodeLostAt:
+                      description: Since when the node of its volumes has been lost.
+                      format: date-time
+                      nullable: true
+                      type: string
+                    partitions:
+                      description: Number of partitions with a replica on it.
+                      format: int64
+                      nullable: true
+                      type: integer
                     phase:
                       description: Ready, Starting, Pending, Failing, Stopping, Missing or Unreachable.
                       type: string
                     pod:
+                      type: string
+                    quorum:
+                      description: 'Its part in the metadata quorum: controller, voter or observer.'
+                      nullable: true
+                      type: string
+                    rack:
+                      description: Its rack, from the node's label.
+                      nullable: true
                       type: string
                     underReplicated:
                       description: Number of under-replicated partitions in the cluster, as this broker sees it.
@@ -622,6 +2428,49 @@ spec:
                   - type
                   type: object
                 type: array
+              defaultResources:
+                description: The resources of pools that do not set any. Set once, so that a newer operator does not change what the nodes must offer.
+                properties:
+                  claims:
+                    items:
+                      properties:
+                        name:
+                          type: string
+                        request:
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    type: array
+                  limits:
+                    additionalProperties:
+                      x-kubernetes-int-or-string: true
+                    type: object
+                  requests:
+                    additionalProperties:
+                      x-kubernetes-int-or-string: true
+                    type: object
+                type: object
+              firstBrokerId:
+                description: The broker that founded the cluster. Set once.
+                format: int32
+                nullable: true
+                type: integer
+              lease:
+                description: Who holds the disruption lease, which allows one operation at a time.
+                nullable: true
+                properties:
+                  holder:
+                    description: The id of the operation that holds it; `chronik-operator` for those of the operator.
+                    type: string
+                  renewedAt:
+                    description: When the operator last renewed it.
+                    format: date-time
+                    nullable: true
+                    type: string
+                required:
+                - holder
+                type: object
               listeners:
                 description: Bootstrap addresses of the listeners.
                 items:
@@ -636,6 +2485,8 @@ spec:
                       enum:
                       - internal
                       - nodeport
+                      - loadbalancer
+                      - clusterip
                       type: string
                   required:
                   - name
@@ -666,12 +2517,14 @@ spec:
                     nullable: true
                     type: string
                   step:
-                    description: PreRestart, Stopping, Starting or CatchingUp.
+                    description: |-
+                      Before it has begun: Scheduled (for a maintenance window), Blocked (a person has to act), PreRestart, Pending or Lease. Then
+                      Draining, Decommissioning, Stopping, Removing, Starting, CatchingUp, Rebalancing or Voting.
                     type: string
                   type:
                     description: |-
-                      Roll (apply a new image, configuration or pod template), Restart (on request) or Recreate (replace a failing
-                      pod).
+                      Roll (apply a new image, configuration or pod template), Restart (on request), Recreate (replace a failing pod),
+                      ScaleUp, ScaleDown, ReplaceDisk or ChangeVoters.
                     type: string
                 required:
                 - brokerId
@@ -679,7 +2532,7 @@ spec:
                 - type
                 type: object
               ready:
-                description: Ready and total brokers, such as `1/1`.
+                description: Ready and total brokers, such as `3/3`.
                 nullable: true
                 type: string
               walEngine:
@@ -696,6 +2549,8 @@ spec:
           rule: self.metadata.name.size() <= 32 && self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - message: storageClassName cannot change once the cluster has volumes
           rule: '!has(oldSelf.status) || !has(oldSelf.status.clusterId) || self.spec.pools.all(p, oldSelf.spec.pools.all(o, o.name != p.name || ((has(p.storage.storageClassName) ? p.storage.storageClassName : '''') == (has(o.storage.storageClassName) ? o.storage.storageClassName : '''') && (!has(p.storage.walVolume) || !has(o.storage.walVolume) || (has(p.storage.walVolume.storageClassName) ? p.storage.walVolume.storageClassName : '''') == (has(o.storage.walVolume.storageClassName) ? o.storage.walVolume.storageClassName : '''')))))'
+        - message: 'a pool cannot be renamed or removed while it has brokers: set its replicas to 0, and wait until it has left status.activePools'
+          rule: oldSelf.spec.pools.all(o, self.spec.pools.exists(p, p.name == o.name) || (o.replicas == 0 && has(oldSelf.status) && has(oldSelf.status.activePools) && !(o.name in oldSelf.status.activePools)))
     served: true
     storage: true
     subresources:

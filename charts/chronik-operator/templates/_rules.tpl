@@ -16,7 +16,7 @@
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create, patch, delete]
-# `delete` is only used for unused claims that remain after somebody has scaled a StatefulSet. If a cluster's
+# `delete` is for the claims of brokers that have left the cluster, and for those of lost nodes. If a cluster's
 # `deletionPolicy` is Delete, the StatefulSet controller deletes its claims.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]

@@ -9,10 +9,14 @@ metadata:
   labels:
     {{- include "chronik-operator.labels" . | nindent 4 }}
 rules:
-  # Address and zone of a broker's node.
+  # Address, rack and state of a broker's node.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get, list, watch]
+  # To find out whether a volume was on a lost node, and whether another node has a free one.
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [list]
   # To explain why a volume is not bound yet.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]

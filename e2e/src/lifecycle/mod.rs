@@ -9,7 +9,7 @@ mod restart;
 mod run;
 mod table;
 mod upgrade;
-mod watch;
+pub(crate) mod watch;
 
 use std::path::{Path, PathBuf};
 

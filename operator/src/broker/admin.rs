@@ -3,6 +3,8 @@
 //! Callers must not act after an error. So everything unexpected is an error: a response that is late, too long, or has
 //! another status or format.
 
+mod messages;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +15,18 @@ use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::net::TcpStream;
 
 use crate::metrics::Metrics;
+pub use messages::*;
 
 /// The admin server's port in every pod.
 pub const ADMIN_PORT: u16 = 9644;
 /// Time limit of one call, from connecting to the last byte of the response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const LEASE: &str = "/v1/disruption-lease";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// How much of an error response is reported.
@@ -42,114 +45,6 @@ pub enum AdminError {
     Refused { path: String, status: StatusCode, text: String },
     #[error("cannot parse the response to {path}: {source}")]
     Malformed { path: String, source: serde_json::Error },
-}
-
-/// `GET /v1/identity`: ids, version and configuration of a broker.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Identity {
-    pub broker_id: i32,
-    pub cluster_id: String,
-    pub disk_uuid: String,
-    #[serde(default)]
-    pub wal_disk_uuid: Option<String>,
-    pub version: String,
-    /// `io_uring` or `pwrite`.
-    pub wal_engine: String,
-    #[serde(default)]
-    pub wal_engine_reason: String,
-    pub config_hash: String,
-}
-
-/// `GET /v1/cluster`: the cluster, according to the metadata of this broker.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Cluster {
-    pub cluster_id: String,
-    pub controller_id: Option<i32>,
-    pub brokers: Vec<ClusterBroker>,
-    pub partitions: PartitionCounts,
-    /// Why the broker rejects all produce requests at the moment, if it does.
-    #[serde(default)]
-    pub produce_refused: Option<String>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ClusterBroker {
-    pub id: i32,
-    pub fenced: bool,
-    #[serde(default)]
-    pub listeners: Vec<String>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PartitionCounts {
-    pub total: i64,
-    pub under_replicated: i64,
-    pub under_min_isr: i64,
-    pub offline: i64,
-    /// Not served, because records are lost.
-    #[serde(default)]
-    pub fenced: i64,
-}
-
-/// `GET /v1/brokers/{id}/pre-restart`: whether it is safe to stop a broker now.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PreRestart {
-    pub broker_id: i32,
-    pub safe: bool,
-    /// Partitions that would go offline or below min ISR, but not with another order of restarts. At most 100.
-    #[serde(default)]
-    pub blocking: Vec<PartitionReason>,
-    /// Partitions that go offline whatever the order of restarts, because they have too few replicas. At most 100.
-    #[serde(default)]
-    pub unavoidable: Vec<PartitionReason>,
-    /// Reasons that concern the broker as a whole.
-    #[serde(default)]
-    pub reasons: Vec<String>,
-    #[serde(default)]
-    pub blocking_count: u64,
-    #[serde(default)]
-    pub unavoidable_count: u64,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct PartitionReason {
-    pub topic: String,
-    pub partition: i32,
-    #[serde(default)]
-    pub reason: String,
-}
-
-/// `GET /v1/brokers/{id}/post-restart`: whether a broker that was restarted has caught up.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PostRestart {
-    pub broker_id: i32,
-    pub caught_up: bool,
-    #[serde(default)]
-    pub percent: f64,
-    #[serde(default)]
-    pub waiting_for: Vec<String>,
-}
-
-/// `POST /v1/config/check`: whether a broker of this version would start with a configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct ConfigCheck {
-    pub valid: bool,
-    #[serde(default)]
-    pub errors: Vec<String>,
-}
-
-/// `GET /readyz`: whether a broker is ready and, if not, why.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Readiness {
-    pub ready: bool,
-    #[serde(default)]
-    pub reasons: Vec<String>,
 }
 
 /// A client for the admin API of one broker.
@@ -183,12 +78,54 @@ impl Admin {
         self.get("cluster", "/v1/cluster").await
     }
 
-    pub async fn pre_restart(&self, broker: i32) -> Result<PreRestart, AdminError> {
+    pub async fn pre_restart(&self, broker: i32) -> Result<SafetyCheck, AdminError> {
         self.get("pre_restart", &format!("/v1/brokers/{broker}/pre-restart")).await
     }
 
     pub async fn post_restart(&self, broker: i32) -> Result<PostRestart, AdminError> {
         self.get("post_restart", &format!("/v1/brokers/{broker}/post-restart")).await
+    }
+
+    pub async fn disk_loss_safe(&self, broker: i32) -> Result<SafetyCheck, AdminError> {
+        self.get("disk_loss_safe", &format!("/v1/brokers/{broker}/disk-loss-safe")).await
+    }
+
+    pub async fn progress(&self, broker: i32, of: Maintenance) -> Result<Progress, AdminError> {
+        self.get(of.name(), &format!("/v1/brokers/{broker}/{}", of.name())).await
+    }
+
+    /// Begins a drain or decommission, or takes it back.
+    pub async fn maintain(
+        &self,
+        broker: i32,
+        what: Maintenance,
+        begin: bool,
+        lease: u64,
+    ) -> Result<Progress, AdminError> {
+        let path = format!("/v1/brokers/{broker}/{}?lease={lease}", what.name());
+        let method = if begin { Method::PUT } else { Method::DELETE };
+        self.call(what.name(), method, &path, String::new(), &[StatusCode::OK]).await
+    }
+
+    pub async fn lease(&self) -> Result<DisruptionLease, AdminError> {
+        self.get("lease", LEASE).await
+    }
+
+    /// Takes or renews the lease.
+    pub async fn acquire_lease(&self, holder: &LeaseHolder) -> Result<DisruptionLease, AdminError> {
+        self.call("lease", Method::POST, LEASE, serde_json::json!(holder).to_string(), &[StatusCode::OK])
+            .await
+    }
+
+    pub async fn release_lease(&self, number: u64) -> Result<DisruptionLease, AdminError> {
+        self.call(
+            "lease",
+            Method::DELETE,
+            &format!("{LEASE}?lease={number}"),
+            String::new(),
+            &[StatusCode::OK],
+        )
+        .await
     }
 
     /// Asks whether a broker of this version would start with the text of a `broker.yaml`.
@@ -249,7 +186,7 @@ impl Admin {
             .uri(path)
             .header(HOST, self.address.to_string())
             .header(AUTHORIZATION, format!("Bearer {}", self.token))
-            .header(CONTENT_TYPE, "application/yaml")
+            .header(CONTENT_TYPE, if path == LEASE { "application/json" } else { "application/yaml" })
             .body(Full::new(Bytes::from(body)))
             .map_err(|e| failed(&e))?;
         let exchange = async {

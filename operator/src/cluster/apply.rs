@@ -3,8 +3,7 @@
 use std::fmt::Debug;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service};
-use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
@@ -19,8 +18,7 @@ use crate::crd::{ChronikCluster, FIELD_MANAGER};
 use super::build::{self, Objects};
 use super::facts::Facts;
 use super::fetch::api;
-use super::names::{APPLIED, CLUSTER_LABEL, DISK_UUID, Names, RETRIED};
-use super::placement;
+use super::names::{APPLIED, CLUSTER_LABEL, Names, RETRIED};
 use super::storage::{self, Plan, Recreate};
 
 /// The result of applying the objects of a cluster.
@@ -92,16 +90,13 @@ impl Apply<'_> {
                 self.apply_brokers(&mut outcome, objects, plan).await;
                 self.delete_surplus_claims(&mut outcome).await;
             }
-            match &objects.network_policy {
-                Some(policy) => _ = self.apply_object(&mut outcome, policy).await,
-                None => self.delete_network_policy(&mut outcome).await,
-            }
+            self.apply_optional(&mut outcome, objects.network_policy.as_ref()).await;
         }
-        self.apply_object(&mut outcome, &objects.disruption_budget).await;
+        self.apply_optional(&mut outcome, objects.disruption_budget.as_ref()).await;
         outcome
     }
 
-    /// Applies the ConfigMap, the volumes and the StatefulSets, then deletes Services that are no longer needed.
+    /// Applies the ConfigMap, the volumes and the StatefulSets, then deletes what removed listeners and pools have left.
     async fn apply_brokers(&self, outcome: &mut Outcome, objects: &Objects, plan: &Plan) {
         self.apply_object(outcome, &objects.config_map).await;
         if !outcome.refused.is_empty() || !outcome.waiting.is_empty() {
@@ -112,6 +107,15 @@ impl Apply<'_> {
             self.apply_stateful_set(outcome, set, plan).await;
         }
         self.delete_stale_services(outcome, &objects.services).await;
+        for (name, set) in &self.facts.stateful_sets {
+            let is_empty = set.spec.as_ref().is_some_and(|spec| spec.replicas == Some(0));
+            if is_empty
+                && self.owns(set)
+                && objects.stateful_sets.iter().all(|wanted| wanted.name_any() != *name)
+            {
+                self.delete(outcome, set).await;
+            }
+        }
     }
 
     /// With `deletionPolicy: Retain`, makes sure that deleting a StatefulSet does not delete its
@@ -253,7 +257,7 @@ impl Apply<'_> {
         }
     }
 
-    /// Deletes the Services of listeners that were removed from the spec.
+    /// Deletes the Services of listeners and brokers that were removed.
     async fn delete_stale_services(&self, outcome: &mut Outcome, wanted: &[Service]) {
         let stale = self.facts.services.values().filter(|found| {
             wanted.iter().all(|w| w.name_any() != found.name_any())
@@ -278,14 +282,24 @@ impl Apply<'_> {
         }
     }
 
-    async fn delete_network_policy(&self, outcome: &mut Outcome) {
-        let found = api::<NetworkPolicy>(self.client, self.names).get_opt(&self.names.brokers()).await;
-        match found {
-            Ok(Some(policy)) if self.owns(&policy) => self.delete(outcome, &policy).await,
+    /// Applies the NetworkPolicy or the PodDisruptionBudget, or deletes it if it is switched off.
+    async fn apply_optional<K>(&self, outcome: &mut Outcome, desired: Option<&K>)
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+            + Clone
+            + Debug
+            + Serialize
+            + DeserializeOwned,
+    {
+        if let Some(desired) = desired {
+            self.apply_object(outcome, desired).await;
+            return;
+        }
+        let name = self.names.brokers();
+        match api::<K>(self.client, self.names).get_opt(&name).await {
+            Ok(Some(found)) if self.owns(&found) => self.delete(outcome, &found).await,
             Ok(_) => (),
-            Err(e) => {
-                outcome.refused.push(format!("NetworkPolicy {}: {}", self.names.brokers(), error_message(&e)))
-            }
+            Err(e) => outcome.refused.push(format!("{} {name}: {}", K::kind(&()), error_message(&e))),
         }
     }
 
@@ -374,36 +388,32 @@ pub async fn retry_pods(client: &Client, names: &Names, sets: &[StatefulSet]) ->
     Ok(())
 }
 
-/// Deletes a pod, unless another one has taken its name. Returns whether it was deleted.
-pub async fn delete_pod(client: &Client, names: &Names, pod: &str, uid: &str) -> Result<bool, Error> {
+/// Deletes an object, unless another one has taken its name. Returns whether it was deleted.
+pub async fn delete<K: Clone + Debug + DeserializeOwned>(
+    api: &Api<K>,
+    name: &str,
+    uid: &str,
+) -> Result<bool, Error> {
     let params = DeleteParams::default().preconditions(uid_precondition(Some(uid.to_string())));
-    match api::<Pod>(client, names).delete(pod, &params).await {
+    unless_replaced(api.delete(name, &params).await)
+}
+
+/// Sets annotations of an object, and removes those that are null, unless another object has taken its name.
+pub async fn annotate<K: Resource + Clone + Debug + DeserializeOwned>(
+    api: &Api<K>,
+    name: &str,
+    uid: &str,
+    annotations: Value,
+) -> Result<(), Error> {
+    let patch = json!({"metadata": {"uid": uid, "annotations": annotations}});
+    unless_replaced(api.patch_metadata(name, &merge_params(), &Patch::Merge(&patch)).await).map(drop)
+}
+
+/// The next reconciliation handles the new object.
+fn unless_replaced<T>(result: Result<T, Error>) -> Result<bool, Error> {
+    match result {
         Ok(_) => Ok(true),
         Err(Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(false),
-        Err(e) => Err(e),
-    }
-}
-
-/// Records the id of a broker's disk on its PersistentVolumeClaim.
-pub async fn record_disk(client: &Client, names: &Names, disk: &placement::NewDisk) -> Result<(), Error> {
-    let patch = json!({"metadata": {"uid": disk.claim_uid, "annotations": {DISK_UUID: disk.uuid}}});
-    let api = api::<PersistentVolumeClaim>(client, names);
-    match api.patch_metadata(&disk.claim, &merge_params(), &Patch::Merge(&patch)).await {
-        Ok(_) => Ok(()),
-        // The claim was replaced: the next reconciliation handles the new one.
-        Err(Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(()),
-        Err(e) => Err(e),
-    }
-}
-
-/// Sets a pod's placement annotations.
-pub async fn annotate_pod(client: &Client, names: &Names, change: &placement::Change) -> Result<(), Error> {
-    let patch = json!({"metadata": {"uid": change.uid, "annotations": change.annotations}});
-    match api::<Pod>(client, names).patch_metadata(&change.pod, &merge_params(), &Patch::Merge(&patch)).await
-    {
-        Ok(_) => Ok(()),
-        // The pod was replaced: the next reconciliation handles the new one.
-        Err(Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(()),
         Err(e) => Err(e),
     }
 }
@@ -445,7 +455,7 @@ fn contains(live: &Value, wanted: &Value) -> bool {
 }
 
 /// Whether resources have the same amounts. Kubernetes stores `0.5` as `500m`.
-fn same_quantities(live: &Value, wanted: &Value) -> bool {
+pub fn same_quantities(live: &Value, wanted: &Value) -> bool {
     let amount = |value: &Value| storage::millis(&Quantity(value.as_str()?.to_string()));
     let (Some(live), Some(wanted)) = (live.as_object(), wanted.as_object()) else { return live == wanted };
     wanted.iter().all(|(name, wanted)| {

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ConfigMap, ContainerStatus, Node, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
-use crate::broker::admin::{Cluster, Identity, PostRestart, PreRestart, Readiness};
+use crate::broker::admin::{Cluster, ClusterBroker, Identity, PostRestart, Readiness, SafetyCheck};
 
 use super::names::{ADMIN_PORT_NAME, ADVERTISED, CONFIG_HASH, CONTAINER, without_config_file};
 
@@ -21,8 +23,10 @@ pub struct Facts {
     pub claims: BTreeMap<String, PersistentVolumeClaim>,
     pub services: BTreeMap<String, Service>,
     pub config_map: Option<ConfigMap>,
-    /// The nodes that the pods run on.
+    /// The nodes that the pods run on; all of them whenever there are `volumes`.
     pub nodes: BTreeMap<String, Node>,
+    /// All PersistentVolumes. Only read while a broker with a volume cannot be scheduled.
+    pub volumes: BTreeMap<String, PersistentVolume>,
     /// `None` if the operator has no permission to read them.
     pub storage_classes: Option<BTreeMap<String, StorageClass>>,
     /// The admin token.
@@ -37,11 +41,29 @@ pub struct Answers {
     pub readiness: Option<Readiness>,
     pub identity: Option<Identity>,
     pub cluster: Option<Cluster>,
-    pub pre_restart: Option<Result<PreRestart, String>>,
-    pub post_restart: Option<Result<PostRestart, String>>,
+    pub pre_restart: Answer<SafetyCheck>,
+    pub post_restart: Answer<PostRestart>,
 }
 
+/// The result of a call; `None` if it was not made.
+pub type Answer<T> = Option<Result<T, String>>;
+
 impl Facts {
+    /// The broker with the newest metadata, and what it says about the cluster. One that is cut off knows less.
+    pub fn newest_view(&self) -> Option<(i32, &Cluster)> {
+        let views = self.answers.iter().filter_map(|(id, answers)| Some((*id, answers.cluster.as_ref()?)));
+        views.max_by_key(|(id, view)| (view.metadata_offset, view.controller_id == Some(*id)))
+    }
+
+    pub fn view(&self) -> Option<&Cluster> {
+        self.newest_view().map(|(_, view)| view)
+    }
+
+    /// The registration of a broker.
+    pub fn member(&self, id: i32) -> Option<&ClusterBroker> {
+        self.view()?.brokers.iter().find(|broker| broker.id == id)
+    }
+
     /// Whether an object belongs to a StatefulSet of an earlier cluster with the same name. The garbage collector will
     /// delete it.
     pub fn is_left_over(&self, cluster_uid: &str, object: &impl ResourceExt) -> bool {

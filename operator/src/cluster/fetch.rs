@@ -1,13 +1,15 @@
 //! Reads the observed state: Kubernetes objects from the API server (never from a cache), then the brokers' admin API.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, ListParams};
 use kube::{Client, Error, Resource, ResourceExt};
@@ -16,10 +18,12 @@ use serde::de::DeserializeOwned;
 use crate::broker::admin::Admin;
 use crate::context::Context;
 use crate::crd::ChronikCluster;
+use crate::crd::cluster::Pool;
 use crate::metrics::Metrics;
 
-use super::facts::{Answers, Facts, PodFacts};
+use super::facts::{Answers, Facts, NotRunning, PodFacts};
 use super::names::{self, CLUSTER_LABEL, Names, TOKEN_KEY};
+use super::nodes;
 
 /// Reads the Kubernetes objects that a reconciliation of this cluster decides on. The brokers' answers are missing yet.
 pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> Result<Facts, Error> {
@@ -31,11 +35,10 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         labelled::<Service>(client, names),
         async { api::<ConfigMap>(client, names).get_opt(&names.config()).await },
         async { api::<Secret>(client, names).get_opt(&names.token()).await },
-        storage_classes(client),
+        all::<StorageClass>(client),
     )?;
     // Pods of others may carry this cluster's labels.
-    let brokers: BTreeSet<String> =
-        names::brokers(cluster).into_iter().map(|(id, pool)| names.pod(&pool.name, id)).collect();
+    let is_broker = |pod: &str| cluster.spec.pools.iter().any(|pool| names.broker_of(pool, pod).is_some());
     let mut facts = Facts {
         stateful_sets,
         claims,
@@ -46,9 +49,22 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         ..Facts::default()
     };
     let uid = cluster.uid().unwrap_or_default();
-    let ours = |name: &String, pod: &Pod| brokers.contains(name) && !facts.is_left_over(&uid, pod);
+    let ours = |name: &String, pod: &Pod| is_broker(name) && !facts.is_left_over(&uid, pod);
     facts.pods = pods.into_iter().filter(|(name, pod)| ours(name, pod)).collect();
     facts.nodes = nodes(client, facts.pods.values()).await?;
+    let is_stranded =
+        |(broker, pool): (i32, &Pool)| {
+            let is_bound = |claim: &String| facts.claims.get(claim).and_then(nodes::volume_name).is_some();
+            facts.pods.get(&names.pod(&pool.name, broker)).is_some_and(|pod| {
+                matches!(PodFacts::of(pod).not_running, Some(NotRunning::Unschedulable(_)))
+            }) && names.claims(pool, broker).iter().any(is_bound)
+        };
+    if names::brokers(cluster).into_iter().any(is_stranded)
+        && let (Some(nodes), Some(volumes)) =
+            tokio::try_join!(all::<Node>(client), all::<PersistentVolume>(client))?
+    {
+        (facts.nodes, facts.volumes) = (nodes, volumes);
+    }
     Ok(facts)
 }
 
@@ -91,10 +107,13 @@ async fn volume_claims(
     Ok(found)
 }
 
-/// `None` if the operator has no permission to read them.
-async fn storage_classes(client: &Client) -> Result<Option<BTreeMap<String, StorageClass>>, Error> {
-    match Api::<StorageClass>::all(client.clone()).list(&ListParams::default()).await {
-        Ok(found) => Ok(Some(found.into_iter().map(|class| (class.name_any(), class)).collect())),
+/// All objects of a kind without namespaces. `None` if the operator has no permission to read them.
+async fn all<K>(client: &Client) -> Result<Option<BTreeMap<String, K>>, Error>
+where
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
+{
+    match Api::<K>::all(client.clone()).list(&ListParams::default()).await {
+        Ok(found) => Ok(Some(found.into_iter().map(|object| (object.name_any(), object)).collect())),
         Err(Error::Api(status)) if status.is_forbidden() => Ok(None),
         Err(e) => Err(e),
     }

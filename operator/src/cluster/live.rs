@@ -10,9 +10,9 @@ use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::ListenerType;
 
+use super::address::host_port;
 use super::facts::{Facts, PodFacts};
 use super::names::Names;
-use super::placement::host_port;
 use super::settings::{Live, PROFILE_SETTING, built_in, profile_field};
 
 /// The changes of one request to the brokers, which applies all of them or none.
@@ -148,7 +148,7 @@ fn describe((name, value): &(String, Option<String>)) -> String {
 
 /// The addresses of the ready brokers on the first internal listener. Brokers that have not just responded are left out:
 /// connecting to them would only take time.
-fn bootstrap_servers(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Option<String> {
+pub fn bootstrap_servers(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Option<String> {
     let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
     let brokers = super::names::brokers(cluster);
     let responds = |id: &i32| facts.answers.get(id).is_some_and(|answers| answers.identity.is_some());

@@ -1,24 +1,30 @@
-//! Reconciles `ChronikCluster` objects: fetch, validate, build, apply, status.
+//! Reconciles `ChronikCluster` objects: fetch, validate, build, plan, apply, act, status.
 //!
 //! Each reconciliation reads the whole state again, decides with pure functions, and then writes. It may be interrupted
 //! at any point: the next one continues from the state it finds.
 
+mod act;
+mod address;
 mod apply;
 mod build;
 mod facts;
 mod fetch;
 mod identity;
 mod live;
-mod names;
+mod members;
+pub(crate) mod names;
+mod nodes;
+mod observe;
 mod placement;
+mod plan;
 mod reconcile;
 mod replacement;
-mod roll;
 mod settings;
 mod status;
 mod storage;
+mod template;
 mod validate;
 mod watch;
 
-pub use roll::Cause;
+pub use plan::Cause;
 pub use watch::run;

@@ -1,6 +1,7 @@
 //! Names, labels and annotations of a cluster's objects.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ObjectMeta;
@@ -18,6 +19,15 @@ pub const CLUSTER_ID: &str = "chronik.io/cluster-id";
 /// On the PersistentVolumeClaims of data volumes: the id of the disk that the broker first reported. If it reports
 /// another one later, the volume was replaced or wiped.
 pub const DISK_UUID: &str = "chronik.io/disk-uuid";
+/// On the claim of a data volume: its broker has joined, and waits for its share of the partitions.
+pub const NEEDS_SHARE: &str = "chronik.io/needs-share";
+/// On the claim of a data volume: its broker has handed over its replicas, and is being removed.
+pub const RETIRED: &str = "chronik.io/retired";
+/// On the claims of a lost node, before the first one is deleted: the UIDs of all of them.
+pub const LOST_WITH: &str = "chronik.io/lost-with";
+/// On the pod template: the hash of what the user has chosen, and the version of what the operator adds. See `template`.
+pub const SPEC_HASH: &str = "chronik.io/spec-hash";
+pub const TEMPLATE_VERSION: &str = "chronik.io/template-version";
 /// On pods. The container sees them as files of the same name, without the prefix.
 pub const ADVERTISED: &str = "chronik.io/advertised-listeners";
 pub const RACK: &str = "chronik.io/rack";
@@ -32,6 +42,8 @@ pub const RETRIED: &str = "chronik.io/retried-at";
 pub const CONTAINER: &str = "broker";
 /// The name of its admin port, which the operator uses and which serves metrics.
 pub const ADMIN_PORT_NAME: &str = "admin";
+/// The port on which brokers accept each other.
+pub const PEER_PORT: i32 = 9645;
 /// The file in the ConfigMap, and its directory in the container.
 pub const CONFIG_FILE: &str = "broker.yaml";
 pub const CONFIG_DIR: &str = "/etc/chronik/config";
@@ -68,8 +80,8 @@ impl Names {
         format!("{}-bootstrap", self.cluster)
     }
 
-    pub fn bootstrap_host(&self) -> String {
-        format!("{}.{}.svc.{}", self.bootstrap(), self.namespace, self.domain)
+    pub fn service_host(&self, service: &str) -> String {
+        format!("{service}.{}.svc.{}", self.namespace, self.domain)
     }
 
     pub fn config(&self) -> String {
@@ -84,12 +96,17 @@ impl Names {
         format!("{}-{pool}", self.cluster)
     }
 
-    pub fn pod(&self, pool: &str, broker: i32) -> String {
+    pub fn pod(&self, pool: &str, broker: impl Display) -> String {
         format!("{}-{pool}-{broker}", self.cluster)
     }
 
+    /// The broker id in the name of a pod of this pool, whether the spec has that broker or not.
+    pub fn broker_of(&self, pool: &Pool, pod: &str) -> Option<i32> {
+        pod.strip_prefix(&self.pod(&pool.name, ""))?.parse().ok().filter(|id| *id >= pool.first_broker_id)
+    }
+
     /// The DNS name of a pod, through the headless Service.
-    pub fn pod_host(&self, pool: &str, broker: i32) -> String {
+    pub fn pod_host(&self, pool: &str, broker: impl Display) -> String {
         format!("{}.{}.{}.svc.{}", self.pod(pool, broker), self.brokers(), self.namespace, self.domain)
     }
 
@@ -104,12 +121,12 @@ impl Names {
         templates.map(|template| format!("{template}-{}", self.pod(&pool.name, broker))).collect()
     }
 
-    /// The bootstrap Service of a node-port listener.
+    /// The bootstrap Service of a listener that is not internal.
     pub fn listener_bootstrap(&self, listener: &str) -> String {
         format!("{}-{listener}-bootstrap", self.cluster)
     }
 
-    /// The Service of one broker for a node-port listener.
+    /// The Service of one broker for such a listener.
     pub fn listener_broker(&self, listener: &str, broker: i32) -> String {
         format!("{}-{listener}-{broker}", self.cluster)
     }
@@ -142,6 +159,11 @@ impl Names {
         let mut labels = self.selector();
         labels.insert(POOL_LABEL.into(), pool.into());
         labels
+    }
+
+    /// Like [`Names::metadata`], with annotations.
+    pub fn annotated(&self, name: String, annotations: BTreeMap<String, String>) -> ObjectMeta {
+        ObjectMeta { annotations: Some(annotations).filter(|all| !all.is_empty()), ..self.metadata(name) }
     }
 
     /// Metadata of an object that the cluster owns.
@@ -181,6 +203,17 @@ pub fn broker_ids(pool: &Pool) -> impl Iterator<Item = i32> + use<> {
 pub fn brokers(cluster: &ChronikCluster) -> BTreeMap<i32, &Pool> {
     let pools = cluster.spec.pools.iter();
     pools.flat_map(|pool| broker_ids(pool).map(move |id| (id, pool))).collect()
+}
+
+/// The broker that founds or has founded the cluster.
+pub fn first_broker(cluster: &ChronikCluster) -> i32 {
+    let recorded = cluster.status.as_ref().and_then(|status| status.first_broker_id);
+    recorded.or_else(|| brokers(cluster).into_keys().next()).unwrap_or_default()
+}
+
+/// Whether the brokers can listen for each other. A single broker may have a listener with that name or port.
+pub fn has_peer_port(cluster: &ChronikCluster) -> bool {
+    cluster.spec.listeners.iter().all(|listener| listener.name != "peer" && listener.port != PEER_PORT)
 }
 
 #[cfg(test)]

@@ -11,11 +11,14 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::{Listener, ListenerType, Pool};
+use crate::crd::cluster::Pool;
 
-use super::build::node_port;
+use super::address;
 use super::facts::{Facts, PodFacts};
-use super::names::{self, ADVERTISED, BOOTSTRAP, DISK_UUID, Names, RACK};
+use super::names::{self, ADVERTISED, BOOTSTRAP, DISK_UUID, Names, PEER_PORT, RACK};
+
+/// How many brokers a new one may ask to join. One that runs is enough.
+const SEEDS_MAX: usize = 7;
 
 /// A disk whose id has not been recorded on its PersistentVolumeClaim yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +26,8 @@ pub struct NewDisk {
     pub claim: String,
     pub claim_uid: String,
     pub uuid: String,
+    /// Whether its broker is new in a cluster of several. One that has lost its disk gets its old replicas back instead.
+    pub needs_share: bool,
 }
 
 /// Disks that brokers report and that have not been recorded yet.
@@ -32,7 +37,15 @@ pub fn new_disks(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<
         let uuid = facts.answers.get(&broker)?.identity.as_ref()?.disk_uuid.clone();
         let claim = facts.claims.get(&names.data_claim(&pool.name, broker))?;
         let unknown = !claim.annotations().contains_key(DISK_UUID) && !uuid.is_empty();
-        unknown.then(|| NewDisk { claim: claim.name_any(), claim_uid: claim.uid().unwrap_or_default(), uuid })
+        let mut known = cluster.status.iter().flat_map(|status| &status.brokers);
+        let had_replicas = known.any(|known| known.id == broker && known.partitions > Some(0));
+        let needs_share = !had_replicas && names::brokers(cluster).len() > 1;
+        unknown.then(|| NewDisk {
+            claim: claim.name_any(),
+            claim_uid: claim.uid().unwrap_or_default(),
+            uuid,
+            needs_share,
+        })
     });
     found.collect()
 }
@@ -106,46 +119,49 @@ fn annotations(
 ) -> Result<BTreeMap<&'static str, String>, String> {
     let mut addresses = Vec::new();
     for listener in &cluster.spec.listeners {
-        let (host, port) = match listener.kind {
-            ListenerType::Internal => (names.pod_host(&pool.name, broker), listener.port),
-            ListenerType::Nodeport => {
-                let service = names.listener_broker(&listener.name, broker);
-                let port = node_port(&facts.services, &service, &listener.name)
-                    .ok_or_else(|| format!("Service {service} has no node port yet"))?;
-                (advertised_host(listener, broker, node)?, port)
-            }
-        };
-        addresses.push(format!("{}://{}", listener.name.to_uppercase(), host_port(&host, port)));
+        let address = address::advertised(names, facts, listener, pool, broker, node)?;
+        addresses.push(format!("{}://{address}", listener.name.to_uppercase()));
     }
-    let rack = node.labels().get("topology.kubernetes.io/zone").cloned().unwrap_or_default();
-    let bootstrap = if recorded_disk(names, facts, pool, broker).is_some() { "forbidden" } else { "allowed" };
-    Ok(BTreeMap::from([(ADVERTISED, addresses.join(",")), (RACK, rack), (BOOTSTRAP, bootstrap.to_string())]))
+    let label = cluster.spec.rack_label.as_deref().unwrap_or("topology.kubernetes.io/zone");
+    let rack = node.labels().get(label).cloned().unwrap_or_default();
+    let bootstrap = bootstrap(cluster, names, facts, pool, broker)?;
+    Ok(BTreeMap::from([(ADVERTISED, addresses.join(",")), (RACK, rack), (BOOTSTRAP, bootstrap)]))
 }
 
-/// The host name that a broker advertises to clients outside Kubernetes.
-pub fn advertised_host(listener: &Listener, broker: i32, node: &Node) -> Result<String, String> {
-    let template = listener.host_template.as_deref().unwrap_or("{nodeAddress}");
-    let host = template.replace("{brokerId}", &broker.to_string());
-    if !host.contains("{nodeAddress}") {
-        return Ok(host);
+/// What a broker does with an empty disk. One may found the cluster. The others wait until its disk is recorded, so that it
+/// never gets this permission again once they have joined.
+fn bootstrap(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    pool: &Pool,
+    broker: i32,
+) -> Result<String, String> {
+    if recorded_disk(names, facts, pool, broker).is_some() {
+        return Ok("forbidden".to_string());
     }
-    let address = node_address(node).ok_or_else(|| format!("node {} has no address", node.name_any()))?;
-    Ok(host.replace("{nodeAddress}", address))
-}
-
-/// A node's address for clients: external before internal, IP addresses before names.
-fn node_address(node: &Node) -> Option<&str> {
-    let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let of = |kind: &str| addresses.iter().find(|a| a.type_ == kind).map(|a| a.address.as_str());
-    of("ExternalIP").or_else(|| of("ExternalDNS")).or_else(|| of("InternalIP")).or_else(|| of("Hostname"))
-}
-
-/// `host:port`, with an IPv6 address in brackets.
-pub fn host_port(host: &str, port: i32) -> String {
-    if host.contains(':') && !host.starts_with('[') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
+    let brokers = names::brokers(cluster);
+    let first = brokers.get_key_value(&names::first_broker(cluster)).or(brokers.first_key_value());
+    let (founder, founder_pool) = first.map_or((broker, pool), |(id, pool)| (*id, *pool));
+    // Claims that a user has made for old volumes have no recorded disk.
+    let is_restored = |pool: &Pool, id: i32| {
+        let claim = facts.claims.get(&names.data_claim(&pool.name, id));
+        claim
+            .and_then(ResourceExt::creation_timestamp)
+            .is_some_and(|at| Some(at) < cluster.creation_timestamp())
+    };
+    let seeds = brokers.iter().filter(|(id, pool)| {
+        recorded_disk(names, facts, pool, **id).is_some()
+            || (is_restored(pool, **id) && !is_restored(founder_pool, founder))
+    });
+    let seeds: Vec<String> = seeds
+        .take(SEEDS_MAX)
+        .map(|(id, pool)| format!("{}:{PEER_PORT}", names.pod_host(&pool.name, id)))
+        .collect();
+    match (seeds.is_empty(), broker == founder) {
+        (false, _) => Ok(format!("join {}", seeds.join(","))),
+        (true, true) => Ok("allowed".to_string()),
+        (true, false) => Err(format!("broker {founder} has to found the cluster first")),
     }
 }
 
@@ -263,7 +279,12 @@ mod tests {
         assert_eq!(new_disks(&cluster, &names, &facts), []);
         let identity = Identity { disk_uuid: "d1".into(), ..Identity::default() };
         facts.answers.insert(0, Answers { identity: Some(identity), ..Answers::default() });
-        let disk = NewDisk { claim: "data-demo-main-0".into(), claim_uid: "c1".into(), uuid: "d1".into() };
+        let disk = NewDisk {
+            claim: "data-demo-main-0".into(),
+            claim_uid: "c1".into(),
+            uuid: "d1".into(),
+            needs_share: false,
+        };
         assert_eq!(new_disks(&cluster, &names, &facts), [disk]);
         let claim = facts.claims.get_mut("data-demo-main-0").unwrap();
         claim.annotations_mut().insert(DISK_UUID.to_string(), "d0".to_string());
@@ -274,18 +295,32 @@ mod tests {
         );
     }
 
+    fn bootstrap_values(cluster: &ChronikCluster, claims: &[(i32, serde_json::Value)]) -> [String; 3] {
+        let mut facts = Facts::default();
+        for (id, metadata) in claims {
+            facts.claims.insert(
+                format!("data-demo-main-{id}"),
+                serde_json::from_value(json!({"metadata": metadata})).unwrap(),
+            );
+        }
+        let names = Names::of(cluster, "local");
+        [0, 1, 2].map(|id| {
+            bootstrap(cluster, &names, &facts, &cluster.spec.pools[0], id).unwrap_or("waits".into())
+        })
+    }
+
     #[test]
-    fn placeholders_in_the_host_template_are_replaced() {
-        let two = json!([{"type": "InternalIP", "address": "10.0.0.1"}, {"type": "ExternalIP", "address": "1.2.3.4"}]);
-        let host = |template: Option<&str>, addresses| {
-            let listener = Listener { host_template: template.map(str::to_string), ..outside(9094) };
-            advertised_host(&listener, 7, &node(addresses))
-        };
-        assert_eq!(host(None, two.clone()).unwrap(), "1.2.3.4");
-        assert_eq!(host(Some("b{brokerId}.example.org"), json!([])).unwrap(), "b7.example.org");
-        assert_eq!(host(Some("{nodeAddress}.nip.io"), two).unwrap(), "1.2.3.4.nip.io");
-        assert!(host(None, json!([])).is_err());
-        assert_eq!(host_port("fd00::1", 9092), "[fd00::1]:9092");
-        assert_eq!(host_port("a.b", 9092), "a.b:9092");
+    fn exactly_one_broker_founds_the_cluster_once() {
+        let mut cluster = small();
+        cluster.spec.pools[0].replicas = 3;
+        cluster.metadata.creation_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
+        let used = json!({"annotations": {DISK_UUID: "d"}});
+        let join = |id| format!("join demo-main-{id}.demo-brokers.shop.svc.local:9645");
+        assert_eq!(bootstrap_values(&cluster, &[]), ["allowed", "waits", "waits"]);
+        assert_eq!(bootstrap_values(&cluster, &[(0, used.clone())]), ["forbidden", &join(0), &join(0)]);
+        // The founder has lost its disk.
+        assert_eq!(bootstrap_values(&cluster, &[(1, used)])[0], join(1));
+        let restored = json!({"creationTimestamp": "2025-01-01T00:00:00Z"});
+        assert_eq!(bootstrap_values(&cluster, &[(2, restored)])[0], join(2));
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, Patch, PatchParams};
@@ -13,20 +13,21 @@ use serde_json::json;
 use thiserror::Error;
 
 use crate::context::Context;
-use crate::crd::cluster::Operation;
+use crate::crd::cluster::{LeaseStatus, Operation};
 use crate::crd::{ChronikCluster, ChronikClusterStatus, FIELD_MANAGER, conditions};
 
+use super::act::Actor;
 use super::apply::{self, Apply};
 use super::build::{self, Objects};
-use super::facts::{Facts, PodFacts, update_revision};
+use super::facts::{Facts, PodFacts};
 use super::identity::{self, ClusterId};
-use super::names::{CONFIG_FILE, Names, without_config_file};
-use super::roll::{self, ConfigVerdict, Decision, Delete};
+use super::members::{self, Members};
+use super::names::{self, CONFIG_FILE, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
+use super::observe::Observed;
+use super::plan::{self, ConfigVerdict, Decision, Lease};
 use super::status::{self, Blocker};
-use super::{fetch, live, placement, replacement, settings, storage, validate};
+use super::{fetch, live, placement, replacement, settings, storage, template, validate};
 
-/// A pod is only deleted if the state that this was decided on is not older than this.
-const FACTS_AGE_MAX: Duration = Duration::from_secs(15);
 /// How soon to reconcile again while an operation is in progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -62,7 +63,9 @@ pub enum Requeue {
 /// The state of one reconciliation.
 struct Reconciler<'a> {
     ctx: &'a Context,
+    /// With the number of brokers that run now: see [`members`].
     cluster: ChronikCluster,
+    members: Members,
     names: Names,
     facts: Facts,
     read_at: Instant,
@@ -81,6 +84,7 @@ struct Outcome {
     applied: apply::Outcome,
     cannot_grow: Vec<String>,
     decision: Option<Decision>,
+    lease: Option<LeaseStatus>,
     revision_unknown: bool,
     live: live::Outcome,
     unplaced: BTreeMap<i32, String>,
@@ -106,12 +110,14 @@ pub async fn reconcile(ctx: &Context, namespace: &str, name: &str) -> Result<Req
 async fn reconcile_cluster(
     ctx: &Context,
     clusters: &Api<ChronikCluster>,
-    cluster: ChronikCluster,
+    mut cluster: ChronikCluster,
     names: Names,
 ) -> Result<Requeue, ReconcileError> {
     let read_at = Instant::now();
     let facts = fetch::objects(ctx, &cluster, &names).await?;
-    let mut reconciler = Reconciler { ctx, cluster, names, facts, read_at, outcome: Outcome::default() };
+    let members = members::resolve(&mut cluster, &names, &facts);
+    let mut reconciler =
+        Reconciler { ctx, cluster, members, names, facts, read_at, outcome: Outcome::default() };
     // A new broker waits for its address. So this comes first: calls to other brokers may have to time out.
     reconciler.update_placement().await?;
     reconciler.ask_brokers().await?;
@@ -154,10 +160,15 @@ impl Reconciler<'_> {
     /// Updates the placement of the pods. This continues while a cluster is paused.
     async fn update_placement(&mut self) -> Result<(), ReconcileError> {
         let (changes, unplaced) = placement::changes(&self.cluster, &self.names, &self.facts);
-        for change in changes {
-            apply::annotate_pod(&self.ctx.client, &self.names, &change).await?;
-        }
         self.outcome.unplaced = unplaced;
+        self.annotate_pods(changes).await
+    }
+
+    async fn annotate_pods(&self, changes: Vec<placement::Change>) -> Result<(), ReconcileError> {
+        let pods: Api<Pod> = fetch::api(&self.ctx.client, &self.names);
+        for change in changes {
+            apply::annotate(&pods, &change.pod, &change.uid, json!(change.annotations)).await?;
+        }
         Ok(())
     }
 
@@ -166,18 +177,33 @@ impl Reconciler<'_> {
         self.facts.answers =
             fetch::ask_brokers(&self.ctx.metrics, &self.cluster, &self.names, &self.facts).await;
         for disk in placement::new_disks(&self.cluster, &self.names, &self.facts) {
-            apply::record_disk(&self.ctx.client, &self.names, &disk).await?;
+            let claims: Api<PersistentVolumeClaim> = fetch::api(&self.ctx.client, &self.names);
+            let mut annotations = BTreeMap::from([(DISK_UUID.to_string(), disk.uuid)]);
+            annotations.extend(disk.needs_share.then(|| (NEEDS_SHARE.to_string(), "true".to_string())));
+            apply::annotate(&claims, &disk.claim, &disk.claim_uid, json!(annotations)).await?;
+            self.facts
+                .claims
+                .entry(disk.claim)
+                .and_modify(|claim| claim.annotations_mut().extend(annotations));
         }
         Ok(())
     }
 
     /// Validates the spec and determines the cluster id. Returns why nothing can be applied, if so.
     async fn check_preconditions(&mut self) -> Result<Option<Blocker>, ReconcileError> {
-        let problems = validate::problems(&self.cluster);
+        let mut problems = validate::problems(&self.cluster);
+        let reused =
+            names::brokers(&self.cluster).into_keys().filter(|id| self.members.retired.contains_key(id));
+        problems.extend(reused.map(|id| format!("broker id {id} is still being removed from another pool")));
         if !problems.is_empty() {
             return Ok(Some(Blocker { reason: "InvalidConfig", message: problems.join("; ") }));
         }
         let blocked = |reason, message| Ok(Some(Blocker { reason, message }));
+        if self.members.wanted.len() > 1
+            && let Some(why) = validate::image_too_old(&self.cluster, &self.names, &self.facts, &self.image())
+        {
+            return blocked("ImageTooOld", why);
+        }
         let (id, adopted) = match identity::cluster_id(&self.cluster, &self.names, &self.facts) {
             ClusterId::Known(id) => {
                 self.outcome.cluster_id = Some(id);
@@ -201,7 +227,7 @@ impl Reconciler<'_> {
                 (identity::new_id(random).map_err(ReconcileError::Random)?, false)
             }
         };
-        self.record_id(&id).await?;
+        self.record_id(&id, adopted).await?;
         if adopted {
             let note =
                 format!("reusing the volumes of an earlier cluster with the same name; cluster id {id}");
@@ -213,22 +239,25 @@ impl Reconciler<'_> {
 
     /// Records the cluster id in the status before a broker can start with it. The resourceVersion prevents a second id
     /// from being recorded concurrently.
-    async fn record_id(&self, id: &str) -> Result<(), ReconcileError> {
+    async fn record_id(&mut self, id: &str, adopted: bool) -> Result<(), ReconcileError> {
+        // The nodes of adopted volumes may have no room for requests that their brokers never made.
+        let resources = (!adopted).then(build::default_resources);
         let patch = json!({
             "metadata": {
                 "uid": self.cluster.uid(),
                 "resourceVersion": self.cluster.resource_version(),
             },
-            "status": {"clusterId": id},
+            "status": {"clusterId": id, "firstBrokerId": names::first_broker(&self.cluster), "defaultResources": resources},
         });
         let clusters: Api<ChronikCluster> = Api::namespaced(self.ctx.client.clone(), &self.names.namespace);
         let manager =
             PatchParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PatchParams::default() };
-        clusters.patch_status(&self.names.cluster, &manager, &Patch::Merge(&patch)).await?;
+        self.cluster.status =
+            clusters.patch_status(&self.names.cluster, &manager, &Patch::Merge(&patch)).await?.status;
         Ok(())
     }
 
-    /// Builds the objects, decides about restarts, applies everything and carries the decision out.
+    /// Builds the objects, plans the next step, applies everything and carries the decision out.
     async fn apply_spec(&mut self) -> Result<(), ReconcileError> {
         let objects = self.build()?;
         let plan = storage::plan(&self.cluster, &self.names, &self.facts);
@@ -239,24 +268,31 @@ impl Reconciler<'_> {
             replacement::refusals(client, &self.cluster, &self.names, &self.facts, sets).await?;
         self.outcome.template_withheld =
             !self.outcome.refused.is_empty() && !sets.iter().all(|set| apply::has_template(&self.facts, set));
-        let brokers = self.brokers(&objects);
-        self.outcome.revision_unknown = roll::revision_unknown(&brokers);
-        let decision = self.decide(&brokers);
+        self.annotate_pods(template::missing_hashes(&self.cluster, &self.names, &self.facts, sets)).await?;
+        let (observed, image) = (self.observed(), self.image());
+        let (brokers, lease) = tokio::join!(
+            observed.brokers(&image, &objects.config_hash, &self.outcome.refused),
+            observed.lease()
+        );
+        self.outcome.revision_unknown = brokers.iter().any(|b| b.wanted.is_none() && !b.retired);
+        let decision = self.decide(&brokers, lease.clone()).await;
         if self.cluster.spec.paused {
-            // A deletion that was only decided on is not in progress: it does not happen while the cluster is paused.
-            let in_progress =
-                matches!(&decision, Decision::Wait(operation) if operation.step != "PreRestart");
+            // A step that was only decided on is not in progress: it does not happen while the cluster is paused.
+            let in_progress = matches!(&decision, Decision::Wait(operation) if operation.has_begun());
             self.outcome.decision = in_progress.then_some(decision);
+            self.outcome.lease = Actor::new(self.ctx, self.observed(), lease).lease_status();
             return Ok(());
         }
-        let disruptable = roll::disruptable(&brokers, &decision);
+        let disruptable = plan::disruptable(&brokers, &decision) && !matches!(lease, Lease::Taken(_));
         let objects = self.with_budget(objects, disruptable);
         self.outcome.applied = self.apply().all(&objects, &plan, self.withholds_config()).await;
         self.report_applied().await;
         if self.is_no_longer_refused(&brokers) {
             apply::retry_pods(&self.ctx.client, &self.names, &objects.stateful_sets).await?;
         }
-        let decision = self.carry_out(decision).await?;
+        let mut actor = Actor::new(self.ctx, self.observed(), lease);
+        let decision = actor.carry_out(decision, self.read_at).await;
+        self.outcome.lease = actor.lease_status();
         // The facts still contain the deleted pod. It must not be called: see `fetch::admin`.
         if !matches!(decision, Decision::Delete(_)) {
             self.apply_live_settings().await;
@@ -266,11 +302,34 @@ impl Reconciler<'_> {
     }
 
     /// Whether Kubernetes did not create a pod at the last reconciliation, and would create it now.
-    fn is_no_longer_refused(&self, brokers: &[roll::Broker]) -> bool {
+    fn is_no_longer_refused(&self, brokers: &[plan::Broker]) -> bool {
         let conditions = self.cluster.status.iter().flat_map(|status| &status.conditions);
         let was_refused =
             conditions.into_iter().any(|c| c.type_ == "Ready" && c.reason == status::POD_REFUSED);
         was_refused && self.outcome.refused.is_empty() && brokers.iter().any(|broker| broker.pod.is_none())
+    }
+
+    async fn decide(&self, brokers: &[plan::Broker], lease: Lease) -> Decision {
+        let (observed, spec) = (self.observed(), &self.cluster.spec);
+        plan::decide(&plan::Input {
+            widest_topic: observed.widest_topic(brokers).await,
+            spread: observed.spread(brokers).await,
+            now: Timestamp::now(),
+            brokers,
+            restart: spec.restart.as_ref(),
+            unavoidable: spec.rollout.unavoidable,
+            config_verdict: &self.outcome.config_verdict,
+            last: self.cluster.status.as_ref().and_then(|status| status.operation.as_ref()),
+            windows: &spec.rollout.maintenance_windows,
+            on_node_lost: &spec.on_node_lost,
+            lease,
+            feature_level: self.facts.view().map(|view| view.feature_level),
+        })
+    }
+
+    fn observed(&self) -> Observed<'_> {
+        let Reconciler { ctx, cluster, names, facts, members, .. } = self;
+        Observed { metrics: &ctx.metrics, cluster, names, facts, members }
     }
 
     fn apply(&self) -> Apply<'_> {
@@ -305,7 +364,8 @@ impl Reconciler<'_> {
     /// the new one.
     async fn check_config(&self, objects: &Objects) -> ConfigVerdict {
         let applied = self.facts.config_map.as_ref().and_then(|map| map.data.as_ref()?.get(CONFIG_FILE));
-        let pods: Vec<_> = self.facts.pods.values().map(|pod| (pod, PodFacts::of(pod))).collect();
+        let mut pods: Vec<_> = self.facts.pods.values().map(|pod| (pod, PodFacts::of(pod))).collect();
+        pods.sort_by_key(|(_, pod)| !pod.ready);
         let outdated = pods.iter().any(|(_, pod)| pod.config_hash.as_ref() != Some(&objects.config_hash));
         if !outdated && applied == Some(&objects.config) {
             return ConfigVerdict::NotNeeded;
@@ -314,7 +374,9 @@ impl Reconciler<'_> {
         let image = self.image();
         let mut verdict = ConfigVerdict::NotNeeded;
         for (pod, found) in &pods {
-            if found.image.as_ref() != Some(&image) || found.terminating {
+            // One that is still starting cannot answer, and must not keep a correction from the others.
+            let is_behind = !found.ready && self.has_ready_broker();
+            if found.image.as_ref() != Some(&image) || found.terminating || is_behind {
                 continue;
             }
             let Some(admin) = fetch::admin(&self.ctx.metrics, pod, token) else { continue };
@@ -346,86 +408,6 @@ impl Reconciler<'_> {
 
     fn has_ready_broker(&self) -> bool {
         self.facts.pods.values().any(|pod| PodFacts::of(pod).ready)
-    }
-
-    fn brokers(&self, objects: &Objects) -> Vec<roll::Broker> {
-        let image = self.image();
-        status::roll_brokers(&self.cluster, &self.names, &self.facts, &self.outcome.refused, |set| {
-            let set = self.facts.stateful_sets.get(set)?;
-            Some(roll::Wanted {
-                revision: update_revision(set)?.to_string(),
-                image: image.clone(),
-                config_hash: objects.config_hash.clone(),
-            })
-        })
-    }
-
-    fn decide(&self, brokers: &[roll::Broker]) -> Decision {
-        roll::decide(&roll::Input {
-            now: Timestamp::now(),
-            brokers,
-            restart: self.cluster.spec.restart.as_ref(),
-            unavoidable: self.cluster.spec.rollout.unavoidable,
-            config_verdict: &self.outcome.config_verdict,
-            last: self.cluster.status.as_ref().and_then(|status| status.operation.as_ref()),
-        })
-    }
-
-    /// Deletes the pod if that was decided, or reports by an Event what the operation is waiting for.
-    async fn carry_out(&self, decision: Decision) -> Result<Decision, ReconcileError> {
-        match &decision {
-            Decision::Delete(delete) if self.read_at.elapsed() > FACTS_AGE_MAX => {
-                tracing::warn!(
-                    cluster = self.names.cluster,
-                    "the observed state is too old to delete a pod: reading it again"
-                );
-                let mut operation = delete.operation.clone();
-                operation.step = "PreRestart".to_string();
-                operation.blocked_by = vec!["the observed state is too old: reading it again".to_string()];
-                Ok(Decision::Wait(operation))
-            }
-            Decision::Delete(delete) => {
-                self.delete(delete).await?;
-                Ok(decision)
-            }
-            Decision::Wait(operation) => {
-                let before = self.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
-                if before.is_none_or(|b| (b.broker_id, &b.step) != (operation.broker_id, &operation.step)) {
-                    let what = operation.blocked_by.join("; ");
-                    let (id, step) = (operation.broker_id, &operation.step);
-                    let note = format!("{} of broker {id} is waiting, step {step}: {what}", operation.kind);
-                    self.event(EventType::Normal, "Waiting", note).await;
-                }
-                Ok(decision)
-            }
-            Decision::Nothing => {
-                if let Some(done) = self.cluster.status.as_ref().and_then(|status| status.operation.as_ref())
-                {
-                    let note = format!("{} of broker {} is complete", done.kind, done.broker_id);
-                    self.event(EventType::Normal, "Finished", note).await;
-                }
-                Ok(decision)
-            }
-        }
-    }
-
-    async fn delete(&self, delete: &Delete) -> Result<(), ReconcileError> {
-        if !apply::delete_pod(&self.ctx.client, &self.names, &delete.pod, &delete.uid).await? {
-            return Ok(());
-        }
-        self.ctx.metrics.pod_deleted(delete.cause.label());
-        let forced = if delete.forced { " (forced)" } else { "" };
-        let kind = if delete.forced { EventType::Warning } else { EventType::Normal };
-        self.event(kind, "PodDeleted", format!("deleted pod {}{forced}: {}", delete.pod, delete.why)).await;
-        if !delete.unavoidable.is_empty() {
-            let note = format!(
-                "partitions that are unavailable while broker {} restarts: {}",
-                delete.operation.broker_id,
-                delete.unavoidable.join("; ")
-            );
-            self.event(EventType::Normal, "Unavoidable", note).await;
-        }
-        Ok(())
     }
 
     /// Applies live settings and WAL profiles, as soon as a broker is ready.
@@ -485,6 +467,8 @@ impl Reconciler<'_> {
             applied: &outcome.applied,
             cannot_grow: &outcome.cannot_grow,
             decision: &decision,
+            lease: outcome.lease.as_ref(),
+            members: &self.members,
             revision_unknown: outcome.revision_unknown,
             live: &outcome.live,
             unplaced: &outcome.unplaced,
@@ -505,17 +489,20 @@ impl Reconciler<'_> {
                 Err(e) => return Err(e.into()),
             }
         }
-        let settled = decision == Decision::Nothing
+        let settled = decision.operation().is_none_or(Operation::is_scheduled)
+            && outcome.lease.is_none()
             && outcome.applied.waiting.is_empty()
             && !outcome.applied.sets_changed
             && !outcome.revision_unknown
             && conditions::is_true(&status.conditions, "Ready");
         // If a user has to fix something, polling every second is of no use: changes trigger a reconciliation anyway.
-        let is_held = |operation: &Operation| operation.step == "PreRestart" && !outcome.refused.is_empty();
+        let is_held = |operation: &Operation| {
+            operation.is_blocked() || (!operation.has_begun() && !outcome.refused.is_empty())
+        };
         let idle = match &decision {
             Decision::Nothing => true,
             Decision::Wait(operation) => is_held(operation),
-            Decision::Delete(_) => false,
+            Decision::Delete(_) | Decision::Act(..) => false,
         };
         let stuck = conditions::is_true(&status.conditions, "Degraded") && idle;
         Ok(match (settled, stuck) {

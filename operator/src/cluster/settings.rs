@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::crd::ChronikClusterSpec;
-use crate::crd::cluster::{Ack, Engine, ListenerType, Policy, WalProfile};
+use crate::crd::cluster::{Ack, Engine, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
 pub const LIVE_SETTINGS: [&str; 44] = [
@@ -103,7 +103,8 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
         derive("inter.broker.listener.name", internal.name.to_uppercase());
     }
     derive("chronik.data.dir", DATA_DIR.into());
-    if spec.pools.iter().any(|pool| pool.storage.wal_volume.is_some()) {
+    // The environment of each pod overrides this. Pods of older operators lack that variable.
+    if spec.pools.first().is_some_and(|pool| pool.storage.wal_volume.is_some()) {
         derive("chronik.wal.dir", WAL_DIR.into());
     }
     derive("chronik.wal.engine", engine(spec.io.engine).into());
@@ -111,6 +112,11 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     derive("chronik.admin.token.file", "/etc/chronik/admin/token".into());
     derive("chronik.placement.dir", "/etc/chronik/placement".into());
     settings
+}
+
+/// The directory of the write-ahead log in the pods of a pool.
+pub fn wal_dir(pool: &Pool) -> String {
+    if pool.storage.wal_volume.is_some() { WAL_DIR.to_string() } else { format!("{DATA_DIR}/wal") }
 }
 
 fn engine(engine: Engine) -> &'static str {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
@@ -14,8 +15,7 @@ use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Pool, Volume};
 
 use super::facts::Facts;
-use super::names::{self, CLUSTER_LABEL, DATA, DISK_UUID, Names, WAL};
-use super::status::is_default;
+use super::names::{self, CLUSTER_LABEL, DATA, DISK_UUID, Names, RETIRED, WAL};
 
 /// What to do so that the volumes have the wanted sizes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -95,6 +95,10 @@ pub fn missing_class(cluster: &ChronikCluster, facts: &Facts) -> Option<String> 
     })
 }
 
+pub fn is_default(class: &StorageClass) -> bool {
+    class.annotations().get("storageclass.kubernetes.io/is-default-class").is_some_and(|is| is == "true")
+}
+
 /// Why a broker's records would be lost with its pod: one of its claims is marked for deletion, which Kubernetes delays
 /// only as long as a pod uses it.
 pub fn at_risk(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
@@ -128,8 +132,8 @@ pub fn growing(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<St
     growing.collect()
 }
 
-/// Claims of brokers that the cluster does not have: somebody has scaled the StatefulSet. Such a broker never gets an
-/// address, so it has never written anything. Claims that are older than the StatefulSet may be those of an earlier
+/// Claims of brokers that the cluster does not have: somebody has scaled the StatefulSet, or has taken back
+/// brokers that could not start. Such a broker never had an address, so it has never written anything. Claims that are older than the StatefulSet may be those of an earlier
 /// cluster, and are left alone.
 pub fn surplus<'a>(
     cluster: &ChronikCluster,
@@ -150,12 +154,18 @@ pub fn surplus<'a>(
                 [DATA, WAL].iter().find_map(|template| name.strip_prefix(&format!("{template}-{set_name}-")));
             rest.and_then(|id| id.parse::<i32>().ok())
         };
+        let is_unknown = |id: i32| {
+            let data = facts.claims.get(&names.data_claim(&pool.name, id));
+            facts.view().is_some()
+                && facts.member(id).is_none()
+                && data.is_none_or(|claim| !claim.annotations().contains_key(DISK_UUID))
+        };
         surplus.extend(facts.claims.values().filter(|claim| {
-            broker(claim).is_some_and(|id| names::broker_ids(pool).all(|known| known != id))
+            broker(claim).is_some_and(|id| names::broker_ids(pool).all(|known| known != id) && is_unknown(id))
+                && !claim.annotations().contains_key(RETIRED)
                 && claim.labels().get(CLUSTER_LABEL) == Some(&names.cluster)
-                && !claim.annotations().contains_key(DISK_UUID)
                 && claim.metadata.deletion_timestamp.is_none()
-                && claim.creation_timestamp().map(|at| at.0) > set.creation_timestamp().map(|at| at.0)
+                && claim.creation_timestamp().map(|at| at.0) >= set.creation_timestamp().map(|at| at.0)
         }));
     }
     surplus
@@ -463,6 +473,11 @@ mod tests {
         add("data-demo-main-4", after, "demo", json!({"chronik.io/disk-uuid": "d"}));
         add("data-demo-main-5", after, "other", json!({}));
         add("data-demo-main-x", after, "demo", json!({}));
+        add("wal-demo-main-4", after, "demo", json!({}));
+        add("data-demo-main-6", after, "demo", json!({}));
+        assert!(surplus(&cluster, &names, &facts).is_empty(), "it is unknown which brokers have joined");
+        let view = facts.answers.entry(0).or_default().cluster.get_or_insert_default();
+        view.brokers.push(crate::broker::admin::ClusterBroker { id: 6, ..Default::default() });
         let found: Vec<String> =
             surplus(&cluster, &names, &facts).into_iter().map(ResourceExt::name_any).collect();
         assert_eq!(found, ["data-demo-main-1", "wal-demo-main-2"]);

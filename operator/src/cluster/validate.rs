@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::crd::ChronikCluster;
-use crate::crd::cluster::ListenerType;
+use chronik_core::metadata::record::MAINTENANCE_LEVEL;
 
-use super::names;
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::{Listener, ListenerType, Pool};
+
+use super::address;
+use super::facts::{Facts, PodFacts};
+use super::names::{self, DATA, Names, PEER_PORT, WAL};
 
 /// The problems of a spec. Nothing is applied until they are fixed.
 pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
@@ -16,9 +20,7 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
     }
     let mut ids = BTreeSet::new();
     for pool in &spec.pools {
-        if pool.replicas < 1 {
-            problems.push(format!("pool {} has no brokers: replicas must be at least 1", pool.name));
-        }
+        problems.extend(reserved_names(pool));
         for id in names::broker_ids(pool) {
             if !ids.insert(id) {
                 problems
@@ -26,8 +28,8 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
             }
         }
     }
-    if ids.len() > 1 {
-        problems.push("a cluster can only have one broker until replication is supported".to_string());
+    if ids.len() > 1 && !names::has_peer_port(cluster) {
+        problems.push(format!("several brokers need the listener name peer and port {PEER_PORT} for themselves: change that listener first"));
     }
     if !spec.listeners.iter().any(|l| l.kind == ListenerType::Internal) {
         problems.push("at least one listener must be of type internal: the operator uses it".to_string());
@@ -42,11 +44,8 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
         if !ports.insert(listener.port) {
             problems.push(format!("two listeners share port {}", listener.port));
         }
-        let brokers = (0..).zip(&ids).map(|(nth, _)| nth);
-        let per_broker = listener
-            .first_node_port
-            .into_iter()
-            .flat_map(|first| brokers.clone().map(move |nth: i32| first.saturating_add(nth)));
+        problems.extend(templates(listener, &ids));
+        let per_broker = ids.iter().filter_map(|id| address::fixed_node_port(cluster, listener, *id));
         for port in listener.bootstrap_node_port.into_iter().chain(per_broker) {
             if !node_ports.insert(port) {
                 problems.push(format!("node port {port} is used twice"));
@@ -54,6 +53,42 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
         }
     }
     problems
+}
+
+/// Why this image cannot run several brokers, if a broker that runs it says so.
+pub fn image_too_old(cluster: &ChronikCluster, names: &Names, facts: &Facts, image: &str) -> Option<String> {
+    names::brokers(cluster).iter().find_map(|(id, pool)| {
+        let pod = PodFacts::of(facts.pods.get(&names.pod(&pool.name, id))?);
+        let level = facts.answers.get(id)?.identity.as_ref()?.supported_feature_level;
+        (pod.image? == image && level < MAINTENANCE_LEVEL)
+            .then(|| format!("image {image} supports only one broker: set a newer spec.image"))
+    })
+}
+
+fn reserved_names(pool: &Pool) -> Vec<String> {
+    let Some(custom) = &pool.pod_template else { return Vec::new() };
+    let variables = custom.env.iter().filter(|variable| variable.name.starts_with("CHRONIK_"));
+    let variables = variables
+        .map(|variable| format!("the variable {} is reserved: use config or logLevel", variable.name));
+    let volumes = custom
+        .volumes
+        .iter()
+        .filter(|volume| [DATA, WAL, "config", "admin", "placement"].contains(&&*volume.name));
+    let volumes =
+        volumes.map(|volume| format!("the volume name {} is reserved: choose another one", volume.name));
+    variables.chain(volumes).map(|why| format!("podTemplate of pool {}: {why}", pool.name)).collect()
+}
+
+/// Why the templates of a listener do not give each broker a valid address of its own.
+fn templates(listener: &Listener, ids: &BTreeSet<i32>) -> Option<String> {
+    let (name, last) = (&listener.name, *ids.last()?);
+    if let Some(port) = address::templated_port(listener, last).filter(|port| *port > 65535) {
+        return Some(format!("portTemplate of listener {name} gives broker {last} port {port}, above 65535"));
+    }
+    let is_fixed = |template: &String| !template.contains('{');
+    let same_host = listener.host_template.as_ref().is_some_and(is_fixed);
+    let same_port = listener.port_template.as_ref().map_or(listener.kind != ListenerType::Nodeport, is_fixed);
+    (ids.len() > 1 && same_host && same_port).then(|| format!("listener {name} gives all brokers the same address: use {{brokerId}} in hostTemplate or portTemplate"))
 }
 
 #[cfg(test)]
@@ -75,7 +110,27 @@ mod tests {
 
         let mut cluster = small();
         cluster.spec.pools[0].replicas = 2;
-        assert!(problems(&cluster).iter().any(|p| p.contains("one broker")));
+        assert_eq!(problems(&cluster), Vec::<String>::new());
+        let fixed = |port: &str| Listener {
+            host_template: Some("gate".into()),
+            port_template: Some(port.into()),
+            ..outside(9094)
+        };
+        for (listener, words) in [
+            (outside(9645), "port 9645"),
+            (fixed("443"), "same address"),
+            (fixed("65535+{brokerId}"), "65536"),
+        ] {
+            let mut cluster = cluster.clone();
+            cluster.spec.listeners.push(listener);
+            assert!(problems(&cluster)[0].contains(words), "{words}");
+            cluster.spec.pools[0].replicas = 1;
+            assert_eq!(problems(&cluster), Vec::<String>::new());
+        }
+        let custom =
+            serde_json::json!({"env": [{"name": "CHRONIK_DATA_DIR"}], "volumes": [{"name": "data"}]});
+        cluster.spec.pools[0].pod_template = serde_json::from_value(custom).unwrap();
+        assert_eq!(problems(&cluster).len(), 2);
 
         let mut cluster = small();
         cluster.spec.pools.clear();

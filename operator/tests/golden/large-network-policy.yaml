@@ -20,6 +20,7 @@ spec:
   - ports:
     - port: 9092
       protocol: TCP
+  - ports:
     - port: 9094
       protocol: TCP
   - from:
@@ -29,8 +30,22 @@ spec:
     - namespaceSelector:
         matchLabels:
           monitoring: yes
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
     ports:
     - port: 9644
+      protocol: TCP
+  - from:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+    ports:
+    - port: 9645
       protocol: TCP
   podSelector:
     matchLabels:

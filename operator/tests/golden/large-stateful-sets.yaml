@@ -35,6 +35,8 @@
       metadata:
         annotations:
           chronik.io/config-hash: 558e047fb505813c
+          chronik.io/spec-hash: a3f61e8b5051961f
+          chronik.io/template-version: '1'
           note: x
         labels:
           app.kubernetes.io/component: broker
@@ -70,6 +72,12 @@
             valueFrom:
               fieldRef:
                 fieldPath: spec.nodeName
+          - name: CHRONIK_WAL_DIR
+            value: /var/lib/chronik-wal/wal
+          - name: CHRONIK_PEER_LISTENER
+            value: 0.0.0.0:9645
+          - name: CHRONIK_PEER_ADVERTISED
+            value: demo-nvme-$(CHRONIK_BROKER_ID).demo-brokers.shop.svc.cluster.local:9645
           image: registry.example.org/chronik:1
           imagePullPolicy: Always
           livenessProbe:
@@ -89,6 +97,8 @@
             protocol: TCP
           - containerPort: 9644
             name: admin
+            protocol: TCP
+          - containerPort: 9645
             protocol: TCP
           readinessProbe:
             failureThreshold: 3

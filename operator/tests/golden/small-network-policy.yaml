@@ -25,8 +25,22 @@ spec:
         matchLabels:
           kubernetes.io/metadata.name: chronik-system
     - namespaceSelector: {}
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
     ports:
     - port: 9644
+      protocol: TCP
+  - from:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+    ports:
+    - port: 9645
       protocol: TCP
   podSelector:
     matchLabels:

@@ -35,6 +35,8 @@
       metadata:
         annotations:
           chronik.io/config-hash: ec30c3084b8335d1
+          chronik.io/spec-hash: 53911365ffea29ec
+          chronik.io/template-version: '1'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -68,6 +70,12 @@
             valueFrom:
               fieldRef:
                 fieldPath: spec.nodeName
+          - name: CHRONIK_WAL_DIR
+            value: /var/lib/chronik/data/wal
+          - name: CHRONIK_PEER_LISTENER
+            value: 0.0.0.0:9645
+          - name: CHRONIK_PEER_ADVERTISED
+            value: demo-main-$(CHRONIK_BROKER_ID).demo-brokers.shop.svc.cluster.local:9645
           image: localhost/chronik-broker:dev
           livenessProbe:
             failureThreshold: 6
@@ -83,6 +91,8 @@
             protocol: TCP
           - containerPort: 9644
             name: admin
+            protocol: TCP
+          - containerPort: 9645
             protocol: TCP
           readinessProbe:
             failureThreshold: 3

@@ -53,7 +53,7 @@ pub use topics::{
     CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
     check_topic_name, create_partitions, create_topics, delete_topics,
 };
-pub use voters::{Member, VoterChange, choose_voters, is_usual, next_voters};
+pub use voters::{Member, VoterChange, choose_voters, is_usual, next_voters, usual_voter_count};
 
 use kafka_protocol::error::ResponseError;
 

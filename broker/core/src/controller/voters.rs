@@ -31,7 +31,12 @@ pub struct Member {
 }
 
 fn usual_count(members: &[Member]) -> usize {
-    match members.iter().filter(|m| m.is_staying).count() {
+    usual_voter_count(members.iter().filter(|m| m.is_staying).count())
+}
+
+/// How many of this many brokers vote, unless an administrator chooses.
+pub fn usual_voter_count(brokers: usize) -> usize {
+    match brokers {
         0..=2 => 1,
         3 | 4 => 3,
         _ => 5,

@@ -10,7 +10,9 @@ use crate::cluster::names::{Names, TOKEN_KEY};
 
 pub fn service_account(input: &Input<'_>) -> ServiceAccount {
     ServiceAccount {
-        metadata: input.names.metadata(input.names.brokers()),
+        metadata: input
+            .names
+            .annotated(input.names.brokers(), input.cluster.spec.service_account_annotations.clone()),
         automount_service_account_token: Some(false),
         ..ServiceAccount::default()
     }

@@ -8,8 +8,8 @@ use super::Input;
 
 /// Allows the eviction of one broker while the brokers report that this is safe, and of none otherwise. Brokers that
 /// are not ready may always be evicted: they serve no clients, and their nodes can be drained.
-pub fn build(input: &Input<'_>) -> PodDisruptionBudget {
-    PodDisruptionBudget {
+pub fn build(input: &Input<'_>) -> Option<PodDisruptionBudget> {
+    input.cluster.spec.disruption_budget.enabled.then(|| PodDisruptionBudget {
         metadata: input.names.metadata(input.names.brokers()),
         spec: Some(PodDisruptionBudgetSpec {
             max_unavailable: Some(IntOrString::Int(i32::from(input.disruptable))),
@@ -21,5 +21,5 @@ pub fn build(input: &Input<'_>) -> PodDisruptionBudget {
             ..PodDisruptionBudgetSpec::default()
         }),
         ..PodDisruptionBudget::default()
-    }
+    })
 }

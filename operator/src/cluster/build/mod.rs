@@ -5,6 +5,7 @@ mod config_map;
 mod disruption;
 mod network;
 mod pod;
+mod scheduling;
 mod services;
 mod stateful_set;
 
@@ -23,7 +24,7 @@ use super::names::Names;
 
 pub use access::token_secret;
 pub use disruption::build as disruption_budget;
-pub use services::node_port;
+pub use pod::default_resources;
 
 /// Everything that the objects depend on.
 pub struct Input<'a> {
@@ -48,7 +49,7 @@ pub struct Objects {
     pub config_hash: String,
     pub services: Vec<Service>,
     pub network_policy: Option<NetworkPolicy>,
-    pub disruption_budget: PodDisruptionBudget,
+    pub disruption_budget: Option<PodDisruptionBudget>,
     /// One for each pool, in the same order.
     pub stateful_sets: Vec<StatefulSet>,
 }

@@ -1,5 +1,5 @@
-//! The NetworkPolicy: everyone may reach the Kafka listeners; only the operator and monitoring may reach the admin
-//! port.
+//! The NetworkPolicy: clients may reach the Kafka listeners, the brokers each other, and only the operator and monitoring the
+//! admin port.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::Input;
 use crate::broker::admin::ADMIN_PORT;
+use crate::cluster::names::PEER_PORT;
 
 /// `None` if it is disabled.
 pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
@@ -18,10 +19,8 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
     if !spec.network_policy.enabled {
         return None;
     }
-    let clients = NetworkPolicyIngressRule {
-        ports: Some(spec.listeners.iter().map(|l| port(l.port)).collect()),
-        from: None,
-    };
+    let selector = LabelSelector { match_labels: Some(input.names.selector()), ..LabelSelector::default() };
+    let brokers = NetworkPolicyPeer { pod_selector: Some(selector.clone()), ..NetworkPolicyPeer::default() };
     let operator = NetworkPolicyPeer {
         namespace_selector: Some(labelled([(
             "kubernetes.io/metadata.name",
@@ -32,30 +31,35 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
     let metrics = spec.network_policy.metrics_from.iter().map(|(k, v)| (k.as_str(), v.as_str()));
     let metrics =
         NetworkPolicyPeer { namespace_selector: Some(labelled(metrics)), ..NetworkPolicyPeer::default() };
-    let admin = NetworkPolicyIngressRule {
-        ports: Some(vec![port(i32::from(ADMIN_PORT))]),
-        from: Some(vec![operator, metrics]),
-    };
+    let mut rules: Vec<NetworkPolicyIngressRule> = Vec::new();
+    for listener in &spec.listeners {
+        let mut from = listener.network_policy_peers.clone();
+        if !from.is_empty() {
+            from.extend([operator.clone(), brokers.clone()]);
+        }
+        rules.push(rule(listener.port, from));
+    }
+    rules.push(rule(i32::from(ADMIN_PORT), vec![operator, metrics, brokers.clone()]));
+    rules.push(rule(PEER_PORT, vec![brokers]));
     Some(NetworkPolicy {
         metadata: input.names.metadata(input.names.brokers()),
         spec: Some(NetworkPolicySpec {
-            pod_selector: Some(LabelSelector {
-                match_labels: Some(input.names.selector()),
-                ..LabelSelector::default()
-            }),
+            pod_selector: Some(selector),
             policy_types: Some(vec!["Ingress".to_string()]),
-            ingress: Some(vec![clients, admin]),
+            ingress: Some(rules),
             ..NetworkPolicySpec::default()
         }),
     })
 }
 
-fn port(port: i32) -> NetworkPolicyPort {
-    NetworkPolicyPort {
+/// Without peers, the port is open to everyone.
+fn rule(port: i32, from: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
+    let port = NetworkPolicyPort {
         port: Some(IntOrString::Int(port)),
         protocol: Some("TCP".to_string()),
         ..NetworkPolicyPort::default()
-    }
+    };
+    NetworkPolicyIngressRule { ports: Some(vec![port]), from: Some(from).filter(|peers| !peers.is_empty()) }
 }
 
 /// Selects by these labels. Without labels, selects everything.

@@ -2,23 +2,25 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{
-    Affinity, Capabilities, ConfigMapVolumeSource, Container, ContainerPort, DownwardAPIVolumeFile,
+    Capabilities, ConfigMapVolumeSource, Container, ContainerPort, DownwardAPIVolumeFile,
     DownwardAPIVolumeSource, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, ObjectFieldSelector,
-    PodAffinityTerm, PodAntiAffinity, PodSecurityContext, PodSpec, PodTemplateSpec, Probe, SeccompProfile,
+    PodSecurityContext, PodSpec, PodTemplateSpec, Probe, ResourceRequirements, SeccompProfile,
     SecretVolumeSource, SecurityContext, Volume, VolumeMount,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ObjectMeta;
 
-use super::Input;
+use super::{Input, scheduling};
 use crate::broker::admin::ADMIN_PORT;
 use crate::cluster::names::{
-    ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA, RACK,
-    TOKEN_KEY, WAL,
+    ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA, PEER_PORT,
+    RACK, SPEC_HASH, TEMPLATE_VERSION, TOKEN_KEY, WAL, has_peer_port,
 };
-use crate::crd::cluster::{Pool, SeccompType};
+use crate::cluster::{settings, template};
+use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
 /// The user and group of the broker's image.
 const USER: i64 = 10001;
@@ -34,6 +36,10 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
     labels.extend(input.names.pool_labels(&pool.name));
     let mut annotations: BTreeMap<String, String> = pool.pod_annotations.iter().filter_map(custom).collect();
     annotations.insert(CONFIG_HASH.to_string(), config_hash.to_string());
+    annotations
+        .insert(SPEC_HASH.to_string(), template::spec_hash(input.cluster, pool, input.image, config_hash));
+    annotations.insert(TEMPLATE_VERSION.to_string(), template::VERSION.to_string());
+    let custom = pool.pod_template.clone().unwrap_or_default();
     let selector = &pool.node_selector;
     PodTemplateSpec {
         metadata: Some(ObjectMeta {
@@ -50,41 +56,33 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
             node_selector: Some(selector.clone()).filter(|labels| !labels.is_empty()),
             tolerations: Some(pool.tolerations.clone()).filter(|tolerations| !tolerations.is_empty()),
             priority_class_name: pool.priority_class_name.clone(),
-            affinity: Some(anti_affinity(input)),
-            security_context: Some(pod_security(input)),
-            containers: vec![container(input, pool)],
-            volumes: Some(volumes(input)),
+            affinity: Some(scheduling::affinity(input.names, pool)),
+            topology_spread_constraints: scheduling::spread(input.names, pool),
+            security_context: Some(pod_security(input, &custom)),
+            containers: vec![container(input, pool, &custom)],
+            volumes: Some(volumes(input).into_iter().chain(custom.volumes).collect()),
             ..PodSpec::default()
         }),
     }
 }
 
-/// Runs no two brokers of a cluster on the same node, so that one node failure does not stop both.
-fn anti_affinity(input: &Input<'_>) -> Affinity {
-    let term = PodAffinityTerm {
-        label_selector: Some(LabelSelector {
-            match_labels: Some(input.names.selector()),
-            ..LabelSelector::default()
-        }),
-        topology_key: "kubernetes.io/hostname".to_string(),
-        ..PodAffinityTerm::default()
-    };
-    Affinity {
-        pod_anti_affinity: Some(PodAntiAffinity {
-            required_during_scheduling_ignored_during_execution: Some(vec![term]),
-            ..PodAntiAffinity::default()
-        }),
-        ..Affinity::default()
-    }
+/// The resources of new clusters. Without requests, brokers would be the first pods that a node evicts. There are no limits,
+/// because the page cache counts as memory.
+pub fn default_resources() -> ResourceRequirements {
+    let requests = [("cpu", "250m"), ("memory", "1Gi")]
+        .map(|(name, amount)| (name.to_string(), Quantity(amount.to_string())));
+    ResourceRequirements { requests: Some(requests.into()), ..ResourceRequirements::default() }
 }
 
-fn pod_security(input: &Input<'_>) -> PodSecurityContext {
+fn pod_security(input: &Input<'_>, custom: &PodTemplate) -> PodSecurityContext {
     let seccomp = &input.cluster.spec.io.seccomp_profile;
-    PodSecurityContext {
+    // Some platforms assign the ids themselves, so there has to be a way to leave them out.
+    let id = custom.security_context.is_none().then_some(USER);
+    let mut context = PodSecurityContext {
         run_as_non_root: Some(true),
-        run_as_user: Some(USER),
-        run_as_group: Some(USER),
-        fs_group: Some(USER),
+        run_as_user: id,
+        run_as_group: id,
+        fs_group: id,
         // Without this, the kubelet would visit every file of the volume at each start.
         fs_group_change_policy: Some("OnRootMismatch".to_string()),
         seccomp_profile: Some(SeccompProfile {
@@ -96,10 +94,12 @@ fn pod_security(input: &Input<'_>) -> PodSecurityContext {
             localhost_profile: seccomp.localhost_profile.clone(),
         }),
         ..PodSecurityContext::default()
-    }
+    };
+    context.merge_from(custom.security_context.clone().unwrap_or_default());
+    context
 }
 
-fn container(input: &Input<'_>, pool: &Pool) -> Container {
+fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container {
     let spec = &input.cluster.spec;
     let port = |name: &str, port: i32| ContainerPort {
         name: Some(name.to_string()),
@@ -109,6 +109,8 @@ fn container(input: &Input<'_>, pool: &Pool) -> Container {
     };
     let mut ports: Vec<ContainerPort> = spec.listeners.iter().map(|l| port(&l.name, l.port)).collect();
     ports.push(port(ADMIN_PORT_NAME, i32::from(ADMIN_PORT)));
+    // It has no name, since the named ports are those of the listeners.
+    ports.extend(has_peer_port(input.cluster).then(|| ContainerPort { name: None, ..port("", PEER_PORT) }));
     let mount = |name: &str, path: &str, read_only: bool| VolumeMount {
         name: name.to_string(),
         mount_path: path.to_string(),
@@ -122,36 +124,65 @@ fn container(input: &Input<'_>, pool: &Pool) -> Container {
         mount("admin", "/etc/chronik/admin", true),
         mount("placement", "/etc/chronik/placement", true),
     ]);
+    mounts.extend(custom.volume_mounts.clone());
     let command = ["chronik", "broker", "--config", &format!("{CONFIG_DIR}/{CONFIG_FILE}")];
     Container {
         name: CONTAINER.to_string(),
         image: Some(input.image.to_string()),
         image_pull_policy: spec.image_pull_policy.map(|policy| policy.name().to_string()),
         command: Some(command.map(str::to_string).to_vec()),
-        env: Some(vec![
-            variable("CHRONIK_BROKER_ID", "metadata.labels['apps.kubernetes.io/pod-index']"),
-            // With the node's name, a broker can restart there while no operator writes its placement.
-            variable("CHRONIK_PLACEMENT_NODE", "spec.nodeName"),
-        ]),
+        env: Some(environment(input, pool).into_iter().chain(custom.env.clone()).collect()),
         ports: Some(ports),
-        resources: pool.resources.clone(),
+        resources: pool
+            .resources
+            .clone()
+            .or_else(|| input.cluster.status.as_ref()?.default_resources.clone()),
         volume_mounts: Some(mounts),
         // The admin server already responds during log recovery, however long that takes.
-        liveness_probe: Some(probe("/livez", 10, 5, 6)),
-        readiness_probe: Some(probe("/readyz?wait", 1, 2, 3)),
-        security_context: Some(SecurityContext {
-            allow_privilege_escalation: Some(false),
-            capabilities: Some(Capabilities {
-                drop: Some(vec!["ALL".to_string()]),
-                ..Capabilities::default()
-            }),
-            read_only_root_filesystem: Some(true),
-            run_as_non_root: Some(true),
-            ..SecurityContext::default()
-        }),
+        liveness_probe: Some(probe("/livez", [10, 5, 6], custom.liveness_probe.as_ref())),
+        readiness_probe: Some(probe("/readyz?wait", [1, 2, 3], custom.readiness_probe.as_ref())),
+        security_context: Some(container_security(custom)),
         termination_message_policy: Some("FallbackToLogsOnError".to_string()),
         ..Container::default()
     }
+}
+
+fn container_security(custom: &PodTemplate) -> SecurityContext {
+    let mut context = SecurityContext {
+        allow_privilege_escalation: Some(false),
+        capabilities: Some(Capabilities { drop: Some(vec!["ALL".to_string()]), ..Capabilities::default() }),
+        read_only_root_filesystem: Some(true),
+        run_as_non_root: Some(true),
+        ..SecurityContext::default()
+    };
+    context.merge_from(custom.container_security_context.clone().unwrap_or_default());
+    context
+}
+
+/// Settings that differ between brokers, or that older brokers lack: those ignore unknown variables, but not unknown keys.
+fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
+    let mut variables = vec![
+        variable("CHRONIK_BROKER_ID", "metadata.labels['apps.kubernetes.io/pod-index']"),
+        // With the node's name, a broker can restart there while no operator writes its placement.
+        variable("CHRONIK_PLACEMENT_NODE", "spec.nodeName"),
+    ];
+    let mut set = |name: &str, value: String| {
+        variables.push(EnvVar { name: name.to_string(), value: Some(value), ..EnvVar::default() })
+    };
+    set("CHRONIK_WAL_DIR", settings::wal_dir(pool));
+    if has_peer_port(input.cluster) {
+        let host = input.names.pod_host(&pool.name, "$(CHRONIK_BROKER_ID)");
+        set("CHRONIK_PEER_LISTENER", format!("0.0.0.0:{PEER_PORT}"));
+        set("CHRONIK_PEER_ADVERTISED", format!("{host}:{PEER_PORT}"));
+    }
+    if !pool.has_role(Role::Broker) {
+        set("CHRONIK_CORDONED_LOG_DIRS", "*".to_string());
+    }
+    if let Some(level) = &input.cluster.spec.log_level {
+        // As in the broker's default: that library logs each attempt to reach a stopped broker as an error.
+        set("CHRONIK_LOG", format!("openraft=off,{level}"));
+    }
+    variables
 }
 
 /// An environment variable with the value of a field of the pod.
@@ -160,16 +191,19 @@ fn variable(name: &str, path: &str) -> EnvVar {
     EnvVar { name: name.to_string(), value_from: Some(source), ..EnvVar::default() }
 }
 
-fn probe(path: &str, period: i32, timeout: i32, failures: i32) -> Probe {
+fn probe(path: &str, [period, timeout, failures]: [i32; 3], custom: Option<&ProbeTiming>) -> Probe {
+    let custom = custom.cloned().unwrap_or_default();
     Probe {
         http_get: Some(HTTPGetAction {
             path: Some(path.to_string()),
             port: IntOrString::String(ADMIN_PORT_NAME.to_string()),
             ..HTTPGetAction::default()
         }),
-        period_seconds: Some(period),
-        timeout_seconds: Some(timeout),
-        failure_threshold: Some(failures),
+        // Kubernetes does not store a 0.
+        initial_delay_seconds: custom.initial_delay_seconds.filter(|delay| *delay > 0),
+        period_seconds: custom.period_seconds.or(Some(period)),
+        timeout_seconds: custom.timeout_seconds.or(Some(timeout)),
+        failure_threshold: custom.failure_threshold.or(Some(failures)),
         ..Probe::default()
     }
 }

@@ -1,24 +1,22 @@
-//! The Services: headless for the brokers' DNS names, bootstrap for clients inside Kubernetes, and node ports for
-//! others.
-
-use std::collections::BTreeMap;
+//! The Services: headless for the brokers' DNS names, bootstrap for clients inside Kubernetes, and for each other
+//! listener a bootstrap Service and one for each broker.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::api::ObjectMeta;
 
 use super::Input;
 use crate::broker::admin::ADMIN_PORT;
-use crate::cluster::names;
+use crate::cluster::{address, names};
 use crate::crd::cluster::{Listener, ListenerType};
 
 pub fn build(input: &Input<'_>) -> Vec<Service> {
     let mut services = vec![headless(input), bootstrap(input)];
-    let outside = input.cluster.spec.listeners.iter().filter(|l| l.kind == ListenerType::Nodeport);
+    let outside = input.cluster.spec.listeners.iter().filter(|l| l.kind != ListenerType::Internal);
     for listener in outside {
         services.push(outside_bootstrap(input, listener));
-        let brokers = names::brokers(input.cluster);
-        for (nth, (broker, pool)) in (0..).zip(brokers) {
-            services.push(outside_broker(input, listener, nth, broker, &input.names.pod(&pool.name, broker)));
+        for (broker, pool) in names::brokers(input.cluster) {
+            services.push(outside_broker(input, listener, broker, &input.names.pod(&pool.name, broker)));
         }
     }
     services
@@ -28,8 +26,7 @@ fn headless(input: &Input<'_>) -> Service {
     let mut ports: Vec<ServicePort> = input.cluster.spec.listeners.iter().map(port).collect();
     ports.push(named_port(names::ADMIN_PORT_NAME, i32::from(ADMIN_PORT)));
     service(
-        input,
-        input.names.brokers(),
+        input.names.metadata(input.names.brokers()),
         ServiceSpec {
             cluster_ip: Some("None".to_string()),
             // Brokers and the operator need the addresses before the brokers are ready.
@@ -44,8 +41,10 @@ fn headless(input: &Input<'_>) -> Service {
 fn bootstrap(input: &Input<'_>) -> Service {
     let inside = input.cluster.spec.listeners.iter().filter(|l| l.kind == ListenerType::Internal);
     service(
-        input,
-        input.names.bootstrap(),
+        input.names.annotated(
+            input.names.bootstrap(),
+            inside.clone().flat_map(|l| l.bootstrap_annotations.clone()).collect(),
+        ),
         ServiceSpec {
             type_: Some("ClusterIP".to_string()),
             ports: Some(inside.map(port).collect()),
@@ -55,43 +54,55 @@ fn bootstrap(input: &Input<'_>) -> Service {
     )
 }
 
-/// A node port that leads from any node to any broker.
+/// Leads to any broker that is ready.
 fn outside_bootstrap(input: &Input<'_>, listener: &Listener) -> Service {
-    let port = ServicePort { node_port: listener.bootstrap_node_port, ..port(listener) };
+    let name = input.names.listener_bootstrap(&listener.name);
     service(
-        input,
-        input.names.listener_bootstrap(&listener.name),
+        input.names.annotated(name, listener.bootstrap_annotations.clone()),
         ServiceSpec {
-            type_: Some("NodePort".to_string()),
-            ports: Some(vec![port]),
             selector: Some(input.names.selector()),
-            ..ServiceSpec::default()
+            ..outside(listener, listener.bootstrap_node_port)
         },
     )
 }
 
-/// A node port that leads from the broker's own node to this broker. `Local` avoids a hop and keeps the client's
-/// address.
-fn outside_broker(input: &Input<'_>, listener: &Listener, nth: i32, broker: i32, pod: &str) -> Service {
-    let node_port = listener.first_node_port.map(|first| first.saturating_add(nth));
+/// Leads to this broker. `Local` avoids a hop and keeps the client's address.
+fn outside_broker(input: &Input<'_>, listener: &Listener, broker: i32, pod: &str) -> Service {
     let mut selector = input.names.selector();
     selector.insert("statefulset.kubernetes.io/pod-name".to_string(), pod.to_string());
+    let mut annotations = listener.broker_annotations.clone();
+    annotations
+        .values_mut()
+        .for_each(|value| *value = value.replace(address::BROKER_ID, &broker.to_string()));
     service(
-        input,
-        input.names.listener_broker(&listener.name, broker),
+        input.names.annotated(input.names.listener_broker(&listener.name, broker), annotations),
         ServiceSpec {
-            type_: Some("NodePort".to_string()),
-            external_traffic_policy: Some("Local".to_string()),
+            external_traffic_policy: (listener.kind != ListenerType::Clusterip).then(|| "Local".to_string()),
             publish_not_ready_addresses: Some(true),
-            ports: Some(vec![ServicePort { node_port, ..port(listener) }]),
             selector: Some(selector),
-            ..ServiceSpec::default()
+            ..outside(listener, address::fixed_node_port(input.cluster, listener, broker))
         },
     )
 }
 
-fn service(input: &Input<'_>, name: String, spec: ServiceSpec) -> Service {
-    Service { metadata: input.names.metadata(name), spec: Some(spec), ..Service::default() }
+fn outside(listener: &Listener, node_port: Option<i32>) -> ServiceSpec {
+    let kind = match listener.kind {
+        ListenerType::Nodeport => "NodePort",
+        ListenerType::Loadbalancer => "LoadBalancer",
+        ListenerType::Internal | ListenerType::Clusterip => "ClusterIP",
+    };
+    ServiceSpec {
+        type_: Some(kind.to_string()),
+        ports: Some(vec![ServicePort { node_port, ..port(listener) }]),
+        load_balancer_class: listener.load_balancer_class.clone(),
+        load_balancer_source_ranges: Some(listener.load_balancer_source_ranges.clone())
+            .filter(|ranges| !ranges.is_empty()),
+        ..ServiceSpec::default()
+    }
+}
+
+fn service(metadata: ObjectMeta, spec: ServiceSpec) -> Service {
+    Service { metadata, spec: Some(spec), ..Service::default() }
 }
 
 fn port(listener: &Listener) -> ServicePort {
@@ -107,10 +118,4 @@ fn named_port(name: &str, port: i32) -> ServicePort {
         protocol: Some("TCP".to_string()),
         ..ServicePort::default()
     }
-}
-
-/// The node port that was assigned to a listener's Service.
-pub fn node_port(services: &BTreeMap<String, Service>, service: &str, listener: &str) -> Option<i32> {
-    let ports = services.get(service)?.spec.as_ref()?.ports.as_ref()?;
-    ports.iter().find(|p| p.name.as_deref() == Some(listener))?.node_port.filter(|port| *port > 0)
 }

@@ -37,17 +37,10 @@ fn named(spec: ChronikClusterSpec) -> ChronikCluster {
 
 /// A listener for clients outside Kubernetes.
 pub fn outside(port: i32) -> Listener {
-    Listener {
-        name: "outside".into(),
-        port,
-        kind: ListenerType::Nodeport,
-        host_template: None,
-        bootstrap_node_port: None,
-        first_node_port: None,
-    }
+    Listener { name: "outside".into(), port, kind: ListenerType::Nodeport, ..Listener::default() }
 }
 
-/// Every field set to something that is not its default.
+/// Every field of the first release set to something that is not its default.
 pub fn large() -> ChronikCluster {
     let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
         pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect()
@@ -73,6 +66,7 @@ pub fn large() -> ChronikCluster {
         pod_labels: map(&[("team", "orders"), ("app.kubernetes.io/name", "mine")]),
         pod_annotations: map(&[("note", "x"), ("chronik.io/advertised-listeners", "mine")]),
         termination_grace_period_seconds: 300,
+        ..Pool::default()
     };
     let mut listeners = Listener::defaults();
     listeners.push(Listener {
@@ -170,6 +164,33 @@ fn golden_objects_of_a_large_cluster() {
     goldens("large", &large(), false);
 }
 
+/// Two pools, and the fields that `large` does not set.
+fn pools() -> ChronikCluster {
+    let mut cluster = named(serde_yaml::from_str(include_str!("../../../tests/pools-spec.yaml")).unwrap());
+    cluster.status.get_or_insert_default().default_resources = Some(default_resources());
+    cluster
+}
+
+#[test]
+fn golden_objects_of_several_pools() {
+    let objects = objects_of(&pools());
+    golden("pools-service-account", &objects.service_account);
+    golden("pools-services", &objects.services);
+    golden("pools-network-policy", &objects.network_policy);
+    golden("pools-stateful-sets", &objects.stateful_sets);
+    assert_eq!(objects.disruption_budget, None);
+}
+
+#[test]
+fn scaling_changes_no_pod_template() {
+    let template =
+        |cluster: &ChronikCluster| objects_of(cluster).stateful_sets.remove(0).spec.unwrap().template;
+    let mut grown = small();
+    grown.spec.pools[0].replicas = 3;
+    grown.spec.pools.push(pools().spec.pools.remove(1));
+    assert_eq!(template(&grown), template(&small()));
+}
+
 #[test]
 fn no_network_policy_if_it_is_disabled() {
     let mut cluster = small();
@@ -202,7 +223,7 @@ fn disruptable_only_affects_the_disruption_budget() {
 /// The rules of the pod security standard `restricted`.
 #[test]
 fn pods_are_restricted() {
-    for cluster in [small(), large()] {
+    for cluster in [small(), large(), pools()] {
         for set in built(&cluster, true).1.stateful_sets {
             let pod = set.spec.unwrap().template.spec.unwrap();
             let security = pod.security_context.unwrap();

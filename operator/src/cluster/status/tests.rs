@@ -2,7 +2,6 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::Resource;
 use serde_json::json;
 
 use super::*;
@@ -46,7 +45,7 @@ fn healthy() -> Scenario {
         ..Identity::default()
     };
     let cluster = admin::Cluster {
-        brokers: vec![ClusterBroker { id: 0, fenced: false, listeners: vec![] }],
+        brokers: vec![ClusterBroker { id: 0, ..ClusterBroker::default() }],
         ..admin::Cluster::default()
     };
     let answers = Answers {
@@ -97,6 +96,8 @@ impl Scenario {
             applied: &self.applied,
             cannot_grow: &self.cannot_grow,
             decision: &self.decision,
+            lease: None,
+            members: &Members::default(),
             revision_unknown: self.revision_unknown,
             live: &self.live,
             unplaced: &self.unplaced,
@@ -368,22 +369,6 @@ fn the_bootstrap_servers_of_a_nodeport_listener_are_the_brokers_nodes() {
 }
 
 #[test]
-fn the_facts_are_converted_for_the_restart_decision() {
-    let scenario = healthy();
-    let names = Names::of(&scenario.cluster, "cluster.local");
-    let refused = BTreeMap::from([(0, "a quota".to_string())]);
-    let brokers = roll_brokers(&scenario.cluster, &names, &scenario.facts, &refused, |set| {
-        assert_eq!(set, "demo-main");
-        None
-    });
-    assert_eq!(brokers.len(), 1);
-    assert_eq!((brokers[0].id, brokers[0].pod_name.as_str()), (0, "demo-main-0"));
-    assert!(brokers[0].pod.is_some() && brokers[0].pre_restart.is_none());
-    assert_eq!((brokers[0].refused.as_deref(), brokers[0].at_risk.as_deref()), (Some("a quota"), None));
-    assert!(scenario.cluster.meta().uid.is_some());
-}
-
-#[test]
 fn a_pod_that_kubernetes_would_not_create_is_reported_before_the_running_one_goes() {
     let mut scenario = healthy();
     scenario.refused.insert(0, "no PriorityClass with name high was found".into());
@@ -500,4 +485,37 @@ fn a_claim_that_is_marked_for_deletion_or_does_not_grow_is_reported() {
     let status = scenario.status();
     assert_eq!(reason(&status, "Ready"), ("True", "Ready"));
     assert_eq!(reason(&status, "Degraded"), ("True", "VolumeDeleted"));
+}
+
+#[test]
+fn a_cluster_is_available_while_the_others_can_do_without_a_broker() {
+    let available = |running: i32, offline: i64| {
+        let mut scenario = healthy();
+        scenario.cluster.spec.pools[0].replicas = 3;
+        let (mut answers, pod) =
+            (scenario.facts.answers[&0].clone(), scenario.facts.pods["demo-main-0"].clone());
+        let view = answers.cluster.as_mut().unwrap();
+        view.brokers =
+            (0..3).map(|id| ClusterBroker { id, voter: true, ..ClusterBroker::default() }).collect();
+        view.partitions.offline = offline;
+        for id in 0..running {
+            scenario.facts.answers.insert(id, answers.clone());
+            scenario.facts.pods.insert(format!("demo-main-{id}"), pod.clone());
+        }
+        assert_eq!(reason(&scenario.status(), "Ready").0, "False");
+        reason(&scenario.status(), "Available").0 == "True"
+    };
+    assert_eq!([available(2, 0), available(2, 1), available(1, 0)], [true, false, false]);
+}
+
+#[test]
+fn a_blocked_operation_needs_a_person_and_a_scheduled_one_does_not() {
+    let status = |kind: &str, step: &str| {
+        let operation = Operation { kind: kind.into(), step: step.into(), ..Operation::default() };
+        Scenario { decision: Decision::Wait(operation), ..healthy() }.status()
+    };
+    assert_eq!(reason(&status("ScaleDown", "Blocked"), "Degraded"), ("True", "ScaleDownBlocked"));
+    assert_eq!(reason(&status("ReplaceDisk", "Blocked"), "Degraded"), ("True", "NodeLost"));
+    assert_eq!(reason(&status("ScaleUp", "Rebalancing"), "Ready"), ("False", "Scaling"));
+    assert_eq!(reason(&status("Roll", "Scheduled"), "Ready"), ("True", "Ready"));
 }

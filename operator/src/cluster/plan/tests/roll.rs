@@ -1,80 +1,8 @@
-//! Tests of single decisions, and of properties that hold for any cluster.
+//! Single decisions about restarts, and restarts from any state of the pods.
 
-use k8s_openapi::jiff::SignedDuration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::facts::NotRunning;
-
-fn now() -> Timestamp {
-    "2026-01-01T12:00:00Z".parse().unwrap()
-}
-
-fn pod(id: i32, revision: &str) -> PodFacts {
-    PodFacts {
-        name: format!("demo-main-{id}"),
-        uid: format!("uid-{id}-{revision}"),
-        created: Some(now() - SignedDuration::from_hours(1)),
-        node: Some("n".into()),
-        revision: Some(revision.into()),
-        image: Some("i".into()),
-        listeners: vec![("internal".to_string(), 9092)],
-        config_hash: Some(revision.into()),
-        terminating: false,
-        ready: true,
-        placed: true,
-        not_running: None,
-    }
-}
-
-fn safe() -> PreRestart {
-    PreRestart { safe: true, ..PreRestart::default() }
-}
-
-/// A broker that runs the wanted revision, `new`.
-fn broker(id: i32) -> Broker {
-    Broker {
-        id,
-        pod_name: format!("demo-main-{id}"),
-        pod: Some(pod(id, "new")),
-        wanted: Some(Wanted { revision: "new".into(), image: "i".into(), config_hash: "new".into() }),
-        controller: false,
-        waits_for: vec![],
-        pre_restart: Some(Ok(safe())),
-        post_restart: Some(Ok(PostRestart { caught_up: true, ..PostRestart::default() })),
-        refused: None,
-        at_risk: None,
-    }
-}
-
-fn outdated_broker(id: i32) -> Broker {
-    Broker { pod: Some(pod(id, "old")), ..broker(id) }
-}
-
-fn input<'a>(brokers: &'a [Broker], config_verdict: &'a ConfigVerdict) -> Input<'a> {
-    Input {
-        now: now(),
-        brokers,
-        restart: None,
-        unavoidable: Unavoidable::Proceed,
-        config_verdict,
-        last: None,
-    }
-}
-
-fn deleted(decision: &Decision) -> &Delete {
-    match decision {
-        Decision::Delete(delete) => delete,
-        other => panic!("not a deletion: {other:?}"),
-    }
-}
-
-fn waited(decision: &Decision) -> &Operation {
-    match decision {
-        Decision::Wait(operation) => operation,
-        other => panic!("not waiting: {other:?}"),
-    }
-}
 
 #[test]
 fn no_operation_if_all_brokers_are_up_to_date() {
@@ -109,7 +37,7 @@ fn an_invalid_or_unchecked_configuration_restarts_no_broker() {
 fn the_brokers_safety_check_is_respected() {
     let partition = PartitionReason { topic: "t".into(), partition: 3, reason: "would go offline".into() };
     let with = |answer| [Broker { pre_restart: answer, ..outdated_broker(0) }];
-    let blocked = PreRestart { safe: false, blocking: vec![partition.clone()], blocking_count: 7, ..safe() };
+    let blocked = SafetyCheck { safe: false, blocking: vec![partition.clone()], blocking_count: 7, ..safe() };
     let brokers = with(Some(Ok(blocked)));
     let decision = decide(&input(&brokers, &ConfigVerdict::Valid));
     assert_eq!(waited(&decision).blocked_by, ["t-3: would go offline", "and 6 more"]);
@@ -118,10 +46,10 @@ fn the_brokers_safety_check_is_respected() {
     assert_eq!(waited(&decide(&input(&brokers, &ConfigVerdict::Valid))).blocked_by, ["no route"]);
     let brokers = with(None);
     assert!(waited(&decide(&input(&brokers, &ConfigVerdict::Valid))).blocked_by[0].contains("broker 0"));
-    let brokers = with(Some(Ok(PreRestart::default())));
+    let brokers = with(Some(Ok(SafetyCheck::default())));
     assert!(!waited(&decide(&input(&brokers, &ConfigVerdict::Valid))).blocked_by.is_empty());
 
-    let unavoidable = PreRestart { unavoidable: vec![partition], unavoidable_count: 1, ..safe() };
+    let unavoidable = SafetyCheck { unavoidable: vec![partition], unavoidable_count: 1, ..safe() };
     let brokers = with(Some(Ok(unavoidable)));
     let decision = decide(&input(&brokers, &ConfigVerdict::Valid));
     assert_eq!(deleted(&decision).unavoidable, ["t-3: would go offline"]);
@@ -285,10 +213,10 @@ fn eviction_is_only_allowed_while_it_is_safe() {
     // Partitions with one replica are unavoidably unavailable. Nodes can be drained all the same.
     let mut alone = [broker(0)];
     let partition = PartitionReason { topic: "t".into(), partition: 0, reason: String::new() };
-    alone[0].pre_restart = Some(Ok(PreRestart { unavoidable: vec![partition.clone()], ..safe() }));
+    alone[0].pre_restart = Some(Ok(SafetyCheck { unavoidable: vec![partition.clone()], ..safe() }));
     assert!(disruptable(&alone, &Decision::Nothing));
     alone[0].pre_restart =
-        Some(Ok(PreRestart { safe: false, blocking: vec![partition], ..PreRestart::default() }));
+        Some(Ok(SafetyCheck { safe: false, blocking: vec![partition], ..SafetyCheck::default() }));
     assert!(!disruptable(&alone, &Decision::Nothing));
     let mut down = [broker(0), broker(1)];
     down[1].pod.as_mut().unwrap().ready = false;
@@ -345,7 +273,7 @@ impl Simulation {
         let mut stopped = None;
         self.last = match decision {
             Decision::Nothing => None,
-            Decision::Wait(operation) => Some(operation),
+            Decision::Wait(operation) | Decision::Act(_, operation) => Some(operation),
             Decision::Delete(delete) => {
                 let broker = self
                     .brokers

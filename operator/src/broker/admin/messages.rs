@@ -1,0 +1,171 @@
+//! The requests and responses of the admin API, as far as the operator needs them. Members that older brokers lack are optional.
+
+use serde::{Deserialize, Serialize};
+
+/// `GET /v1/identity`: ids, version and configuration of a broker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Identity {
+    pub broker_id: i32,
+    pub cluster_id: String,
+    pub disk_uuid: String,
+    #[serde(default)]
+    pub wal_disk_uuid: Option<String>,
+    pub version: String,
+    /// 0 if this version does not report it.
+    #[serde(default)]
+    pub supported_feature_level: u16,
+    /// `io_uring` or `pwrite`.
+    pub wal_engine: String,
+    #[serde(default)]
+    pub wal_engine_reason: String,
+    pub config_hash: String,
+}
+
+/// `GET /v1/cluster`: the cluster, according to the metadata of this broker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Cluster {
+    pub cluster_id: String,
+    pub controller_id: Option<i32>,
+    #[serde(default)]
+    pub feature_level: u16,
+    #[serde(default)]
+    pub metadata_offset: u64,
+    pub brokers: Vec<ClusterBroker>,
+    pub partitions: PartitionCounts,
+    /// Why the broker rejects all produce requests at the moment, if it does.
+    #[serde(default)]
+    pub produce_refused: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterBroker {
+    pub id: i32,
+    pub fenced: bool,
+    #[serde(default)]
+    pub listeners: Vec<String>,
+    #[serde(default)]
+    pub draining: bool,
+    #[serde(default)]
+    pub decommissioning: bool,
+    #[serde(default)]
+    pub voter: bool,
+    pub rack: Option<String>,
+    /// The number of partitions with a replica on it. Older versions report neither this nor `voter`.
+    pub replicas: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PartitionCounts {
+    pub total: i64,
+    pub under_replicated: i64,
+    pub under_min_isr: i64,
+    pub offline: i64,
+    /// Not served, because records are lost.
+    #[serde(default)]
+    pub fenced: i64,
+}
+
+/// `GET /v1/brokers/{id}/pre-restart` and `/disk-loss-safe`: whether it is safe to stop a broker now, or to give up its disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SafetyCheck {
+    pub broker_id: i32,
+    pub safe: bool,
+    /// Partitions that would go offline or below min ISR, but not with another order of restarts. At most 100.
+    #[serde(default)]
+    pub blocking: Vec<PartitionReason>,
+    /// Partitions that go offline whatever the order of restarts, because they have too few replicas. At most 100.
+    #[serde(default)]
+    pub unavoidable: Vec<PartitionReason>,
+    /// Reasons that concern the broker as a whole.
+    #[serde(default)]
+    pub reasons: Vec<String>,
+    #[serde(default)]
+    pub blocking_count: u64,
+    #[serde(default)]
+    pub unavoidable_count: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct PartitionReason {
+    pub topic: String,
+    pub partition: i32,
+    #[serde(default)]
+    pub reason: String,
+}
+
+/// `GET /v1/brokers/{id}/post-restart`: whether a broker that was restarted has caught up.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PostRestart {
+    pub broker_id: i32,
+    pub caught_up: bool,
+    #[serde(default)]
+    pub percent: f64,
+    #[serde(default)]
+    pub waiting_for: Vec<String>,
+}
+
+/// What the brokers do on request to take one of them out of service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Maintenance {
+    Drain,
+    Decommission,
+}
+
+impl Maintenance {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Maintenance::Drain => "drain",
+            Maintenance::Decommission => "decommission",
+        }
+    }
+}
+
+/// `/v1/brokers/{id}/drain` and `/decommission`: what is left to do.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Progress {
+    pub done: bool,
+    pub pending: Vec<PartitionReason>,
+    pub pending_count: u64,
+    pub reasons: Vec<String>,
+    pub bytes_left: u64,
+}
+
+/// `/v1/disruption-lease`. Both members are missing while nobody holds it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct DisruptionLease {
+    pub number: Option<u64>,
+    pub holder: Option<LeaseHolder>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LeaseHolder {
+    #[serde(rename = "clusterUID")]
+    pub cluster_uid: String,
+    pub operation_id: String,
+    /// In seconds.
+    pub ttl: u32,
+}
+
+/// `POST /v1/config/check`: whether a broker of this version would start with a configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct ConfigCheck {
+    pub valid: bool,
+    #[serde(default)]
+    pub errors: Vec<String>,
+}
+
+/// `GET /readyz`: whether a broker is ready and, if not, why.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct Readiness {
+    pub ready: bool,
+    #[serde(default)]
+    pub reasons: Vec<String>,
+}

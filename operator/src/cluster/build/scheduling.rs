@@ -1,0 +1,41 @@
+//! Where the broker pods may run, relative to each other.
+
+use k8s_openapi::api::core::v1::{
+    Affinity, PodAffinityTerm, TopologySpreadConstraint, WeightedPodAffinityTerm,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+use crate::cluster::names::Names;
+use crate::crd::cluster::{AntiAffinity, Pool};
+
+/// The pool's affinity, and a rule against two brokers on one node, whose failure would stop both.
+pub fn affinity(names: &Names, pool: &Pool) -> Affinity {
+    let term = PodAffinityTerm {
+        label_selector: Some(LabelSelector {
+            match_labels: Some(names.selector()),
+            ..LabelSelector::default()
+        }),
+        topology_key: "kubernetes.io/hostname".to_string(),
+        ..PodAffinityTerm::default()
+    };
+    let mut affinity = pool.affinity.clone().unwrap_or_default();
+    let apart = affinity.pod_anti_affinity.get_or_insert_default();
+    if pool.anti_affinity == Some(AntiAffinity::Preferred) {
+        let preferred = apart.preferred_during_scheduling_ignored_during_execution.get_or_insert_default();
+        preferred.push(WeightedPodAffinityTerm { pod_affinity_term: term, weight: 100 });
+    } else {
+        apart.required_during_scheduling_ignored_during_execution.get_or_insert_default().push(term);
+    }
+    affinity
+}
+
+/// To Kubernetes, a constraint without a selector counts no pods, and so has no effect.
+pub fn spread(names: &Names, pool: &Pool) -> Option<Vec<TopologySpreadConstraint>> {
+    let own =
+        || LabelSelector { match_labels: Some(names.pool_selector(&pool.name)), ..LabelSelector::default() };
+    let mut constraints = pool.topology_spread_constraints.clone();
+    for constraint in &mut constraints {
+        constraint.label_selector.get_or_insert_with(own);
+    }
+    Some(constraints).filter(|constraints| !constraints.is_empty())
+}

@@ -1,0 +1,245 @@
+//! Turns the facts into the input of the planner, and asks the brokers what else an operation needs to know.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+
+use super::facts::{Answer, Facts, PodFacts, update_revision};
+use super::members::Members;
+use super::names::{self, DISK_UUID, LOST_WITH, NEEDS_SHARE, Names};
+use super::plan::{Broker, Claim, Lease, LostNode, Spread, Wanted};
+use super::{fetch, live, nodes, storage, template};
+use crate::broker::admin::{Admin, Maintenance};
+use crate::broker::kafka::{Kafka, KafkaError};
+use crate::context::REPORTER;
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::{Pool, Role};
+use crate::metrics::Metrics;
+
+/// The internal topics, and the settings with their replication factors.
+const INTERNAL_TOPICS: [(&str, &str); 2] = [
+    ("__consumer_offsets", "offsets.topic.replication.factor"),
+    ("__transaction_state", "transaction.state.log.replication.factor"),
+];
+
+/// A cluster, as one reconciliation has found it.
+#[derive(Clone, Copy)]
+pub struct Observed<'a> {
+    pub metrics: &'a Arc<Metrics>,
+    pub cluster: &'a ChronikCluster,
+    pub names: &'a Names,
+    pub facts: &'a Facts,
+    pub members: &'a Members,
+}
+
+impl Observed<'_> {
+    /// The admin API of the broker with the newest metadata.
+    pub fn admin(&self) -> Option<Admin> {
+        let (id, _) = self.facts.newest_view()?;
+        let pod = self.facts.pods.get(&self.names.pod(&names::brokers(self.cluster).get(&id)?.name, id))?;
+        fetch::admin(self.metrics, pod, self.facts.token.as_ref()?)
+    }
+
+    pub async fn kafka(&self) -> Result<Kafka, KafkaError> {
+        let address = live::bootstrap_servers(self.cluster, self.names, self.facts);
+        let address = address.ok_or_else(|| KafkaError::Unreachable("no broker is ready".to_string()))?;
+        let id = self.cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
+        Kafka::connect(self.metrics, &address, id).await
+    }
+
+    /// All brokers that run, or of which something is left, in the order of their ids.
+    pub async fn brokers(
+        &self,
+        image: &str,
+        config_hash: &str,
+        refused: &BTreeMap<i32, String>,
+    ) -> Vec<Broker> {
+        let mut all = BTreeMap::new();
+        // A stopped broker without claims only has to hand over its replicas and be unregistered.
+        for member in self.facts.view().iter().flat_map(|view| &view.brokers).filter(|member| member.fenced) {
+            let (id, member) = (member.id, Some(member.clone()));
+            all.insert(id, Broker { id, member, leaving: true, retired: true, ..Broker::default() });
+        }
+        for (id, pool) in names::brokers(self.cluster) {
+            let wanted = self.revision(pool, id).map(|revision| Wanted {
+                revision,
+                image: image.to_string(),
+                config_hash: config_hash.to_string(),
+            });
+            all.insert(id, Broker { wanted, refused: refused.get(&id).cloned(), ..self.broker(pool, id) });
+        }
+        for (id, pool) in &self.members.retired {
+            all.insert(*id, Broker { leaving: true, retired: true, ..self.broker(pool, *id) });
+        }
+        if let Some(admin) = self.admin() {
+            join_all(all.values_mut().map(|broker| ask_about(&admin, broker))).await;
+        }
+        all.into_values().collect()
+    }
+
+    /// The revision that the pod of a broker should have.
+    fn revision(&self, pool: &Pool, id: i32) -> Option<String> {
+        let set = self.facts.stateful_sets.get(&self.names.stateful_set(&pool.name))?;
+        match self.facts.pods.get(&self.names.pod(&pool.name, id)) {
+            Some(pod) if template::is_kept(self.cluster, set, pod) => PodFacts::of(pod).revision,
+            _ => update_revision(set).map(str::to_string),
+        }
+    }
+
+    fn broker(&self, pool: &Pool, id: i32) -> Broker {
+        let Observed { names, facts, .. } = *self;
+        let pod_name = names.pod(&pool.name, id);
+        let answers = facts.answers.get(&id).cloned().unwrap_or_default();
+        let data = facts.claims.get(&names.data_claim(&pool.name, id));
+        let is_marked =
+            |annotation: &str| data.is_some_and(|claim| claim.annotations().contains_key(annotation));
+        let lost = nodes::lost(names, facts, pool, id).map(|name| LostNode {
+            name,
+            since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
+            no_room: nodes::no_room(names, facts, pool, id),
+        });
+        Broker {
+            id,
+            pod: facts.pods.get(&pod_name).map(PodFacts::of),
+            pod_name,
+            controller: facts.view().is_some_and(|view| view.controller_id == Some(id)),
+            waits_for: answers.readiness.map(|readiness| readiness.reasons).unwrap_or_default(),
+            pre_restart: answers.pre_restart,
+            post_restart: answers.post_restart,
+            at_risk: storage::at_risk(names, facts, pool, id),
+            member: facts.member(id).cloned(),
+            joining: !is_marked(DISK_UUID) && facts.member(id).is_none(),
+            has_disk: is_marked(DISK_UUID),
+            needs_share: is_marked(NEEDS_SHARE),
+            leaving: !self.members.wanted.contains(&id),
+            may_vote: pool.has_role(Role::Controller),
+            holds_partitions: pool.has_role(Role::Broker),
+            claims: names
+                .claims(pool, id)
+                .iter()
+                .filter_map(|name| facts.claims.get(name))
+                .map(claim)
+                .collect(),
+            lost,
+            ..Broker::default()
+        }
+    }
+
+    pub async fn lease(&self) -> Lease {
+        let (Some(view), Some(admin)) = (self.facts.view(), self.admin()) else {
+            let is_serving = self.facts.answers.values().any(|answers| answers.identity.is_some());
+            return if is_serving {
+                Lease::Unknown("no broker describes the cluster".to_string())
+            } else {
+                Lease::NotNeeded
+            };
+        };
+        let is_alone = matches!(&view.brokers[..], [only] if !only.draining);
+        if is_alone || view.feature_level < MAINTENANCE_LEVEL {
+            return Lease::NotNeeded;
+        }
+        match admin.lease().await.map(|lease| lease.number.zip(lease.holder)) {
+            Ok(None) => Lease::Free,
+            Ok(Some((number, holder)))
+                if holder.operation_id == REPORTER
+                    && Some(&holder.cluster_uid) == self.cluster.metadata.uid.as_ref() =>
+            {
+                Lease::Ours(number)
+            }
+            Ok(Some((_, holder))) => Lease::Taken(holder.operation_id),
+            Err(e) => Lease::Unknown(e.to_string()),
+        }
+    }
+
+    /// Only asked before a decommission.
+    pub async fn widest_topic(&self, brokers: &[Broker]) -> Answer<Option<(String, usize)>> {
+        brokers.iter().find(|b| b.leaving && b.member.is_some() && !b.is_decommissioning())?;
+        Some(async { self.kafka().await?.widest_topic().await }.await.map_err(|e| e.to_string()))
+    }
+
+    /// Only asked if new brokers can get their share now.
+    pub async fn spread(&self, brokers: &[Broker]) -> Answer<Spread> {
+        let are_in_service = brokers.iter().all(|b| b.is_ready() && b.member.is_some() && !b.leaving);
+        brokers.iter().find(|b| b.needs_share && are_in_service)?;
+        let factor = |setting: &str| self.cluster.spec.config.get(setting)?.trim().parse::<usize>().ok();
+        let factors = INTERNAL_TOPICS.map(|(topic, setting)| (topic, factor(setting).unwrap_or(3)));
+        let read = async {
+            let mut kafka = self.kafka().await?;
+            let moves = kafka.plan_spread(&factors).await?;
+            let (moving, bytes_left) = kafka.moving().await?;
+            Ok(Spread { moves, moving: moving as u64, bytes_left })
+        };
+        Some(read.await.map_err(|e: KafkaError| e.to_string()))
+    }
+}
+
+async fn ask_about(admin: &Admin, broker: &mut Broker) {
+    let decommission = broker.is_decommissioning().then_some(Maintenance::Decommission);
+    if let Some(what) = decommission.or(broker.is_draining().then_some(Maintenance::Drain)) {
+        broker.progress = Some(admin.progress(broker.id, what).await.map_err(|e| e.to_string()));
+    }
+    if broker.lost.is_some() {
+        broker.disk_loss = Some(admin.disk_loss_safe(broker.id).await.map_err(|e| e.to_string()));
+    }
+}
+
+fn claim(claim: &PersistentVolumeClaim) -> Claim {
+    let uid = claim.uid().unwrap_or_default();
+    // A copy of a claim, such as one from a backup, has its annotations but not its UID.
+    let lost_with = claim.annotations().get(LOST_WITH).filter(|uids| uids.contains(&uid));
+    Claim {
+        name: claim.name_any(),
+        uid,
+        deleting: claim.metadata.deletion_timestamp.is_some(),
+        lost_with: lost_with.iter().flat_map(|uids| uids.split(',')).map(str::to_string).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::cluster::build::tests::small;
+    use crate::cluster::members;
+    use crate::cluster::names::RETIRED;
+
+    #[tokio::test]
+    async fn brokers_are_found_in_the_spec_the_claims_and_the_metadata() {
+        let (mut cluster, mut facts) = (small(), Facts::default());
+        cluster.status.get_or_insert_default().cluster_id = Some("id".into());
+        for (id, annotations) in [(1, json!({DISK_UUID: "d"})), (2, json!({DISK_UUID: "e", RETIRED: "true"}))]
+        {
+            let claim = from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
+            facts.claims.insert(format!("data-demo-main-{id}"), claim);
+        }
+        facts.answers.entry(1).or_default().cluster.get_or_insert_default().brokers =
+            from_value(json!([{"id": 7, "fenced": true}, {"id": 8, "fenced": false}])).unwrap();
+        let names = Names::of(&cluster, "cluster.local");
+        let members = members::resolve(&mut cluster, &names, &facts);
+        let observed = Observed {
+            metrics: &Arc::default(),
+            cluster: &cluster,
+            names: &names,
+            facts: &facts,
+            members: &members,
+        };
+        let brokers = observed.brokers("i", "c", &[(0, "a quota".into())].into()).await;
+        let found: Vec<_> = brokers.iter().map(|b| (b.id, b.joining, b.leaving, b.retired)).collect();
+        assert_eq!(
+            found,
+            [
+                (0, true, false, false),
+                (1, false, true, false),
+                (2, false, true, true),
+                (7, false, true, true)
+            ]
+        );
+        assert_eq!((&*brokers[0].pod_name, brokers[0].refused.as_deref()), ("demo-main-0", Some("a quota")));
+    }
+}

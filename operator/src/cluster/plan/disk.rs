@@ -1,0 +1,90 @@
+//! Gives a broker new volumes if the node of its old ones is lost. This is the only step that deletes records, so whatever is
+//! unknown is a reason to wait.
+
+use k8s_openapi::jiff::SignedDuration;
+
+use super::waiting::{objections, unsettled};
+use super::{Action, Broker, Claim, Decision, Input, LostNode};
+
+pub const KIND: &str = "ReplaceDisk";
+
+pub fn decide(input: &Input<'_>) -> Decision {
+    // A broker that leaves needs no new disk.
+    let staying = input.brokers.iter().filter(|b| !b.leaving);
+    let decisions = staying.filter_map(|broker| {
+        if let Some(claims) = interrupted(broker) {
+            return Some(replace(input, broker, claims));
+        }
+        let lost =
+            broker.lost.as_ref().filter(|_| broker.pod.as_ref().is_none_or(|pod| pod.node.is_none()))?;
+        let claims: Vec<Claim> = broker.claims.iter().filter(|claim| !claim.deleting).cloned().collect();
+        (!claims.is_empty()).then(|| match check(input, broker, lost) {
+            Ok(()) => replace(input, broker, claims),
+            Err((step, why)) => input.wait(KIND, broker.id, step, why),
+        })
+    });
+    decisions.min_by_key(|decision| !decision.is_step()).unwrap_or(Decision::Nothing)
+}
+
+/// The claims that are left because the operator stopped between two deletions. No broker can start with them.
+fn interrupted(broker: &Broker) -> Option<Vec<Claim>> {
+    let existing = || broker.claims.iter().filter(|claim| !claim.deleting);
+    let left = existing()
+        .filter(|claim| claim.lost_with.iter().any(|uid| existing().all(|other| other.uid != *uid)));
+    let is_down = broker.pod.as_ref().is_none_or(|pod| pod.not_running.is_some());
+    Some(Vec::from_iter(left.cloned())).filter(|left| !left.is_empty() && is_down)
+}
+
+fn replace(input: &Input<'_>, broker: &Broker, claims: Vec<Claim>) -> Decision {
+    let pod = broker.pod.as_ref().map(|pod| (pod.name.clone(), pod.uid.clone()));
+    input.act(KIND, broker.id, "Starting", Action::ReplaceDisk { claims, pod })
+}
+
+/// Checks that the disk can be given up now. The error is the step, and what it waits for.
+fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'static str, Vec<String>)> {
+    let wait =
+        |step: &'static str, why: &str| Err((step, vec![format!("node {} is lost; {why}", lost.name)]));
+    let policy = input.on_node_lost;
+    if !policy.replace {
+        return wait("Blocked", "bring it back, or set onNodeLost.replace to true");
+    }
+    let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
+    if is_alone && !policy.allow_unreplicated_loss {
+        return wait(
+            "Blocked",
+            "no other broker has its records: bring it back, or give them up with onNodeLost.allowUnreplicatedLoss",
+        );
+    }
+    match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
+        Ok(due) if due <= input.now => (),
+        Ok(due) => return wait("Pending", &format!("it has until {due:.0} to come back (onNodeLost.after)")),
+        Err(e) => return wait("Blocked", &format!("onNodeLost.after is invalid: {e}")),
+    }
+    if let Some(why) = lost.no_room.as_ref().or(broker.refused.as_ref()) {
+        return wait("Blocked", why);
+    }
+    let is_busy = |other: &&Broker| {
+        let is_ours = input.last.is_some_and(|last| last.broker_id == other.id && last.has_begun());
+        other.lost.is_none() && !other.joining && !other.leaving && (is_ours || !other.has_disk)
+    };
+    if let Some(other) = input.brokers.iter().filter(is_busy).find_map(|other| unsettled(input, other)) {
+        return Err(("Pending", other.waits_for));
+    }
+    if is_alone || (broker.joining && input.feature_level.is_some()) {
+        return Ok(());
+    }
+    match &broker.disk_loss {
+        Some(Ok(answer)) => match objections(answer) {
+            None => Ok(()),
+            Some(reasons) => wait(
+                "Blocked",
+                &format!(
+                    "its disk is needed ({}): bring it back, start the other brokers, or delete topics that have no other replica",
+                    reasons.join("; ")
+                ),
+            ),
+        },
+        Some(Err(why)) => wait("Pending", why),
+        None => wait("Pending", "no broker can check whether others have its records"),
+    }
+}

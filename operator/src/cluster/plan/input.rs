@@ -1,0 +1,147 @@
+//! What the planner decides on.
+
+use chronik_client::Move;
+use k8s_openapi::jiff::Timestamp;
+
+use crate::broker::admin::{ClusterBroker, PostRestart, Progress, SafetyCheck};
+use crate::cluster::facts::{Answer, PodFacts};
+use crate::crd::cluster::{OnNodeLost, Operation, Restart, Unavoidable, Window};
+
+/// The state of one broker.
+#[derive(Clone, Debug, Default)]
+pub struct Broker {
+    pub id: i32,
+    pub pod_name: String,
+    pub pod: Option<PodFacts>,
+    /// What its pod should run. `None` if this is not known yet.
+    pub wanted: Option<Wanted>,
+    /// Whether it is the active controller.
+    pub controller: bool,
+    /// Why it is not ready, as it reports itself.
+    pub waits_for: Vec<String>,
+    pub pre_restart: Answer<SafetyCheck>,
+    pub post_restart: Answer<PostRestart>,
+    /// Why Kubernetes would not create a new pod for it. Then its pod is kept, whatever asks for a new one.
+    pub refused: Option<String>,
+    /// Why its records would be lost with its pod. Then its pod is kept, unless the restart is forced.
+    pub at_risk: Option<String>,
+    /// Its registration in the cluster.
+    pub member: Option<ClusterBroker>,
+    /// The progress of its decommission or drain.
+    pub progress: Answer<Progress>,
+    /// It has never been part of the cluster.
+    pub joining: bool,
+    /// It has joined, and has not got its share of the partitions yet.
+    pub needs_share: bool,
+    /// The spec does not have it any more.
+    pub leaving: bool,
+    /// Its StatefulSet does not have it any more. That cannot be taken back.
+    pub retired: bool,
+    /// Its roles.
+    pub may_vote: bool,
+    pub holds_partitions: bool,
+    /// The data volume first.
+    pub claims: Vec<Claim>,
+    /// Whether a broker has started on the data volume.
+    pub has_disk: bool,
+    pub lost: Option<LostNode>,
+    pub disk_loss: Answer<SafetyCheck>,
+}
+
+impl Broker {
+    pub fn is_ready(&self) -> bool {
+        self.pod.as_ref().is_some_and(|pod| pod.ready && !pod.terminating)
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.draining)
+    }
+
+    pub fn is_decommissioning(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.decommissioning)
+    }
+
+    pub fn is_voter(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.voter)
+    }
+}
+
+/// A PersistentVolumeClaim.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Claim {
+    pub name: String,
+    pub uid: String,
+    pub deleting: bool,
+    /// The UIDs of the claims that the operator was about to delete together with this one.
+    pub lost_with: Vec<String>,
+}
+
+/// The lost node that a volume of a broker was on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostNode {
+    pub name: String,
+    pub since: Timestamp,
+    /// Why no other node can take the broker.
+    pub no_room: Option<String>,
+}
+
+/// The disruption lease of the metadata quorum.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Lease {
+    /// The cluster has one broker, or its feature level has no lease.
+    #[default]
+    NotNeeded,
+    Free,
+    /// With its number.
+    Ours(u64),
+    /// With the id of the operation that holds it.
+    Taken(String),
+    Unknown(String),
+}
+
+/// How far the partitions are from being evenly spread.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Spread {
+    /// The moves that have not begun.
+    pub moves: Vec<Move>,
+    /// The number of partitions that are moving, and the bytes that they have left.
+    pub moving: u64,
+    pub bytes_left: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    pub revision: String,
+    pub image: String,
+    pub config_hash: String,
+}
+
+/// Whether a broker with the wanted image accepts the new configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ConfigVerdict {
+    /// All brokers run with this configuration, or there is no broker with this image to ask.
+    #[default]
+    NotNeeded,
+    Valid,
+    Invalid(Vec<String>),
+    /// The broker did not respond.
+    Unknown(String),
+}
+
+pub struct Input<'a> {
+    pub now: Timestamp,
+    pub brokers: &'a [Broker],
+    pub restart: Option<&'a Restart>,
+    pub unavoidable: Unavoidable,
+    pub config_verdict: &'a ConfigVerdict,
+    /// The operation that was in progress at the last reconciliation.
+    pub last: Option<&'a Operation>,
+    pub windows: &'a [Window],
+    pub on_node_lost: &'a OnNodeLost,
+    pub lease: Lease,
+    /// `None` if no broker responds: then it is not known either which brokers are registered.
+    pub feature_level: Option<u16>,
+    /// The topic with the highest replication factor.
+    pub widest_topic: Answer<Option<(String, usize)>>,
+    pub spread: Answer<Spread>,
+}

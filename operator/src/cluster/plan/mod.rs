@@ -1,0 +1,202 @@
+//! The planner: a pure function from the facts to the next step, or the reason to wait.
+//!
+//! Each kind of operation has a file, which checks for itself that no other one is in its way. How far an operation has come is
+//! read from the brokers' metadata and the annotations of the claims, so the operator may be killed after any step.
+
+mod disk;
+mod input;
+mod roll;
+mod scale;
+mod voters;
+mod waiting;
+mod window;
+
+#[cfg(test)]
+mod tests;
+
+use chronik_client::Move;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use crate::broker::admin::Maintenance;
+use crate::crd::cluster::Operation;
+
+pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Spread, Wanted};
+pub use roll::{Cause, Delete};
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Decision {
+    /// No operation is in progress.
+    Nothing,
+    Wait(Operation),
+    /// Delete a pod, so that it is recreated.
+    Delete(Delete),
+    /// Any other step, for the broker of the operation.
+    Act(Action, Operation),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    AcquireLease,
+    Begin(Maintenance),
+    Undo(Maintenance),
+    /// Mark its data claim, which takes it out of the StatefulSet.
+    Retire(Claim),
+    Unregister,
+    /// Delete the claims of a broker that has left.
+    DeleteClaims(Vec<Claim>),
+    /// Delete claims of a lost node, and the pod that waits for them, given by name and UID.
+    ReplaceDisk {
+        claims: Vec<Claim>,
+        pod: Option<(String, String)>,
+    },
+    RaiseFeatureLevel(u16),
+    Rebalance(Vec<Move>),
+    /// Record on these data claims that their brokers have their share.
+    FinishJoining(Vec<Claim>),
+    SetVoter(bool),
+}
+
+impl Action {
+    /// Reason and note of its Event.
+    pub fn describe(&self, id: i32) -> (&'static str, String) {
+        let names = |claims: &[Claim]| claims.iter().map(|claim| &*claim.name).collect::<Vec<_>>().join(", ");
+        match self {
+            Action::AcquireLease => ("LeaseAcquired", "taking the disruption lease".to_string()),
+            Action::Begin(Maintenance::Drain) => {
+                ("Draining", format!("moving leaders away from broker {id}"))
+            }
+            Action::Undo(Maintenance::Drain) => ("DrainEnded", format!("ending the drain of broker {id}")),
+            Action::Begin(Maintenance::Decommission) => {
+                ("Decommissioning", format!("moving replicas away from broker {id}"))
+            }
+            Action::Undo(Maintenance::Decommission) => {
+                ("DecommissionCancelled", format!("keeping broker {id}, which is in the spec"))
+            }
+            Action::Retire(_) => ("Retired", format!("stopping broker {id}, which has no replicas")),
+            Action::Unregister => ("Unregistered", format!("removing broker {id} from the cluster")),
+            Action::DeleteClaims(claims) => {
+                ("ClaimsDeleted", format!("deleting {}: broker {id} has left", names(claims)))
+            }
+            Action::ReplaceDisk { claims, .. } => {
+                ("DiskLost", format!("deleting {}: the node of broker {id} is lost", names(claims)))
+            }
+            Action::RaiseFeatureLevel(level) => (
+                "FeatureLevelRaised",
+                format!("raising the feature level to {level}, which moving replicas needs"),
+            ),
+            Action::Rebalance(moves) => {
+                ("Rebalancing", format!("moving replicas or leaders of {} partitions", moves.len()))
+            }
+            Action::FinishJoining(_) => {
+                ("Balanced", "the partitions are spread over all brokers".to_string())
+            }
+            Action::SetVoter(true) => ("VoterAdded", format!("making broker {id} a voter")),
+            Action::SetVoter(false) => {
+                ("VoterRemoved", format!("taking the vote of broker {id}, which lacks the role controller"))
+            }
+        }
+    }
+}
+
+impl Decision {
+    pub fn operation(&self) -> Option<&Operation> {
+        match self {
+            Decision::Nothing => None,
+            Decision::Wait(operation) | Decision::Act(_, operation) => Some(operation),
+            Decision::Delete(delete) => Some(&delete.operation),
+        }
+    }
+
+    /// Whether it changes something.
+    pub fn is_step(&self) -> bool {
+        matches!(self, Decision::Delete(_) | Decision::Act(..))
+    }
+
+    /// Repairs and forced restarts must work without a quorum, so they need no lease.
+    pub fn needs_lease(&self) -> bool {
+        match self {
+            Decision::Nothing | Decision::Wait(_) => false,
+            Decision::Delete(delete) => !delete.forced && delete.cause != Cause::Broken,
+            Decision::Act(action, _) => !matches!(action, Action::AcquireLease | Action::FinishJoining(_)),
+        }
+    }
+
+    /// An operation that cannot begin leaves the lease to people, who may need it to remove the cause.
+    pub fn keeps_lease(&self) -> bool {
+        self.operation().is_some_and(Operation::has_begun)
+    }
+}
+
+pub fn decide(input: &Input<'_>) -> Decision {
+    let roll = roll::decide(input);
+    if roll.is_step() && !roll.needs_lease() {
+        return roll;
+    }
+    let candidates = [
+        roll::undrain(input, &roll),
+        disk::decide(input),
+        scale::feature_level(input),
+        scale::down(input),
+        roll,
+        voters::decide(input),
+        scale::up(input),
+    ];
+    // An operation that waits must not hold up another one, which may be what it is waiting for.
+    let rank = |decision: &Decision| match decision {
+        Decision::Delete(_) | Decision::Act(..) => 0,
+        Decision::Wait(operation) if operation.kind == disk::KIND => 1,
+        Decision::Wait(operation) if operation.has_begun() && operation.kind != scale::UP => 2,
+        Decision::Wait(operation) if !operation.is_scheduled() => 3,
+        Decision::Wait(_) => 4,
+        Decision::Nothing => 5,
+    };
+    with_lease(input, candidates.into_iter().min_by_key(rank).unwrap_or(Decision::Nothing))
+}
+
+/// Taking the lease is a step of its own, so that the next one is decided on facts that were read under it.
+fn with_lease(input: &Input<'_>, decision: Decision) -> Decision {
+    let Some(next) = decision.operation().filter(|_| decision.needs_lease()) else { return decision };
+    let why = match &input.lease {
+        Lease::NotNeeded | Lease::Ours(_) => return decision,
+        Lease::Free => return input.act(&next.kind, next.broker_id, "Lease", Action::AcquireLease),
+        Lease::Taken(holder) => format!("the operation {holder:?} holds the disruption lease"),
+        Lease::Unknown(why) => format!("cannot read the disruption lease: {why}"),
+    };
+    input.wait(&next.kind, next.broker_id, "Lease", vec![why])
+}
+
+impl Input<'_> {
+    /// The state of an operation. Its start time is that of the reconciliation that first reported it.
+    fn operation(&self, kind: &str, broker: i32, step: &str, blocked_by: Vec<String>) -> Operation {
+        let same = self.last.filter(|last| last.broker_id == broker && last.kind == kind);
+        Operation {
+            kind: kind.to_string(),
+            broker_id: broker,
+            step: step.to_string(),
+            started_at: same.and_then(|last| last.started_at.clone()).or(Some(Time(self.now))),
+            blocked_by,
+        }
+    }
+
+    fn wait(&self, kind: &str, broker: i32, step: &str, blocked_by: Vec<String>) -> Decision {
+        Decision::Wait(self.operation(kind, broker, step, blocked_by))
+    }
+
+    fn act(&self, kind: &str, broker: i32, step: &str, action: Action) -> Decision {
+        let (_, what) = action.describe(broker);
+        Decision::Act(action, self.operation(kind, broker, step, vec![what]))
+    }
+}
+
+/// Whether one broker may be evicted: all are ready, each would get a new pod with its records, none reports that its
+/// restart is unsafe, and no operation is in progress or about to begin.
+pub fn disruptable(brokers: &[Broker], decision: &Decision) -> bool {
+    let is_safe = |broker: &Broker| {
+        broker.is_ready()
+            && broker.refused.is_none()
+            && broker.at_risk.is_none()
+            && matches!(&broker.pre_restart, Some(Ok(answer)) if waiting::objections(answer).is_none())
+    };
+    decision.operation().is_none_or(|operation| operation.is_scheduled() || operation.is_blocked())
+        && brokers.iter().all(is_safe)
+}

@@ -1,0 +1,268 @@
+//! Decides which broker's pod to delete next so that it is recreated, or what to wait for. A pure function of the
+//! facts.
+//!
+//! - One pod at a time, and none while another one is terminating.
+//! - An outdated pod whose broker is not running is deleted at once, whatever the state of the others: nothing becomes
+//!   unavailable. So a corrected spec always repairs a bad one, even if every broker is down.
+//! - Any other pod has to wait until all other brokers are ready and have caught up, the new configuration is known to
+//!   be valid, and the brokers report that the restart takes no partition offline unnecessarily. Then its broker is drained.
+//! - Volumes are never deleted.
+
+use k8s_openapi::jiff::Timestamp;
+
+use super::waiting::{list_partitions, objections, pending, unsettled};
+use super::{Action, Broker, ConfigVerdict, Decision, Input, Lease, Wanted, window};
+use crate::broker::admin::Maintenance;
+use crate::cluster::facts::PodFacts;
+use crate::crd::cluster::{Operation, Unavoidable};
+
+/// Why a pod is deleted. Also the label `reason` of the metric `pods_deleted_total`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    Config,
+    Image,
+    Requested,
+    Broken,
+}
+
+impl Cause {
+    pub const ALL: [Cause; 4] = [Cause::Config, Cause::Image, Cause::Requested, Cause::Broken];
+
+    pub fn label(self) -> &'static str {
+        match self {
+            Cause::Config => "config",
+            Cause::Image => "image",
+            Cause::Requested => "requested",
+            Cause::Broken => "broken",
+        }
+    }
+
+    /// The type of the operation in the status.
+    fn operation_type(self) -> &'static str {
+        match self {
+            Cause::Config | Cause::Image => "Roll",
+            Cause::Requested => "Restart",
+            Cause::Broken => "Recreate",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Delete {
+    pub pod: String,
+    /// Precondition of the deletion, so that a new pod with the same name is not deleted.
+    pub uid: String,
+    pub cause: Cause,
+    /// The reason, for users.
+    pub why: String,
+    /// Partitions that are unavailable during the restart, whatever the order of restarts.
+    pub unavoidable: Vec<String>,
+    /// Whether `restart.force` overrides the brokers' safety check.
+    pub forced: bool,
+    /// The state of the operation after the deletion.
+    pub operation: Operation,
+}
+
+pub fn decide(input: &Input<'_>) -> Decision {
+    let stopping = input.brokers.iter().find(|b| b.pod.as_ref().is_some_and(|pod| pod.terminating));
+    let candidates: Vec<Candidate<'_>> =
+        input.brokers.iter().filter_map(|broker| candidate(input, broker)).collect();
+    if stopping.is_none()
+        && let Some(broken) = candidates.iter().find(|candidate| candidate.broken)
+    {
+        return broken.replace(input, false, &[]);
+    }
+    let others = || input.brokers.iter().filter(|b| candidates.iter().all(|c| c.broker.id != b.id));
+    let restarted = input.last.filter(|last| last.has_begun() && !last.is_scaling()).and_then(|last| {
+        let broker = unsettled(input, others().find(|b| b.id == last.broker_id && !b.retired)?)?;
+        Some(input.wait(&last.kind, broker.id, broker.step, broker.waits_for))
+    });
+    let next = candidates.iter().min_by_key(|c| {
+        let is_due = c.next_window(input).is_none();
+        (!c.forced(input), c.pod.ready, !c.broker.is_draining(), !is_due, c.broker.controller, c.broker.id)
+    });
+    let Some(next) = next else { return restarted.unwrap_or(Decision::Nothing) };
+    // A forced restart of several brokers still takes them one by one.
+    let is_restarting = |b: &Broker| is_selected(input, b.id) && !b.joining && unsettled(input, b).is_some();
+    if stopping.is_none() && next.forced(input) && !(next.pod.ready && others().any(is_restarting)) {
+        return next.replace(input, true, &[]);
+    }
+    if let Some(restarted) = restarted {
+        return restarted;
+    }
+    let (kind, id) = (next.cause.operation_type(), next.broker.id);
+    if let Some(begin) = next.next_window(input) {
+        return input.wait(kind, id, "Scheduled", vec![format!("the maintenance window at {begin}")]);
+    }
+    // A new broker may be waiting for this very restart.
+    if let Some(broker) = others().filter(|b| !b.joining).find_map(|b| unsettled(input, b)) {
+        return input.wait(kind, id, "PreRestart", broker.waits_for);
+    }
+    if let Some(leaving) = input.brokers.iter().find(|b| b.is_decommissioning() && next.pod.ready) {
+        return input.wait(kind, id, "PreRestart", vec![format!("broker {} is being removed", leaving.id)]);
+    }
+    next.restart(input)
+}
+
+/// Takes back the drain of a running broker, unless the decision about restarts needs it.
+pub fn undrain(input: &Input<'_>, roll: &Decision) -> Decision {
+    let needed = roll.operation().filter(|operation| matches!(&*operation.step, "Draining" | "Stopping"));
+    let is_needed = |b: &Broker| needed.is_some_and(|operation| operation.broker_id == b.id);
+    let Some(broker) = input.brokers.iter().find(|b| b.is_draining() && b.is_ready() && !is_needed(b)) else {
+        return Decision::Nothing;
+    };
+    let last = input.last.filter(|last| last.broker_id == broker.id && !last.is_scaling());
+    input.act(
+        last.map_or("Roll", |last| &last.kind),
+        broker.id,
+        "CatchingUp",
+        Action::Undo(Maintenance::Drain),
+    )
+}
+
+/// A broker whose pod has to be replaced.
+struct Candidate<'a> {
+    broker: &'a Broker,
+    pod: &'a PodFacts,
+    cause: Cause,
+    why: String,
+    /// Whether the broker is not running, so that nothing becomes unavailable.
+    broken: bool,
+}
+
+fn candidate<'a>(input: &Input<'_>, broker: &'a Broker) -> Option<Candidate<'a>> {
+    let pod = broker.pod.as_ref().filter(|pod| !pod.terminating)?;
+    let outdated = broker.wanted.as_ref().and_then(|wanted| outdated(pod, wanted));
+    let requested = requested(input, broker.id, pod);
+    let (cause, why) = match (outdated, requested) {
+        (Some(found), _) => found,
+        (None, Some(why)) => (Cause::Requested, why),
+        (None, None) => return None,
+    };
+    let not_running = match &pod.not_running {
+        Some(not_running) => Some(not_running.message().to_string()),
+        None if !pod.placed && !pod.ready => Some("it has no advertised address".to_string()),
+        None if broker.joining && !pod.ready => Some("it has not joined the cluster".to_string()),
+        None => None,
+    };
+    Some(match not_running {
+        Some(message) => {
+            Candidate { broker, pod, cause: Cause::Broken, why: format!("{why}; {message}"), broken: true }
+        }
+        None => Candidate { broker, pod, cause, why, broken: false },
+    })
+}
+
+fn outdated(pod: &PodFacts, wanted: &Wanted) -> Option<(Cause, String)> {
+    if pod.revision.as_ref() == Some(&wanted.revision) {
+        return None;
+    }
+    Some(if pod.image.as_ref() != Some(&wanted.image) {
+        let from = pod.image.as_deref().unwrap_or("none");
+        (Cause::Image, format!("the image changes from {from} to {}", wanted.image))
+    } else if pod.config_hash.as_ref() != Some(&wanted.config_hash) {
+        (Cause::Config, "the configuration changed".to_string())
+    } else {
+        (Cause::Config, "the pod template changed".to_string())
+    })
+}
+
+/// Whether the pod is older than the restart request. A request for a future time is ignored until then: every new pod
+/// would be older than it.
+fn requested(input: &Input<'_>, broker: i32, pod: &PodFacts) -> Option<String> {
+    let restart = input.restart?;
+    let (created, at) = (pod.created?.as_second(), restart.requested_at.0.as_second());
+    let due = is_selected(input, broker) && created < at && at <= input.now.as_second();
+    due.then(|| format!("a restart was requested at {}", restart.requested_at.0))
+}
+
+fn is_selected(input: &Input<'_>, broker: i32) -> bool {
+    input.restart.is_some_and(|restart| restart.broker_ids.is_empty() || restart.broker_ids.contains(&broker))
+}
+
+impl Candidate<'_> {
+    /// The beginning of the maintenance window that it has to wait for.
+    fn next_window(&self, input: &Input<'_>) -> Option<Timestamp> {
+        let can_wait = self.pod.ready
+            && !self.broker.is_draining()
+            && requested(input, self.broker.id, self.pod).is_none();
+        window::next_begin(input.windows, input.now).filter(|_| can_wait)
+    }
+
+    /// Drains the broker, and then deletes its pod.
+    fn restart(&self, input: &Input<'_>) -> Decision {
+        let (kind, id) = (self.cause.operation_type(), self.broker.id);
+        let step = if self.broker.is_draining() { "Draining" } else { "PreRestart" };
+        let replace = match self.check_restart(input) {
+            Ok(unavoidable) => self.replace(input, false, &unavoidable),
+            Err(blocked_by) => return input.wait(kind, id, step, blocked_by),
+        };
+        if input.lease == Lease::NotNeeded || !self.pod.ready || matches!(replace, Decision::Wait(_)) {
+            return replace;
+        }
+        if !self.broker.is_draining() {
+            return input.act(kind, id, "Draining", Action::Begin(Maintenance::Drain));
+        }
+        pending(self.broker).map_or(replace, |waits_for| input.wait(kind, id, step, waits_for))
+    }
+
+    /// `force` only applies to the requested restart, not to one because of other changes.
+    fn forced(&self, input: &Input<'_>) -> bool {
+        let forced = input.restart.is_some_and(|restart| restart.force);
+        forced && requested(input, self.broker.id, self.pod).is_some()
+    }
+
+    /// Checks whether this broker can be restarted now. `Ok`: the partitions that unavoidably go offline. `Err`: what
+    /// it has to wait for.
+    fn check_restart(&self, input: &Input<'_>) -> Result<Vec<String>, Vec<String>> {
+        let wanted = self.broker.wanted.as_ref();
+        let config_changes = wanted.is_some_and(|wanted| {
+            self.pod.image.as_ref() == Some(&wanted.image)
+                && self.pod.config_hash.as_ref() != Some(&wanted.config_hash)
+        });
+        match input.config_verdict {
+            ConfigVerdict::Invalid(errors) if config_changes => return Err(errors.clone()),
+            ConfigVerdict::Unknown(why) if config_changes => {
+                return Err(vec![format!("the new configuration could not be checked: {why}")]);
+            }
+            _ => (),
+        }
+        let answer = match &self.broker.pre_restart {
+            Some(Ok(answer)) => answer,
+            Some(Err(why)) => return Err(vec![why.clone()]),
+            None => {
+                let why = format!("no broker can check whether it is safe to stop broker {}", self.broker.id);
+                return Err(std::iter::once(why).chain(self.broker.waits_for.clone()).collect());
+            }
+        };
+        if let Some(reasons) = objections(answer) {
+            return Err(reasons);
+        }
+        let unavoidable = list_partitions(&answer.unavoidable, answer.unavoidable_count);
+        if !unavoidable.is_empty() && input.unavoidable == Unavoidable::Wait {
+            let why = "rollout.unavoidable is Wait, and a restart makes partitions unavailable: request it with \
+                       restart.force";
+            return Err(std::iter::once(why.to_string()).chain(unavoidable).collect());
+        }
+        Ok(unavoidable)
+    }
+
+    /// Deletes the pod, unless there would be no new one or no records for it.
+    fn replace(&self, input: &Input<'_>, forced: bool, unavoidable: &[String]) -> Decision {
+        let (kind, id) = (self.cause.operation_type(), self.broker.id);
+        let at_risk = self.broker.at_risk.as_ref().filter(|_| !forced);
+        if let Some(why) = self.broker.refused.as_ref().or(at_risk) {
+            return input.wait(kind, id, "PreRestart", vec![why.clone()]);
+        }
+        let stopping = vec![format!("pod {} is terminating", self.pod.name)];
+        Decision::Delete(Delete {
+            pod: self.pod.name.clone(),
+            uid: self.pod.uid.clone(),
+            cause: self.cause,
+            why: self.why.clone(),
+            unavoidable: unavoidable.to_vec(),
+            forced,
+            operation: input.operation(kind, id, "Stopping", stopping),
+        })
+    }
+}

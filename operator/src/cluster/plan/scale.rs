@@ -1,0 +1,129 @@
+//! Adds and removes brokers.
+//!
+//! New brokers join by themselves, and then get their share of the partitions. Those that leave are decommissioned together, so
+//! that nothing is copied twice. Then each in turn is stopped and unregistered, and its claims are deleted.
+
+use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+
+use super::waiting::{left, pending, unsettled};
+use super::{Action, Broker, Claim, Decision, Input};
+use crate::broker::admin::Maintenance;
+
+pub const UP: &str = "ScaleUp";
+const DOWN: &str = "ScaleDown";
+
+/// A cluster that an older version has founded needs a higher level once it has several brokers.
+pub fn feature_level(input: &Input<'_>) -> Decision {
+    let members: Vec<&Broker> = input.brokers.iter().filter(|b| b.member.is_some()).collect();
+    let is_too_low = input.feature_level.is_some_and(|level| level < MAINTENANCE_LEVEL);
+    match members[..] {
+        [_, .., last] if is_too_low && members.iter().all(|b| b.is_ready()) => {
+            input.act(UP, last.id, "Starting", Action::RaiseFeatureLevel(MAINTENANCE_LEVEL))
+        }
+        _ => Decision::Nothing,
+    }
+}
+
+pub fn up(input: &Input<'_>) -> Decision {
+    let is_founded = input.brokers.iter().any(|b| !b.joining);
+    let mut joining = input.brokers.iter().filter(|b| is_founded && b.joining && !b.leaving);
+    if let Some(broker) = joining.find_map(|b| unsettled(input, b)) {
+        return input.wait(UP, broker.id, "Starting", broker.waits_for);
+    }
+    let new = || input.brokers.iter().filter(|b| b.needs_share && !b.leaving);
+    let Some(id) = new().next().map(|b| b.id) else { return Decision::Nothing };
+    let wait = |why: Vec<String>| input.wait(UP, id, "Pending", why);
+    if let Some(leaving) = input.brokers.iter().find(|b| b.leaving) {
+        return wait(vec![format!("broker {} is being removed", leaving.id)]);
+    }
+    if let Some(why) = disturbed(input) {
+        return wait(why);
+    }
+    match &input.spread {
+        None => wait(vec!["not all brokers are registered yet".to_string()]),
+        Some(Err(why)) => wait(vec![why.clone()]),
+        Some(Ok(spread)) if spread.moving > 0 => {
+            input.wait(UP, id, "Rebalancing", vec![left(spread.moving, spread.bytes_left)])
+        }
+        Some(Ok(spread)) if spread.moves.is_empty() => {
+            let claims = new().filter_map(|b| b.claims.first().cloned()).collect();
+            input.act(UP, id, "Rebalancing", Action::FinishJoining(claims))
+        }
+        Some(Ok(spread)) => input.act(UP, id, "Rebalancing", Action::Rebalance(spread.moves.clone())),
+    }
+}
+
+/// Why not all brokers that stay are in service.
+pub fn disturbed(input: &Input<'_>) -> Option<Vec<String>> {
+    let drained = input.brokers.iter().find(|b| b.is_draining() && b.is_ready());
+    let down = input.brokers.iter().filter(|b| !b.leaving).find_map(|b| unsettled(input, b));
+    down.map(|broker| broker.waits_for)
+        .or(drained.map(|b| vec![format!("broker {} is being restarted", b.id)]))
+}
+
+pub fn down(input: &Input<'_>) -> Decision {
+    if let Some(staying) = input.brokers.iter().find(|b| b.is_decommissioning() && !b.leaving) {
+        return input.act(UP, staying.id, "Rebalancing", Action::Undo(Maintenance::Decommission));
+    }
+    // A StatefulSet gives up its highest ordinal first.
+    let leaving = || input.brokers.iter().rev().filter(|b| b.leaving);
+    let Some(last) = leaving().next() else { return Decision::Nothing };
+    if input.feature_level.is_none() {
+        return input.wait(DOWN, last.id, "Pending", vec!["no broker responds to the operator".to_string()]);
+    }
+    let is_empty = |b: &Broker| b.member.is_none() || (b.is_decommissioning() && pending(b).is_none());
+    if let Some(retired) = leaving().find(|b| b.retired && is_empty(b)) {
+        return remove(input, retired);
+    }
+    if let Some(next) = leaving().find(|b| b.member.is_some() && !b.is_decommissioning()) {
+        return decommission(input, next);
+    }
+    if let Some(moving) = leaving().find(|b| !is_empty(b)) {
+        return input.wait(DOWN, moving.id, "Decommissioning", pending(moving).unwrap_or_default());
+    }
+    match (disturbed(input).filter(|_| last.is_ready()), last.claims.first()) {
+        (Some(why), _) => input.wait(DOWN, last.id, "Pending", why),
+        (None, Some(claim)) => input.act(DOWN, last.id, "Stopping", Action::Retire(claim.clone())),
+        (None, None) => {
+            input.wait(DOWN, last.id, "Pending", vec![format!("pod {} has no claim yet", last.pod_name)])
+        }
+    }
+}
+
+fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
+    let wait = |step: &str, why: String| input.wait(DOWN, broker.id, step, vec![why]);
+    let staying = input.brokers.iter().filter(|b| !b.leaving && b.holds_partitions).count();
+    match (&input.widest_topic, disturbed(input)) {
+        (Some(Ok(Some((topic, factor)))), _) if *factor > staying => wait(
+            "Blocked",
+            format!(
+                "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left: lower its replication factor, or raise replicas of the pool again"
+            ),
+        ),
+        (_, Some(why)) => input.wait(DOWN, broker.id, "Pending", why),
+        (Some(Ok(_)), None) => {
+            input.act(DOWN, broker.id, "Decommissioning", Action::Begin(Maintenance::Decommission))
+        }
+        (Some(Err(why)), None) => wait("Pending", why.clone()),
+        (None, None) => wait("Pending", "the topics have not been read yet".to_string()),
+    }
+}
+
+/// Removes what is left of a broker without replicas.
+fn remove(input: &Input<'_>, broker: &Broker) -> Decision {
+    let wait = |step: &str, why: String| input.wait(DOWN, broker.id, step, vec![why]);
+    if let Some(pod) = &broker.pod {
+        let node = pod.node.as_ref().map(|node| format!(" on node {node}")).unwrap_or_default();
+        return wait("Stopping", format!("pod {}{node} has not ended yet", pod.name));
+    }
+    // The data claim goes last, since it records that the broker is retired.
+    let claims: Vec<Claim> = broker.claims.iter().rev().filter(|claim| !claim.deleting).cloned().collect();
+    match &broker.member {
+        Some(member) if member.fenced => input.act(DOWN, broker.id, "Removing", Action::Unregister),
+        Some(_) => wait("Stopping", format!("the session of broker {} has not ended yet", broker.id)),
+        None if claims.is_empty() => {
+            wait("Removing", format!("the claims of pod {} are being deleted", broker.pod_name))
+        }
+        None => input.act(DOWN, broker.id, "Removing", Action::DeleteClaims(claims)),
+    }
+}

@@ -1,0 +1,132 @@
+//! Single decisions that depend on the spec's policies, and what they tell the user.
+
+use super::*;
+use crate::crd::cluster::Window;
+
+fn with_lease(brokers: &[Broker]) -> Input<'_> {
+    Input { lease: Lease::Ours(1), ..input(brokers, &ConfigVerdict::Valid) }
+}
+
+fn action(input: &Input<'_>) -> (i32, Action) {
+    match decide(input) {
+        Decision::Act(action, operation) => (operation.broker_id, action),
+        other => panic!("no action: {other:?}"),
+    }
+}
+
+#[track_caller]
+fn assert_waits(input: &Input<'_>, step: &str, words: &str) {
+    let decision = decide(input);
+    assert!(
+        waited(&decision).step == step && waited(&decision).blocked_by[0].contains(words),
+        "{decision:?}"
+    );
+}
+
+#[test]
+fn a_restart_takes_the_lease_drains_and_ends_the_drain() {
+    let mut brokers = [outdated_broker(0), broker(1), broker(2)];
+    assert_waits(
+        &Input { lease: Lease::Taken("by-hand".into()), ..with_lease(&brokers) },
+        "Lease",
+        "by-hand",
+    );
+    assert_eq!(action(&Input { lease: Lease::Free, ..with_lease(&brokers) }), (0, Action::AcquireLease));
+    assert_eq!(action(&with_lease(&brokers)), (0, Action::Begin(Maintenance::Drain)));
+    brokers[0].member.as_mut().unwrap().draining = true;
+    brokers[0].progress = Some(Ok(Progress { pending_count: 2, ..Progress::default() }));
+    assert_waits(&with_lease(&brokers), "Draining", "2 partitions left");
+    brokers[0].progress = Some(Ok(Progress { done: true, ..Progress::default() }));
+    assert_eq!(deleted(&decide(&with_lease(&brokers))).pod, "demo-main-0");
+    brokers[0].pod = Some(pod(0, "new"));
+    assert_eq!(action(&with_lease(&brokers)), (0, Action::Undo(Maintenance::Drain)));
+}
+
+#[test]
+fn a_forced_restart_needs_no_lease_but_goes_one_by_one() {
+    let restart = Restart { requested_at: Time(now()), broker_ids: vec![], force: true };
+    let ask = |brokers: &[Broker]| {
+        decide(&Input { restart: Some(&restart), lease: Lease::Free, ..with_lease(brokers) })
+    };
+    assert!(deleted(&ask(&[broker(0), broker(1)])).forced);
+    assert!(!ask(&[Broker { pod: None, ..broker(0) }, broker(1)]).is_step());
+}
+
+#[test]
+fn changes_wait_for_the_maintenance_window_and_requests_do_not() {
+    let windows = [Window { days: vec![], start: "22:00".into(), end: "23:00".into() }];
+    let brokers = [outdated_broker(0), outdated_broker(1)];
+    let closed = Input { windows: &windows, ..with_lease(&brokers) };
+    assert_waits(&closed, "Scheduled", "2026-01-01T22:00:00Z");
+    assert!(disruptable(&brokers, &decide(&closed)) && !decide(&closed).keeps_lease());
+    let restart = Restart { requested_at: Time(now()), broker_ids: vec![1], force: false };
+    assert_eq!(action(&Input { restart: Some(&restart), ..closed }).0, 1);
+}
+
+#[test]
+fn an_old_single_broker_is_restarted_for_those_that_join_and_the_level_is_raised() {
+    let joining = Broker { pod: None, joining: true, member: None, ..broker(1) };
+    assert_eq!(
+        deleted(&decide(&input(&[outdated_broker(0), joining], &ConfigVerdict::Valid))).pod,
+        "demo-main-0"
+    );
+    let brokers = [broker(0), broker(1)];
+    let old = |brokers| Input { feature_level: Some(2), ..input(brokers, &ConfigVerdict::Valid) };
+    assert_eq!(action(&old(&brokers)).1, Action::RaiseFeatureLevel(3));
+    assert_eq!(decide(&old(&brokers[..1])), Decision::Nothing, "a single broker can still go back");
+}
+
+#[test]
+fn a_cluster_does_not_shrink_below_a_replication_factor() {
+    let voter = Broker { holds_partitions: false, ..broker(0) };
+    let brokers = [voter, broker(1), broker(2), Broker { leaving: true, ..broker(3) }];
+    assert_waits(&with_lease(&brokers), "Blocked", "topic orders has 3 replicas, but only 2");
+}
+
+#[test]
+fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
+    let lost = |minutes: i64, no_room: Option<&str>| Broker {
+        pod: None,
+        claims: vec![Claim::default()],
+        lost: Some(LostNode {
+            name: "n7".into(),
+            since: now() - SignedDuration::from_mins(minutes),
+            no_room: no_room.map(Into::into),
+        }),
+        disk_loss: Some(Ok(safe())),
+        ..broker(0)
+    };
+    let is_replaced = |input: &Input<'_>| matches!(action(input), (0, Action::ReplaceDisk { .. }));
+    let brokers = [lost(10, None), broker(1)];
+    assert!(is_replaced(&with_lease(&brokers)));
+    assert_waits(
+        &with_lease(&[lost(9, None), broker(1)]),
+        "Pending",
+        "n7 is lost; it has until 2026-01-01T12:01:00Z",
+    );
+    assert_waits(&with_lease(&[lost(10, Some("no node")), broker(1)]), "Blocked", "no node");
+    assert_waits(
+        &with_lease(&[Broker { disk_loss: None, ..lost(10, None) }, broker(1)]),
+        "Pending",
+        "no broker",
+    );
+    let never = OnNodeLost { replace: false, ..OnNodeLost::default() };
+    assert_waits(&Input { on_node_lost: &never, ..with_lease(&brokers) }, "Blocked", "onNodeLost.replace");
+    assert_waits(&with_lease(&brokers[..1]), "Blocked", "allowUnreplicatedLoss");
+    let allowed = OnNodeLost { allow_unreplicated_loss: true, ..OnNodeLost::default() };
+    assert!(is_replaced(&Input { on_node_lost: &allowed, ..with_lease(&brokers[..1]) }));
+    // A restored claim has no recorded disk, but it has records.
+    let restored = [Broker { joining: true, member: None, has_disk: false, ..lost(10, None) }];
+    assert_waits(&Input { feature_level: None, ..with_lease(&restored) }, "Blocked", "allowUnreplicatedLoss");
+}
+
+#[test]
+fn votes_move_to_the_controllers_without_fewer_voters_meanwhile() {
+    let mut brokers = [0, 1, 2, 3, 4].map(|id| Broker { may_vote: id < 3, ..broker(id) });
+    brokers[2..].iter_mut().for_each(|b| b.member.as_mut().unwrap().voter = true);
+    for (id, votes) in [(0, true), (1, true), (3, false), (4, false)] {
+        assert_eq!(action(&with_lease(&brokers)), (id, Action::SetVoter(votes)));
+        brokers[id as usize].member.as_mut().unwrap().voter = votes;
+    }
+    assert_eq!(decide(&with_lease(&brokers)), Decision::Nothing);
+}

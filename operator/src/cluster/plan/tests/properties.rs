@@ -1,0 +1,163 @@
+//! Random histories of changes and faults. [`World`] rejects harmful steps, and each history has to end as its spec says.
+
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+
+use super::world::{BROKERS_MAX, World};
+use super::*;
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    /// An operator that is killed does not write its status.
+    Reconcile {
+        is_killed: bool,
+    },
+    AdvancePod(usize),
+    AdvanceReplicas(usize),
+    Scale(usize),
+    NewImage,
+    Crash(usize),
+    LoseNode(usize),
+    NodeReturns(usize),
+    LeaseExpires,
+    PersonTakesLease,
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let broker = || 0..BROKERS_MAX;
+    prop_oneof![
+        60 => proptest::bool::weighted(0.2).prop_map(|is_killed| Event::Reconcile { is_killed }),
+        80 => broker().prop_map(Event::AdvancePod),
+        60 => broker().prop_map(Event::AdvanceReplicas),
+        3 => (3..=BROKERS_MAX).prop_map(Event::Scale),
+        3 => Just(Event::NewImage),
+        4 => broker().prop_map(Event::Crash),
+        3 => broker().prop_map(Event::LoseNode),
+        2 => broker().prop_map(Event::NodeReturns),
+        4 => Just(Event::LeaseExpires),
+        1 => Just(Event::PersonTakesLease),
+    ]
+}
+
+/// A planted bug hides a fact from the planner, which has the effect of removing its check.
+type Bug = fn(&mut Broker, &mut Lease);
+
+struct History {
+    world: World,
+    last: Option<Operation>,
+    bug: Bug,
+}
+
+impl History {
+    fn apply(&mut self, event: Event) -> Result<(), String> {
+        let world = &mut self.world;
+        match event {
+            Event::Reconcile { is_killed } => return self.reconcile(is_killed),
+            Event::AdvancePod(id) => world.advance_pod(id),
+            Event::AdvanceReplicas(id) => world.advance_replicas(id),
+            Event::Scale(replicas) => world.replicas = replicas,
+            Event::NewImage => world.version += 1,
+            Event::Crash(id) => world.crash(id),
+            Event::LoseNode(id) => world.set_lost(id, true),
+            Event::NodeReturns(id) => world.set_lost(id, false),
+            Event::LeaseExpires => world.lease = Lease::Free,
+            Event::PersonTakesLease => world.lease = Lease::Taken("person".into()),
+        }
+        Ok(())
+    }
+
+    fn reconcile(&mut self, is_killed: bool) -> Result<(), String> {
+        self.world.now += SignedDuration::from_mins(3);
+        let (mut brokers, mut lease) = (self.world.brokers(), self.world.lease.clone());
+        brokers.iter_mut().for_each(|broker| (self.bug)(broker, &mut lease));
+        let (now, last, spread) = (self.world.now, self.last.as_ref(), Some(Ok(self.world.spread())));
+        let decision = decide(&Input { now, last, lease, spread, ..input(&brokers, &ConfigVerdict::Valid) });
+        if !is_killed {
+            self.last = decision.operation().cloned();
+        }
+        self.world.carry_out(&decision, is_killed)
+    }
+
+    /// Runs without further faults. Returns whether everything has come to its end.
+    fn settle(&mut self) -> Result<bool, String> {
+        for _ in 0..150 {
+            self.reconcile(false)?;
+            if self.last.is_none() && self.world.is_settled() {
+                return Ok(true);
+            }
+            for id in 0..BROKERS_MAX {
+                self.world.advance_pod(id);
+                self.world.advance_replicas(id);
+            }
+        }
+        Ok(false)
+    }
+
+    fn run(&mut self, events: Vec<Event>) -> Result<(), String> {
+        events.into_iter().chain([Event::LeaseExpires]).try_for_each(|event| self.apply(event))?;
+        // Only records that are nowhere but on lost nodes are a reason to wait for good.
+        if !self.settle()? && self.last.is_some() && self.world.has_offline_partitions() {
+            (0..BROKERS_MAX).for_each(|id| self.world.set_lost(id, false));
+        }
+        if self.settle()? { Ok(()) } else { Err(format!("never ends: {:?} in {:?}", self.last, self.world)) }
+    }
+}
+
+/// The first failure. `PROPTEST_CASES` asks for more histories.
+fn search(bug: Bug, max_shrink_iters: u32) -> Option<String> {
+    let cases = Config::default().cases.max(1000);
+    let config = Config {
+        cases,
+        max_shrink_iters,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(1),
+        ..Config::default()
+    };
+    let histories = (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300));
+    let result = TestRunner::new(config).run(&histories, |(replicas, events)| {
+        History { world: World::new(replicas), last: None, bug }.run(events).map_err(TestCaseError::fail)
+    });
+    result.err().map(|failure| failure.to_string().split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+fn no_step_does_harm_and_every_operation_ends() {
+    assert_eq!(search(|_, _| (), 2000), None);
+}
+
+#[test]
+fn planted_bugs_are_caught() {
+    fn pretend_done(broker: &mut Broker) {
+        broker.progress = Some(Ok(Progress { done: true, ..Progress::default() }));
+    }
+    let bugs: [(&str, Bug); 7] = [
+        ("below min ISR", |b, _| {
+            if !b.is_decommissioning() {
+                b.pre_restart = Some(Ok(safe()));
+                pretend_done(b);
+            }
+        }),
+        ("two brokers down", |b, _| {
+            if b.pod.is_none() && !b.leaving {
+                b.joining = true;
+            }
+        }),
+        ("retired with replicas", |b, _| {
+            if !b.retired {
+                pretend_done(b);
+            }
+        }),
+        ("a claim deleted under a live pod", |b, _| b.pod = b.pod.take().filter(|_| !b.retired)),
+        ("records lost", |b, _| b.disk_loss = Some(Ok(safe()))),
+        ("without the lease", |_, lease| {
+            if matches!(lease, Lease::Taken(_)) {
+                *lease = Lease::Ours(1);
+            }
+        }),
+        ("never ends", |b, _| b.claims.iter_mut().for_each(|claim| claim.lost_with.clear())),
+    ];
+    for (harm, bug) in bugs {
+        let failure = search(bug, 0).unwrap_or_default();
+        assert!(failure.contains(harm), "{harm}: {failure:.300}");
+    }
+}

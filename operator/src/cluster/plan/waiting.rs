@@ -1,0 +1,108 @@
+//! What an operation waits for, in words for the status.
+
+use chronik_client::readable;
+
+use super::{Broker, Input};
+use crate::broker::admin::{PartitionReason, SafetyCheck};
+
+/// How many partitions a message lists.
+const LISTED_MAX: usize = 5;
+
+/// What the brokers have against a restart, or against the loss of a disk.
+pub fn objections(answer: &SafetyCheck) -> Option<Vec<String>> {
+    let mut reasons = answer.reasons.clone();
+    reasons.extend(list_partitions(&answer.blocking, answer.blocking_count));
+    if reasons.is_empty() && !answer.safe {
+        reasons.push("the brokers report that this is not safe".to_string());
+    }
+    Some(reasons).filter(|reasons| !reasons.is_empty())
+}
+
+/// What the drain or decommission of a broker still has to do. `None` only if it is known to be done.
+pub fn pending(broker: &Broker) -> Option<Vec<String>> {
+    let progress = match &broker.progress {
+        Some(Ok(progress)) if progress.done => return None,
+        Some(Ok(progress)) => progress,
+        Some(Err(why)) => return Some(vec![why.clone()]),
+        None => return Some(vec!["no broker reports the progress".to_string()]),
+    };
+    let mut reasons = progress.reasons.clone();
+    if progress.pending_count > 0 || reasons.is_empty() {
+        reasons.insert(0, left(progress.pending_count, progress.bytes_left));
+    }
+    reasons.extend(list_partitions(&progress.pending, progress.pending_count));
+    Some(reasons)
+}
+
+pub fn left(partitions: u64, bytes: u64) -> String {
+    let noun = if partitions == 1 { "partition" } else { "partitions" };
+    match bytes {
+        0 => format!("{partitions} {noun} left"),
+        _ => format!("{partitions} {noun} left, {} to copy", readable(bytes)),
+    }
+}
+
+/// The first partitions with their reasons, and how many more there are.
+pub fn list_partitions(partitions: &[PartitionReason], count: u64) -> Vec<String> {
+    let mut names: Vec<String> = partitions
+        .iter()
+        .take(LISTED_MAX)
+        .map(|p| match p.reason.as_str() {
+            "" => format!("{}-{}", p.topic, p.partition),
+            reason => format!("{}-{}: {reason}", p.topic, p.partition),
+        })
+        .collect();
+    let count = count.max(u64::try_from(partitions.len()).unwrap_or(u64::MAX));
+    let more = count.saturating_sub(u64::try_from(names.len()).unwrap_or(u64::MAX));
+    if more > 0 {
+        names.push(format!("and {more} more"));
+    }
+    names
+}
+
+/// A broker that is not ready or has not caught up. Others must not be restarted before it is.
+pub struct Unsettled {
+    pub id: i32,
+    pub step: &'static str,
+    pub waits_for: Vec<String>,
+}
+
+pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
+    let found = |step, waits_for| Some(Unsettled { id: broker.id, step, waits_for });
+    let name = &broker.pod_name;
+    if broker.retired {
+        return found("Removing", vec![format!("broker {} is being removed", broker.id)]);
+    }
+    let Some(pod) = &broker.pod else {
+        return found("Starting", vec![format!("pod {name} does not exist yet")]);
+    };
+    if pod.terminating {
+        return found("Stopping", vec![format!("pod {name} is terminating")]);
+    }
+    if let Some(not_running) = &pod.not_running {
+        return found("Starting", vec![format!("pod {name}: {}", not_running.message())]);
+    }
+    if !pod.ready {
+        let waits_for: Vec<String> =
+            broker.waits_for.iter().map(|why| format!("broker {}: {why}", broker.id)).collect();
+        let unknown = || vec![format!("pod {name} is not ready")];
+        return found("Starting", if waits_for.is_empty() { unknown() } else { waits_for });
+    }
+    // Only a broker that was restarted by the operator has to catch up. Others may lag behind for other reasons.
+    if input.last.is_none_or(|last| last.broker_id != broker.id || !last.has_begun() || last.is_scaling()) {
+        return None;
+    }
+    match &broker.post_restart {
+        Some(Ok(answer)) if answer.caught_up => None,
+        Some(Ok(answer)) => {
+            let mut waits_for = vec![format!("broker {} is catching up: {:.1} %", broker.id, answer.percent)];
+            waits_for.extend(answer.waiting_for.iter().take(LISTED_MAX).cloned());
+            found("CatchingUp", waits_for)
+        }
+        Some(Err(why)) => found("CatchingUp", vec![why.clone()]),
+        None => found(
+            "CatchingUp",
+            vec![format!("broker {} does not report whether it has caught up", broker.id)],
+        ),
+    }
+}

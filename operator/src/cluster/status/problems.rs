@@ -1,0 +1,299 @@
+//! Finds what is not as it should be, with its cause and the next step.
+
+use k8s_openapi::jiff::SignedDuration;
+
+use super::{Blocker, GROWING, Input, POD_REFUSED, Why};
+use crate::cluster::facts::{NotRunning, PodFacts};
+use crate::cluster::nodes::{self, OUT_OF_SERVICE};
+use crate::cluster::placement::recorded_disk;
+use crate::cluster::plan::ConfigVerdict;
+use crate::cluster::storage::{self, is_default};
+use crate::cluster::{live, names, replacement};
+use crate::crd::cluster::BrokerStatus;
+
+/// How long a volume may grow until this counts as a problem.
+const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
+
+/// Something that is not as it should be.
+pub struct Problem {
+    pub reason: &'static str,
+    /// The cause and, if a user has to do something, the next step.
+    pub message: String,
+    /// Whether the cluster is not Ready because of it.
+    pub unready: bool,
+    /// Whether a user has to do something. Then it is part of the condition Degraded.
+    pub action: bool,
+}
+
+impl Problem {
+    /// Passes by itself.
+    fn passing(reason: &'static str, message: impl Into<String>) -> Problem {
+        Problem { reason, message: message.into(), unready: true, action: false }
+    }
+
+    /// Keeps the cluster from being ready until a user does something.
+    fn severe(reason: &'static str, message: impl Into<String>) -> Problem {
+        Problem { reason, message: message.into(), unready: true, action: true }
+    }
+
+    /// The cluster is ready, but a user has to do something.
+    fn latent(reason: &'static str, message: impl Into<String>) -> Problem {
+        Problem { reason, message: message.into(), unready: false, action: true }
+    }
+}
+
+/// All problems, the most severe one first.
+pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = Vec::new();
+    if let Some(Blocker { reason, message }) = input.blocker {
+        problems.push(match *reason {
+            "InvalidConfig" | "StorageClassMissing" | "ClusterIdUnknown" | "ImageTooOld" => {
+                Problem::severe(reason, message)
+            }
+            _ => Problem::passing(reason, message),
+        });
+    }
+    if let ConfigVerdict::Invalid(errors) = input.config_verdict {
+        let effect = "the brokers keep their current configuration";
+        problems.push(Problem::severe("InvalidConfig", format!("{}; {effect}", errors.join("; "))));
+    }
+    if let live::Outcome::Refused { settings, .. } = input.live
+        && !settings.is_empty()
+    {
+        problems.push(Problem::severe("InvalidConfig", settings.join("; ")));
+    }
+    if let Some(operation) = input.decision.operation().filter(|operation| operation.is_blocked()) {
+        let reason = if operation.is_scaling() { "ScaleDownBlocked" } else { "NodeLost" };
+        problems.push(Problem::severe(reason, describe(operation)));
+    }
+    for (id, pool) in names::brokers(input.cluster) {
+        if nodes::lost(input.names, input.facts, pool, id).is_some() && input.decision.operation().is_some() {
+            // The operation says more than the scheduler.
+            continue;
+        }
+        let name = input.names.pod(&pool.name, id);
+        let pod = input.facts.pods.get(&name).map(PodFacts::of);
+        problems.extend(pod.as_ref().and_then(|pod| why_not_running(input, id, pod)));
+        if let Some(why) = input.refused.get(&id) {
+            let effect = match pod {
+                Some(_) => "is kept as it is, because Kubernetes would not create the next one",
+                None => "is not created by Kubernetes",
+            };
+            let message = format!("pod {name} {effect}: {why}{}", replacement::next_step(why));
+            // A running pod that matches the spec serves as long as nothing stops it.
+            let unready = pod.is_none() || input.template_withheld;
+            problems.push(Problem { reason: POD_REFUSED, message, unready, action: true });
+        }
+    }
+    if !input.applied.refused.is_empty() {
+        let why = format!("cannot apply {}", input.applied.refused.join("; "));
+        problems.push(Problem::severe("ApplyRefused", why));
+    }
+    problems.extend(producers_rejected(input).map(|why| Problem::latent("ProducersRejected", why)));
+    problems.extend(records(input));
+    problems.extend(not_grown(input).map(|why| Problem::latent("VolumeCannotGrow", why)));
+    if let live::Outcome::Refused { removals, .. } = input.live
+        && !removals.is_empty()
+    {
+        problems.push(Problem::latent("ProfileInUse", removals.join("; ")));
+    }
+    problems.extend(in_progress(input, brokers));
+    problems
+}
+
+/// Records that are lost, or that would be lost at the next restart.
+fn records(input: &Input<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (id, pool) in names::brokers(input.cluster) {
+        let at_risk = storage::at_risk(input.names, input.facts, pool, id);
+        problems.extend(at_risk.map(|why| Problem::latent("VolumeDeleted", why)));
+        let Some(answers) = input.facts.answers.get(&id) else { continue };
+        let now = answers.identity.as_ref().map(|identity| &identity.disk_uuid);
+        if let Some(disk) = recorded_disk(input.names, input.facts, pool, id)
+            && now.is_some_and(|now| now != disk)
+        {
+            let why = format!("broker {id} runs on another disk than the recorded one, {disk}");
+            problems.push(Problem::latent("DiskReplaced", why));
+        }
+        let fenced = answers.cluster.as_ref().map_or(0, |cluster| cluster.partitions.fenced);
+        if fenced > 0 {
+            let why = format!("broker {id} does not serve {fenced} partitions because records are lost");
+            problems.push(Problem::latent("RecordsLost", why));
+        }
+    }
+    problems
+}
+
+/// Why producers get errors although the brokers are ready.
+pub fn producers_rejected(input: &Input<'_>) -> Option<String> {
+    let answers = input.facts.answers.iter();
+    let views = || answers.clone().filter_map(|(id, answers)| Some((id, answers.cluster.as_ref()?)));
+    let refused = views().find_map(|(id, cluster)| {
+        let why = cluster.produce_refused.as_ref()?;
+        Some(format!(
+            "broker {id} rejects all records: {why}; increase storage.size, or shorten the retention of topics"
+        ))
+    });
+    refused.or_else(|| {
+        let cluster = input.facts.view().filter(|cluster| cluster.partitions.under_min_isr > 0)?;
+        let count = cluster.partitions.under_min_isr;
+        Some(format!("{count} partitions reject acks=all: too few of their replicas are in sync"))
+    })
+}
+
+/// Why volumes do not have the size of the spec, if that does not pass by itself.
+fn not_grown(input: &Input<'_>) -> Option<String> {
+    let growing = storage::growing(input.cluster, input.names, input.facts);
+    let conditions = input.cluster.status.iter().flat_map(|status| &status.conditions);
+    let since = conditions
+        .filter(|c| c.type_ == "Progressing" && c.status == "True" && c.reason == GROWING)
+        .map(|c| c.last_transition_time.0)
+        .next();
+    let is_stuck = since.is_some_and(|since| input.now.0.duration_since(since) > GROWTH_MAX);
+    let stuck = growing.into_iter().filter(|_| is_stuck).map(|why| {
+        format!("{why}; see the Events of the claim, and whether the provisioner of its StorageClass works")
+    });
+    let all: Vec<String> = input.cannot_grow.iter().cloned().chain(stuck).collect();
+    Some(all.join("; ")).filter(|why| !why.is_empty())
+}
+
+/// Why the cluster is not ready yet, if that passes by itself.
+fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
+    if let Some(operation) = input.decision.operation().filter(|operation| !operation.is_scheduled()) {
+        let reason = match &*operation.kind {
+            "ReplaceDisk" => "ReplacingDisk",
+            _ if operation.is_scaling() => "Scaling",
+            _ => "Rolling",
+        };
+        return Some(Problem::passing(reason, describe(operation)));
+    }
+    if !input.applied.waiting.is_empty() {
+        let why = format!("waiting to apply {}", input.applied.waiting.join("; "));
+        return Some(Problem::passing("Applying", why));
+    }
+    if let Some(broker) = brokers.iter().find(|b| b.phase != "Ready") {
+        let why = broker.message.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
+        let what = format!("broker {} is {}{why}", broker.id, broker.phase.to_lowercase());
+        return Some(Problem::passing("Starting", what));
+    }
+    if input.revision_unknown || input.applied.sets_changed {
+        let why = "waiting for the StatefulSet controller to report which pods are outdated";
+        return Some(Problem::passing("Rolling", why));
+    }
+    if let ConfigVerdict::Unknown(why) = input.config_verdict {
+        let why = format!("the new configuration could not be checked: {why}");
+        return Some(Problem::passing("Rolling", why));
+    }
+    match input.live {
+        live::Outcome::NotAsked if !input.cluster.spec.paused => {
+            Some(Problem::passing("Starting", "the live settings and WAL profiles have not been applied yet"))
+        }
+        live::Outcome::Unreachable(why) => {
+            let why = format!("the live settings and WAL profiles could not be applied: {why}");
+            Some(Problem::passing("Starting", why))
+        }
+        _ => None,
+    }
+}
+
+pub fn describe(operation: &crate::crd::cluster::Operation) -> String {
+    let waits = operation.blocked_by.join("; ");
+    let colon = if waits.is_empty() { "" } else { ": " };
+    format!("{} of broker {}, step {}{colon}{waits}", operation.kind, operation.broker_id, operation.step)
+}
+
+/// Why a broker is not running, if a user may have to do something about it.
+fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem> {
+    let name = &pod.name;
+    if let Some(why) = why_node_down(input, pod) {
+        let next_step = format!(
+            "start the node again or, if it is shut down for good, delete its Node object or run: kubectl taint node {} {OUT_OF_SERVICE}=nodeshutdown:NoExecute",
+            pod.node.as_ref()?
+        );
+        return Some(Problem::severe("NodeNotReady", format!("{name}: {why}; {next_step}")));
+    }
+    let not_running = pod.not_running.as_ref().filter(|_| !pod.terminating)?;
+    let volume = || {
+        let (reason, why) = why_volume_pending(input, id)?;
+        Some(match reason {
+            "StorageClassMissing" => Problem::severe(reason, why),
+            _ => Problem::passing(reason, why),
+        })
+    };
+    match not_running {
+        NotRunning::Image(why) => Some(Problem::severe("ImagePull", format!("{name}: {why}"))),
+        NotRunning::Failing(why) => Some(Problem::severe("BrokerFailing", format!("{name}: {why}"))),
+        NotRunning::Unschedulable(why) => Some(volume().unwrap_or_else(|| {
+            // The scheduler's words for volumes that are only bound once their pod has a node.
+            let no_volume = ["persistent volumes to bind", "enough free storage"];
+            let reason = match no_volume.iter().any(|words| why.contains(words)) {
+                true => "VolumePending",
+                false => "Unschedulable",
+            };
+            let next_step = match why.contains("anti-affinity") {
+                true => " Add a node, or let brokers share nodes with antiAffinity: Preferred",
+                false => "",
+            };
+            Problem::severe(reason, format!("{name}: {why}{next_step}"))
+        })),
+        NotRunning::Waiting(_) => volume(),
+    }
+}
+
+/// Why the node of a pod does not run it. Kubernetes still shows the container of a dead node as running.
+pub fn why_node_down(input: &Input<'_>, pod: &PodFacts) -> Option<String> {
+    if pod.ready && !pod.terminating {
+        return None;
+    }
+    let name = pod.node.as_ref()?;
+    let conditions = input.facts.nodes.get(name)?.status.as_ref()?.conditions.as_ref()?;
+    let ready = conditions.iter().find(|c| c.type_ == "Ready").filter(|c| c.status != "True")?;
+    let why = ready.message.as_deref().or(ready.reason.as_deref()).unwrap_or_default();
+    Some(format!("node {name} is not ready: {}", why.trim_end_matches('.')))
+}
+
+/// Why a volume of a broker is not bound. A volume that is only bound once its pod has a node is not a problem by
+/// itself.
+fn why_volume_pending(input: &Input<'_>, id: i32) -> Option<Why> {
+    let pool = names::brokers(input.cluster).remove(&id)?;
+    for name in input.names.claims(pool, id) {
+        let Some(claim) = input.facts.claims.get(&name) else { continue };
+        let phase = claim.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("Pending");
+        if phase == "Bound" {
+            continue;
+        }
+        let class = claim.spec.as_ref().and_then(|s| s.storage_class_name.as_deref());
+        let classes = input.facts.storage_classes.as_ref();
+        match (class, classes) {
+            (Some(class), Some(classes)) if !class.is_empty() => match classes.get(class) {
+                None => {
+                    let message =
+                        format!("PersistentVolumeClaim {name}: StorageClass {class} does not exist");
+                    return Some(("StorageClassMissing", message));
+                }
+                Some(found) if found.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") => {
+                    let node = kube::ResourceExt::annotations(claim)
+                        .get("volume.kubernetes.io/selected-node")
+                        .filter(|node| !node.is_empty());
+                    if let Some(node) = node {
+                        let message =
+                            format!("PersistentVolumeClaim {name} is waiting for a volume on node {node}");
+                        return Some(("VolumePending", message));
+                    }
+                }
+                Some(_) => {
+                    return Some((
+                        "VolumePending",
+                        format!("PersistentVolumeClaim {name} is not bound to a volume yet"),
+                    ));
+                }
+            },
+            (None, Some(classes)) if !classes.values().any(is_default) => {
+                let message = format!("PersistentVolumeClaim {name}: there is no default StorageClass");
+                return Some(("StorageClassMissing", message));
+            }
+            _ => (),
+        }
+    }
+    None
+}

@@ -1,0 +1,95 @@
+//! Listeners for Kafka clients.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
+use kube::KubeSchema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::without_descriptions;
+
+/// A listener for Kafka clients, and the address that brokers advertise for it.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("self.type == 'nodeport' || (!has(self.bootstrapNodePort) && !has(self.firstNodePort))")
+    .message("bootstrapNodePort and firstNodePort can only be set for listeners of type nodeport"))]
+#[x_kube(validation = Rule::new("self.type != 'internal' || (!has(self.hostTemplate) && !has(self.portTemplate) && !has(self.brokerAnnotations))")
+    .message("hostTemplate, portTemplate and brokerAnnotations can only be set for listeners of type nodeport, loadbalancer or clusterip"))]
+#[x_kube(validation = Rule::new("self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))")
+    .message("loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer"))]
+pub struct Listener {
+    #[schemars(length(min = 1, max = 15), regex(pattern = "^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
+    #[x_kube(validation = Rule::new("self != 'admin'").message("the name admin is reserved for the admin server"))]
+    pub name: String,
+    /// Container port.
+    #[schemars(range(min = 1024, max = 65535))]
+    #[x_kube(validation = Rule::new("self != 9644").message("port 9644 is reserved for the admin server"))]
+    pub port: i32,
+    /// `internal`: for clients in the Kubernetes cluster. The others have a Service of that type for each broker: `nodeport`,
+    /// `loadbalancer`, and `clusterip` for an ingress controller or gateway that forwards TCP.
+    #[serde(default, rename = "type")]
+    pub kind: ListenerType,
+    /// Host name that brokers advertise to outside clients. `{nodeAddress}` and `{brokerId}` are replaced. Default: the
+    /// address of the broker's node, load balancer or Service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(min = 1, max = 253),
+        regex(
+            pattern = r"^(([-A-Za-z0-9.]|\{nodeAddress\}|\{brokerId\})+|[0-9A-Fa-f]*:[0-9A-Fa-f:]*:[0-9A-Fa-f:.]*)$"
+        )
+    )]
+    pub host_template: Option<String>,
+    /// Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker's Service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}( ?\+ ?\{brokerId\})?$"))]
+    pub port_template: Option<String>,
+    /// Node port of the bootstrap Service. Default: assigned by Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65535))]
+    pub bootstrap_node_port: Option<i32>,
+    /// Node port of the broker `status.firstBrokerId`; those of the others differ as their ids do.
+    /// Default: assigned by Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65535))]
+    pub first_node_port: Option<i32>,
+    /// Annotations of the bootstrap Service. Internal listeners share one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub bootstrap_annotations: BTreeMap<String, String>,
+    /// Annotations of each broker's Service. `{brokerId}` is replaced in the values.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub broker_annotations: BTreeMap<String, String>,
+    /// The implementation of the load balancers, if it is not the default one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load_balancer_class: Option<String>,
+    /// The networks that may connect to the load balancers, such as `10.0.0.0/8`. Default: all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub load_balancer_source_ranges: Vec<String>,
+    /// Who may connect, as `from` of a NetworkPolicy, besides the operator and the brokers. Default: everyone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "without_descriptions::<Vec<NetworkPolicyPeer>>")]
+    pub network_policy_peers: Vec<NetworkPolicyPeer>,
+}
+
+impl Listener {
+    /// One internal listener on Kafka's port.
+    pub fn defaults() -> Vec<Listener> {
+        vec![Listener { name: "internal".to_string(), port: 9092, ..Listener::default() }]
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ListenerType {
+    /// Reached by the brokers' DNS names inside the Kubernetes cluster.
+    #[default]
+    Internal,
+    /// Reached through a port of the broker's node.
+    Nodeport,
+    /// Reached through a load balancer for each broker.
+    Loadbalancer,
+    /// Reached through a proxy that forwards TCP to a Service for each broker.
+    Clusterip,
+}

@@ -1,0 +1,200 @@
+//! Pools of brokers: their pods and volumes.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    self as core, Affinity, EnvVar, PodSecurityContext, ResourceRequirements, SecurityContext, Toleration,
+    TopologySpreadConstraint, VolumeMount,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::KubeSchema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::without_descriptions;
+
+/// A group of brokers with the same configuration: one StatefulSet.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("self.firstBrokerId == oldSelf.firstBrokerId").message("firstBrokerId cannot change"))]
+#[x_kube(validation = Rule::new("has(self.storage.walVolume) == has(oldSelf.storage.walVolume)")
+    .message("walVolume cannot be added or removed"))]
+#[x_kube(validation = Rule::new("!has(self.resources) || !has(self.resources.claims)")
+    .message("resources.claims is not supported"))]
+#[x_kube(validation = Rule::new("['broker', 'controller'].all(r, (!has(self.roles) || r in self.roles) == (!has(oldSelf.roles) || r in oldSelf.roles))")
+    .message("the roles of a pool cannot change: add another pool, and scale this one to 0"))]
+pub struct Pool {
+    /// Name of the pool. Immutable.
+    #[schemars(length(min = 1, max = 16), regex(pattern = "^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
+    pub name: String,
+    /// Broker id of the first broker; the others are numbered consecutively. Immutable.
+    #[serde(default)]
+    #[schemars(range(min = 0, max = 1_000_000))]
+    pub first_broker_id: i32,
+    /// Number of brokers. New ones get their share of the partitions; with a smaller number, those with the highest ids hand
+    /// theirs over, and their volumes are deleted.
+    #[serde(default = "one")]
+    #[schemars(range(min = 0, max = 1000))]
+    pub replicas: i32,
+    /// `broker`: they hold partitions. `controller`: they may vote in the metadata quorum. Default: both. Immutable.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = 2), extend("x-kubernetes-list-type" = "set"))]
+    pub roles: Vec<Role>,
+    /// Resource requests and limits of each broker container; `{}` for none. Default: `status.defaultResources`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<ResourceRequirements>,
+    pub storage: Storage,
+    /// Node selector of the broker pods.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub node_selector: BTreeMap<String, String>,
+    /// Tolerations of the broker pods.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    pub tolerations: Vec<Toleration>,
+    /// Whether brokers of the cluster must run on different nodes, or only should. Default: Required.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anti_affinity: Option<AntiAffinity>,
+    /// Affinity of the broker pods, in addition to `antiAffinity`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "without_descriptions::<Affinity>")]
+    pub affinity: Option<Affinity>,
+    /// How the broker pods are spread, for example over zones. Without a `labelSelector`, the pods of this pool count.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "without_descriptions::<Vec<TopologySpreadConstraint>>")]
+    pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
+    /// Additions to the broker pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_template: Option<PodTemplate>,
+    /// PriorityClass of the broker pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub priority_class_name: Option<String>,
+    /// Extra labels for the broker pods.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub pod_labels: BTreeMap<String, String>,
+    /// Annotations for the broker pods.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub pod_annotations: BTreeMap<String, String>,
+    /// Seconds that a broker has to shut down before it is killed. It uses at most half of that to move its write-ahead
+    /// log into segments.
+    #[serde(default = "Pool::default_grace")]
+    #[schemars(range(min = 10, max = 3600))]
+    pub termination_grace_period_seconds: i64,
+}
+
+fn one() -> i32 {
+    1
+}
+
+impl Pool {
+    pub fn has_role(&self, role: Role) -> bool {
+        self.roles.is_empty() || self.roles.contains(&role)
+    }
+
+    fn default_grace() -> i64 {
+        120
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Broker,
+    Controller,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum AntiAffinity {
+    Required,
+    Preferred,
+}
+
+/// Additions to the broker pods.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PodTemplate {
+    /// Environment variables of the broker container. Names that begin with `CHRONIK_` are reserved: use `config`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "without_descriptions::<Vec<EnvVar>>")]
+    pub env: Vec<EnvVar>,
+    /// Volumes of the pod.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "without_descriptions::<Vec<core::Volume>>")]
+    pub volumes: Vec<core::Volume>,
+    /// Where the broker container mounts them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "without_descriptions::<Vec<VolumeMount>>")]
+    pub volume_mounts: Vec<VolumeMount>,
+    /// Security context of the pod. It replaces the default user, group and fsGroup 10001.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "without_descriptions::<PodSecurityContext>")]
+    pub security_context: Option<PodSecurityContext>,
+    /// Fields that override those in the security context of the broker container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "without_descriptions::<SecurityContext>")]
+    pub container_security_context: Option<SecurityContext>,
+    /// Default: every 10 s, a timeout of 5 s, 6 failures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub liveness_probe: Option<ProbeTiming>,
+    /// Default: every second, a timeout of 2 s, 3 failures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness_probe: Option<ProbeTiming>,
+}
+
+/// The timing of a probe.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ProbeTiming {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub initial_delay_seconds: Option<i32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub period_seconds: Option<i32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub timeout_seconds: Option<i32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub failure_threshold: Option<i32>,
+}
+
+/// The volumes of one broker.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Storage {
+    /// The data volume.
+    #[serde(flatten)]
+    pub volume: Volume,
+    /// Separate volume for the write-ahead log. Cannot be added or removed later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal_volume: Option<Volume>,
+}
+
+/// One volume.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0").message("a volume cannot shrink"))]
+pub struct Volume {
+    /// Default: the default StorageClass. Immutable once the cluster has volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub storage_class_name: Option<String>,
+    /// Can be increased if the StorageClass allows volume expansion, never decreased.
+    #[schemars(schema_with = "size_schema")]
+    pub size: Quantity,
+}
+
+fn size_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({
+        "type": "string",
+        "maxLength": 32,
+        "x-kubernetes-validations": [{
+            "rule": "isQuantity(self) && quantity(self).compareTo(quantity('1Gi')) >= 0",
+            "message": "must be a quantity of at least 1Gi"
+        }]
+    })
+}

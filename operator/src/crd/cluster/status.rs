@@ -1,0 +1,154 @@
+//! The status of a cluster.
+
+use k8s_openapi::api::core::v1::ResourceRequirements;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{ListenerType, without_descriptions};
+
+/// Observed state, as of the last reconciliation.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ChronikClusterStatus {
+    /// The `metadata.generation` that this status refers to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+    /// Kafka cluster id. Set once, before the first broker starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// The broker that founded the cluster. Set once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_broker_id: Option<i32>,
+    /// The resources of pools that do not set any. Set once, so that a newer operator does not change what the nodes must offer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "without_descriptions::<ResourceRequirements>")]
+    pub default_resources: Option<ResourceRequirements>,
+    /// The pools that have brokers or their volumes. Only others can be removed from the spec.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8), inner(length(max = 16)))]
+    pub active_pools: Vec<String>,
+    /// Who holds the disruption lease, which allows one operation at a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<LeaseStatus>,
+    /// Ready and total brokers, such as `3/3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready: Option<String>,
+    /// WAL engine in use: io_uring or pwrite; both if brokers differ.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal_engine: Option<String>,
+    /// Bootstrap addresses of the listeners.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listeners: Vec<ListenerStatus>,
+    /// State of each broker.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub brokers: Vec<BrokerStatus>,
+    /// The operation in progress, and what it is waiting for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<Operation>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ListenerStatus {
+    pub name: String,
+    #[serde(rename = "type")]
+    pub kind: ListenerType,
+    /// Value for the client setting `bootstrap.servers`: `host:port`, several separated by commas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bootstrap: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BrokerStatus {
+    pub id: i32,
+    pub pod: String,
+    /// Node that the pod runs on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Its rack, from the node's label.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rack: Option<String>,
+    /// Its part in the metadata quorum: controller, voter or observer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<String>,
+    /// Number of partitions with a replica on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<i64>,
+    /// Since when the node of its volumes has been lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_lost_at: Option<Time>,
+    /// Id of the broker's data directory, to detect a replaced or empty disk.
+    #[serde(default, rename = "diskUUID", skip_serializing_if = "Option::is_none")]
+    pub disk_uuid: Option<String>,
+    /// WAL engine in use: io_uring or pwrite.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal_engine: Option<String>,
+    /// Version of the broker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// Ready, Starting, Pending, Failing, Stopping, Missing or Unreachable.
+    pub phase: String,
+    /// Why the broker is not Ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// Number of under-replicated partitions in the cluster, as this broker sees it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub under_replicated: Option<i64>,
+    /// Hash of the static configuration that the broker runs with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config_hash: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Operation {
+    /// Roll (apply a new image, configuration or pod template), Restart (on request), Recreate (replace a failing pod),
+    /// ScaleUp, ScaleDown, ReplaceDisk or ChangeVoters.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The broker concerned.
+    pub broker_id: i32,
+    /// Before it has begun: Scheduled (for a maintenance window), Blocked (a person has to act), PreRestart, Pending or Lease. Then
+    /// Draining, Decommissioning, Stopping, Removing, Starting, CatchingUp, Rebalancing or Voting.
+    pub step: String,
+    /// When the operation was first observed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Time>,
+    /// What the operation is waiting for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked_by: Vec<String>,
+}
+
+impl Operation {
+    pub fn has_begun(&self) -> bool {
+        !matches!(&*self.step, "Scheduled" | "Blocked" | "PreRestart" | "Pending" | "Lease")
+    }
+
+    pub fn is_scheduled(&self) -> bool {
+        self.step == "Scheduled"
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        self.step == "Blocked"
+    }
+
+    /// Whether it changes the members of the cluster. All others give a broker a new pod.
+    pub fn is_scaling(&self) -> bool {
+        matches!(&*self.kind, "ScaleUp" | "ScaleDown" | "ChangeVoters")
+    }
+}
+
+/// The disruption lease of the metadata quorum.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct LeaseStatus {
+    /// The id of the operation that holds it; `chronik-operator` for those of the operator.
+    pub holder: String,
+    /// When the operator last renewed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewed_at: Option<Time>,
+}

@@ -1,0 +1,424 @@
+- apiVersion: apps/v1
+  kind: StatefulSet
+  metadata:
+    labels:
+      app.kubernetes.io/component: broker
+      app.kubernetes.io/instance: demo
+      app.kubernetes.io/managed-by: chronik-operator
+      app.kubernetes.io/name: chronik
+      chronik.io/cluster: demo
+      chronik.io/pool: voters
+    name: demo-voters
+    namespace: shop
+    ownerReferences:
+    - apiVersion: chronik.io/v1alpha1
+      controller: true
+      kind: ChronikCluster
+      name: demo
+      uid: 11111111-2222-3333-4444-555555555555
+  spec:
+    ordinals:
+      start: 0
+    persistentVolumeClaimRetentionPolicy:
+      whenDeleted: Retain
+      whenScaled: Retain
+    podManagementPolicy: Parallel
+    replicas: 1
+    selector:
+      matchLabels:
+        app.kubernetes.io/instance: demo
+        app.kubernetes.io/name: chronik
+        chronik.io/cluster: demo
+        chronik.io/pool: voters
+    serviceName: demo-brokers
+    template:
+      metadata:
+        annotations:
+          chronik.io/config-hash: be831afcc8a56aea
+          chronik.io/spec-hash: 77a36c1ac3ad4006
+          chronik.io/template-version: '1'
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: voters
+      spec:
+        affinity:
+          podAntiAffinity:
+            preferredDuringSchedulingIgnoredDuringExecution:
+            - podAffinityTerm:
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/instance: demo
+                    app.kubernetes.io/name: chronik
+                    chronik.io/cluster: demo
+                topologyKey: kubernetes.io/hostname
+              weight: 100
+        automountServiceAccountToken: false
+        containers:
+        - command:
+          - chronik
+          - broker
+          - --config
+          - /etc/chronik/config/broker.yaml
+          env:
+          - name: CHRONIK_BROKER_ID
+            valueFrom:
+              fieldRef:
+                fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          - name: CHRONIK_PLACEMENT_NODE
+            valueFrom:
+              fieldRef:
+                fieldPath: spec.nodeName
+          - name: CHRONIK_WAL_DIR
+            value: /var/lib/chronik/data/wal
+          - name: CHRONIK_PEER_LISTENER
+            value: 0.0.0.0:9645
+          - name: CHRONIK_PEER_ADVERTISED
+            value: demo-voters-$(CHRONIK_BROKER_ID).demo-brokers.shop.svc.cluster.local:9645
+          - name: CHRONIK_CORDONED_LOG_DIRS
+            value: '*'
+          - name: CHRONIK_LOG
+            value: openraft=off,warn
+          image: localhost/chronik-broker:dev
+          livenessProbe:
+            failureThreshold: 6
+            httpGet:
+              path: /livez
+              port: admin
+            periodSeconds: 10
+            timeoutSeconds: 5
+          name: broker
+          ports:
+          - containerPort: 9092
+            name: internal
+            protocol: TCP
+          - containerPort: 9094
+            name: cloud
+            protocol: TCP
+          - containerPort: 9644
+            name: admin
+            protocol: TCP
+          - containerPort: 9645
+            protocol: TCP
+          readinessProbe:
+            failureThreshold: 3
+            httpGet:
+              path: /readyz?wait
+              port: admin
+            periodSeconds: 1
+            timeoutSeconds: 2
+          resources:
+            requests:
+              cpu: 250m
+              memory: 1Gi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+          - mountPath: /var/lib/chronik
+            name: data
+          - mountPath: /etc/chronik/config
+            name: config
+            readOnly: true
+          - mountPath: /etc/chronik/admin
+            name: admin
+            readOnly: true
+          - mountPath: /etc/chronik/placement
+            name: placement
+            readOnly: true
+        enableServiceLinks: false
+        securityContext:
+          fsGroup: 10001
+          fsGroupChangePolicy: OnRootMismatch
+          runAsGroup: 10001
+          runAsNonRoot: true
+          runAsUser: 10001
+          seccompProfile:
+            type: RuntimeDefault
+        serviceAccountName: demo-brokers
+        terminationGracePeriodSeconds: 120
+        volumes:
+        - configMap:
+            items:
+            - key: broker.yaml
+              path: broker.yaml
+            name: demo-config
+          name: config
+        - name: admin
+          secret:
+            items:
+            - key: token
+              path: token
+            secretName: demo-admin-token
+        - downwardAPI:
+            items:
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/advertised-listeners']
+              path: advertised-listeners
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/rack']
+              path: rack
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/bootstrap']
+              path: bootstrap
+          name: placement
+    updateStrategy:
+      type: OnDelete
+    volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        annotations:
+          chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: voters
+        name: data
+      spec:
+        accessModes:
+        - ReadWriteOnce
+        resources:
+          requests:
+            storage: 2Gi
+- apiVersion: apps/v1
+  kind: StatefulSet
+  metadata:
+    labels:
+      app.kubernetes.io/component: broker
+      app.kubernetes.io/instance: demo
+      app.kubernetes.io/managed-by: chronik-operator
+      app.kubernetes.io/name: chronik
+      chronik.io/cluster: demo
+      chronik.io/pool: nvme
+    name: demo-nvme
+    namespace: shop
+    ownerReferences:
+    - apiVersion: chronik.io/v1alpha1
+      controller: true
+      kind: ChronikCluster
+      name: demo
+      uid: 11111111-2222-3333-4444-555555555555
+  spec:
+    ordinals:
+      start: 100
+    persistentVolumeClaimRetentionPolicy:
+      whenDeleted: Retain
+      whenScaled: Retain
+    podManagementPolicy: Parallel
+    replicas: 1
+    selector:
+      matchLabels:
+        app.kubernetes.io/instance: demo
+        app.kubernetes.io/name: chronik
+        chronik.io/cluster: demo
+        chronik.io/pool: nvme
+    serviceName: demo-brokers
+    template:
+      metadata:
+        annotations:
+          chronik.io/config-hash: be831afcc8a56aea
+          chronik.io/spec-hash: 4caa0b5dcd2b3954
+          chronik.io/template-version: '1'
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: nvme
+      spec:
+        affinity:
+          nodeAffinity:
+            requiredDuringSchedulingIgnoredDuringExecution:
+              nodeSelectorTerms:
+              - matchExpressions:
+                - key: nvme
+                  operator: Exists
+          podAntiAffinity:
+            requiredDuringSchedulingIgnoredDuringExecution:
+            - labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: demo
+                  app.kubernetes.io/name: chronik
+                  chronik.io/cluster: demo
+              topologyKey: kubernetes.io/hostname
+        automountServiceAccountToken: false
+        containers:
+        - command:
+          - chronik
+          - broker
+          - --config
+          - /etc/chronik/config/broker.yaml
+          env:
+          - name: CHRONIK_BROKER_ID
+            valueFrom:
+              fieldRef:
+                fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          - name: CHRONIK_PLACEMENT_NODE
+            valueFrom:
+              fieldRef:
+                fieldPath: spec.nodeName
+          - name: CHRONIK_WAL_DIR
+            value: /var/lib/chronik-wal/wal
+          - name: CHRONIK_PEER_LISTENER
+            value: 0.0.0.0:9645
+          - name: CHRONIK_PEER_ADVERTISED
+            value: demo-nvme-$(CHRONIK_BROKER_ID).demo-brokers.shop.svc.cluster.local:9645
+          - name: CHRONIK_LOG
+            value: openraft=off,warn
+          - name: RUST_BACKTRACE
+            value: '1'
+          image: localhost/chronik-broker:dev
+          livenessProbe:
+            failureThreshold: 30
+            httpGet:
+              path: /livez
+              port: admin
+            periodSeconds: 10
+            timeoutSeconds: 5
+          name: broker
+          ports:
+          - containerPort: 9092
+            name: internal
+            protocol: TCP
+          - containerPort: 9094
+            name: cloud
+            protocol: TCP
+          - containerPort: 9644
+            name: admin
+            protocol: TCP
+          - containerPort: 9645
+            protocol: TCP
+          readinessProbe:
+            failureThreshold: 3
+            httpGet:
+              path: /readyz?wait
+              port: admin
+            initialDelaySeconds: 3
+            periodSeconds: 1
+            timeoutSeconds: 2
+          resources: {}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: false
+            runAsNonRoot: true
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+          - mountPath: /var/lib/chronik
+            name: data
+          - mountPath: /var/lib/chronik-wal
+            name: wal
+          - mountPath: /etc/chronik/config
+            name: config
+            readOnly: true
+          - mountPath: /etc/chronik/admin
+            name: admin
+            readOnly: true
+          - mountPath: /etc/chronik/placement
+            name: placement
+            readOnly: true
+          - mountPath: /extra
+            name: extra
+        enableServiceLinks: false
+        securityContext:
+          fsGroup: 7
+          fsGroupChangePolicy: OnRootMismatch
+          runAsNonRoot: true
+          seccompProfile:
+            type: RuntimeDefault
+        serviceAccountName: demo-brokers
+        terminationGracePeriodSeconds: 120
+        topologySpreadConstraints:
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/instance: demo
+              app.kubernetes.io/name: chronik
+              chronik.io/cluster: demo
+              chronik.io/pool: nvme
+          maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: DoNotSchedule
+        volumes:
+        - configMap:
+            items:
+            - key: broker.yaml
+              path: broker.yaml
+            name: demo-config
+          name: config
+        - name: admin
+          secret:
+            items:
+            - key: token
+              path: token
+            secretName: demo-admin-token
+        - downwardAPI:
+            items:
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/advertised-listeners']
+              path: advertised-listeners
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/rack']
+              path: rack
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/bootstrap']
+              path: bootstrap
+          name: placement
+        - configMap:
+            name: extra
+          name: extra
+    updateStrategy:
+      type: OnDelete
+    volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        annotations:
+          chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: nvme
+        name: data
+      spec:
+        accessModes:
+        - ReadWriteOnce
+        resources:
+          requests:
+            storage: 100Gi
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        annotations:
+          chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: nvme
+        name: wal
+      spec:
+        accessModes:
+        - ReadWriteOnce
+        resources:
+          requests:
+            storage: 2Gi

@@ -1,0 +1,216 @@
+- apiVersion: apps/v1
+  kind: StatefulSet
+  metadata:
+    labels:
+      app.kubernetes.io/component: broker
+      app.kubernetes.io/instance: demo
+      app.kubernetes.io/managed-by: chronik-operator
+      app.kubernetes.io/name: chronik
+      chronik.io/cluster: demo
+      chronik.io/pool: nvme
+    name: demo-nvme
+    namespace: shop
+    ownerReferences:
+    - apiVersion: chronik.io/v1alpha1
+      controller: true
+      kind: ChronikCluster
+      name: demo
+      uid: 11111111-2222-3333-4444-555555555555
+  spec:
+    ordinals:
+      start: 10
+    persistentVolumeClaimRetentionPolicy:
+      whenDeleted: Delete
+      whenScaled: Retain
+    podManagementPolicy: Parallel
+    replicas: 1
+    selector:
+      matchLabels:
+        app.kubernetes.io/instance: demo
+        app.kubernetes.io/name: chronik
+        chronik.io/cluster: demo
+        chronik.io/pool: nvme
+    serviceName: demo-brokers
+    template:
+      metadata:
+        annotations:
+          chronik.io/config-hash: 558e047fb505813c
+          note: x
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: nvme
+          team: orders
+      spec:
+        affinity:
+          podAntiAffinity:
+            requiredDuringSchedulingIgnoredDuringExecution:
+            - labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: demo
+                  app.kubernetes.io/name: chronik
+                  chronik.io/cluster: demo
+              topologyKey: kubernetes.io/hostname
+        automountServiceAccountToken: false
+        containers:
+        - command:
+          - chronik
+          - broker
+          - --config
+          - /etc/chronik/config/broker.yaml
+          env:
+          - name: CHRONIK_BROKER_ID
+            valueFrom:
+              fieldRef:
+                fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          image: registry.example.org/chronik:1
+          imagePullPolicy: Always
+          livenessProbe:
+            failureThreshold: 6
+            httpGet:
+              path: /livez
+              port: admin
+            periodSeconds: 10
+            timeoutSeconds: 5
+          name: broker
+          ports:
+          - containerPort: 9092
+            name: internal
+            protocol: TCP
+          - containerPort: 9094
+            name: outside
+            protocol: TCP
+          - containerPort: 9644
+            name: admin
+            protocol: TCP
+          readinessProbe:
+            failureThreshold: 2
+            httpGet:
+              path: /readyz
+              port: admin
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+          - mountPath: /var/lib/chronik
+            name: data
+          - mountPath: /var/lib/chronik-wal
+            name: wal
+          - mountPath: /etc/chronik/config
+            name: config
+            readOnly: true
+          - mountPath: /etc/chronik/admin
+            name: admin
+            readOnly: true
+          - mountPath: /etc/chronik/placement
+            name: placement
+            readOnly: true
+          - mountPath: /tmp
+            name: tmp
+        enableServiceLinks: false
+        imagePullSecrets:
+        - name: pull
+        nodeSelector:
+          disk: nvme
+        priorityClassName: high
+        securityContext:
+          fsGroup: 10001
+          fsGroupChangePolicy: OnRootMismatch
+          runAsGroup: 10001
+          runAsNonRoot: true
+          runAsUser: 10001
+          seccompProfile:
+            localhostProfile: chronik/io-uring.json
+            type: Localhost
+        serviceAccountName: demo-brokers
+        terminationGracePeriodSeconds: 300
+        tolerations:
+        - key: chronik
+          operator: Exists
+        volumes:
+        - configMap:
+            items:
+            - key: broker.yaml
+              path: broker.yaml
+            name: demo-config
+          name: config
+        - name: admin
+          secret:
+            items:
+            - key: token
+              path: token
+            secretName: demo-admin-token
+        - downwardAPI:
+            items:
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/advertised-listeners']
+              path: advertised-listeners
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/rack']
+              path: rack
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/bootstrap']
+              path: bootstrap
+          name: placement
+        - emptyDir:
+            medium: Memory
+            sizeLimit: 16Mi
+          name: tmp
+    updateStrategy:
+      type: OnDelete
+    volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        annotations:
+          chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: nvme
+        name: data
+      spec:
+        accessModes:
+        - ReadWriteOnce
+        resources:
+          requests:
+            storage: 100Gi
+        storageClassName: local
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        annotations:
+          chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: nvme
+        name: wal
+      spec:
+        accessModes:
+        - ReadWriteOnce
+        resources:
+          requests:
+            storage: 20Gi
+        storageClassName: local-wal
