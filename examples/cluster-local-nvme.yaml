@@ -1,5 +1,5 @@
-# A broker on a local NVMe disk, with statically provisioned volumes. Replace the node name and the paths. The directory
-# of a local volume must exist on the node. Use a separate disk or partition for each volume.
+# Three brokers on local NVMe disks, with statically provisioned volumes. Replace the node names and the paths. The
+# directory of a local volume must exist on the node. Use a separate disk or partition for each volume.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
@@ -52,6 +52,90 @@ spec:
               operator: In
               values: [node-1]
 ---
+apiVersion: v1
+kind: PersistentVolume
+metadata:
+  name: nvme-node-2-data
+spec:
+  capacity:
+    storage: 800Gi
+  accessModes: [ReadWriteOnce]
+  persistentVolumeReclaimPolicy: Retain
+  storageClassName: local-nvme
+  volumeMode: Filesystem
+  local:
+    path: /mnt/nvme0/chronik
+  nodeAffinity:
+    required:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - key: kubernetes.io/hostname
+              operator: In
+              values: [node-2]
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata:
+  name: nvme-node-2-wal
+spec:
+  capacity:
+    storage: 50Gi
+  accessModes: [ReadWriteOnce]
+  persistentVolumeReclaimPolicy: Retain
+  storageClassName: local-nvme
+  volumeMode: Filesystem
+  local:
+    path: /mnt/nvme1/chronik-wal
+  nodeAffinity:
+    required:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - key: kubernetes.io/hostname
+              operator: In
+              values: [node-2]
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata:
+  name: nvme-node-3-data
+spec:
+  capacity:
+    storage: 800Gi
+  accessModes: [ReadWriteOnce]
+  persistentVolumeReclaimPolicy: Retain
+  storageClassName: local-nvme
+  volumeMode: Filesystem
+  local:
+    path: /mnt/nvme0/chronik
+  nodeAffinity:
+    required:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - key: kubernetes.io/hostname
+              operator: In
+              values: [node-3]
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata:
+  name: nvme-node-3-wal
+spec:
+  capacity:
+    storage: 50Gi
+  accessModes: [ReadWriteOnce]
+  persistentVolumeReclaimPolicy: Retain
+  storageClassName: local-nvme
+  volumeMode: Filesystem
+  local:
+    path: /mnt/nvme1/chronik-wal
+  nodeAffinity:
+    required:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - key: kubernetes.io/hostname
+              operator: In
+              values: [node-3]
+---
 apiVersion: chronik.io/v1alpha1
 kind: ChronikCluster
 metadata:
@@ -59,6 +143,7 @@ metadata:
 spec:
   pools:
     - name: main
+      replicas: 3
       resources:
         requests:
           cpu: "2"
@@ -75,6 +160,8 @@ spec:
       nodeSelector:
         kubernetes.io/os: linux
   config:
+    default.replication.factor: 3
+    min.insync.replicas: 2
     # Maximum size of the write-ahead log. It must fit into walVolume.
     chronik.wal.size.bytes: "8589934592"
     chronik.tail.cache.bytes: "1073741824"

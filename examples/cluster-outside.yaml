@@ -1,5 +1,5 @@
-# A cluster with a listener for clients outside Kubernetes, through a port of the broker's node. Replace the host name,
-# or remove hostTemplate: the broker then advertises the external address of its node or, if there is none, the internal
+# A cluster with a listener for clients outside Kubernetes, through a port of each broker's node. Replace the host name,
+# or remove hostTemplate: a broker then advertises the external address of its node or, if there is none, the internal
 # one.
 apiVersion: chronik.io/v1alpha1
 kind: ChronikCluster
@@ -8,8 +8,14 @@ metadata:
 spec:
   pools:
     - name: main
+      replicas: 3
+      # Lets brokers share a node if there are fewer than three. Remove this line in production.
+      antiAffinity: Preferred
       storage:
         size: 10Gi
+  config:
+    default.replication.factor: 3
+    min.insync.replicas: 2
   listeners:
     - name: internal
       port: 9092
@@ -20,4 +26,5 @@ spec:
       hostTemplate: kafka-{brokerId}.example.com
       # Bootstrap server: kafka-0.example.com:32094. Without the port numbers, Kubernetes assigns ports.
       bootstrapNodePort: 32094
+      # The brokers have the ports 32100, 32101 and 32102.
       firstNodePort: 32100

@@ -1,4 +1,4 @@
-# A minimal cluster: one broker on a volume of the default StorageClass. Bootstrap server for clients inside Kubernetes:
+# A first cluster: three brokers on volumes of the default StorageClass. Bootstrap server for clients inside Kubernetes:
 # `first-bootstrap.NAMESPACE.svc:9092`.
 apiVersion: chronik.io/v1alpha1
 kind: ChronikCluster
@@ -7,5 +7,11 @@ metadata:
 spec:
   pools:
     - name: main
+      replicas: 3
+      # Lets brokers share a node if there are fewer than three. Remove this line in production.
+      antiAffinity: Preferred
       storage:
         size: 10Gi
+  config:
+    default.replication.factor: 3
+    min.insync.replicas: 2

@@ -6,8 +6,14 @@ metadata:
 spec:
   pools:
     - name: main
+      replicas: 3
+      # Lets brokers share a node if there are fewer than three. Remove this line in production.
+      antiAffinity: Preferred
       storage:
         size: 10Gi
+  config:
+    default.replication.factor: 3
+    min.insync.replicas: 2
   # The profile of topics that do not set one.
   defaultWalProfile: high
   walProfiles:

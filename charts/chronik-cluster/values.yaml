@@ -6,7 +6,7 @@ labels: {}
 annotations: {}
 
 image:
-  # -- Broker image. Default: the operator's default broker image.
+  # -- Broker image. Empty: the operator's default broker image.
   repository: ""
   # -- Image tag.
   tag: dev
@@ -22,8 +22,11 @@ pool:
   name: main
   # -- Broker id of the first broker in the pool. Immutable.
   firstBrokerId: 0
-  # -- Number of brokers. Must be 1 until replication is supported.
+  # -- Number of brokers. New ones get their share of the partitions. With a smaller number, those with the highest ids
+  # hand theirs over, and their volumes are deleted.
   replicas: 1
+  # -- `broker` (they hold partitions), `controller` (they may vote in the metadata quorum). Default: both. Immutable.
+  roles: []
   # -- Resource requests and limits of a broker.
   resources:
     requests:
@@ -35,6 +38,15 @@ pool:
   nodeSelector: {}
   # -- Tolerations of the broker pods.
   tolerations: []
+  # -- Whether brokers must run on different nodes (Required), or only should (Preferred). Default: Required.
+  antiAffinity: ""
+  # -- Affinity of the broker pods, in addition to `antiAffinity`.
+  affinity: {}
+  # -- How the broker pods are spread, for example over zones. Without a `labelSelector`, the pods of this pool count.
+  topologySpreadConstraints: []
+  # -- Additions to the broker pods: `env`, `volumes`, `volumeMounts`, `securityContext`, `containerSecurityContext`, and
+  # the timing of `livenessProbe` and `readinessProbe`.
+  podTemplate: {}
   # -- PriorityClass of the broker pods.
   priorityClassName: ""
   # -- Extra labels for the broker pods.
@@ -57,6 +69,17 @@ storage:
     # -- Size of the WAL volume.
     size: 2Gi
 
+# -- More pools, by name. Fields are those of the ChronikCluster's `spec.pools`; `firstBrokerId` and `storage.size` are
+# required. They inherit nothing from `pool` and `storage`.
+extraPools: {}
+
+# -- The node label whose value is a broker's rack. Default: `topology.kubernetes.io/zone`.
+rackLabel: ""
+# -- Log level of the brokers, optionally followed by those of modules (`warn,MODULE=debug`). Default: `info`.
+logLevel: ""
+# -- Annotations for the brokers' ServiceAccount.
+serviceAccountAnnotations: {}
+
 io:
   # -- Use of io_uring: Auto (if the kernel and the container allow it), Required or Disabled.
   engine: Auto
@@ -72,19 +95,30 @@ walProfiles: {}
 # -- WAL profile of topics that do not set one. Applied without a restart. Default: `high`.
 defaultWalProfile: ""
 
-# -- Listeners for Kafka clients. At least one must be of type `internal`.
+# -- Listeners for Kafka clients. At least one must be of type `internal`; the other types are `nodeport`, `loadbalancer`
+# and `clusterip`. Further fields: `hostTemplate`, `portTemplate`, `bootstrapNodePort`, `firstNodePort`,
+# `bootstrapAnnotations`, `brokerAnnotations`, `loadBalancerClass`, `loadBalancerSourceRanges`, `networkPolicyPeers`.
 listeners:
   - name: internal
     port: 9092
     type: internal
 
 # -- Broker settings, Kafka's and Chronik's own. Live settings are applied without a restart, all others
-# restart the broker.
+# restart the brokers.
 config: {}
 
 rollout:
   # -- What to do if a restart makes partitions unavailable whatever the order of restarts: Proceed or Wait.
   unavoidable: Proceed
+  # -- When running brokers may be restarted for a change, in UTC: `- {days: [Sat, Sun], start: "22:00", end: "04:00"}`.
+  # Default: at any time.
+  maintenanceWindows: []
+# -- What happens to a broker whose volumes were on a lost node: `replace` them (default: true), `after` this time (`10m`),
+# and also those of a cluster's only broker (`allowUnreplicatedLoss`: false).
+onNodeLost: {}
+disruptionBudget:
+  # -- Create a PodDisruptionBudget. Without it, node drains evict brokers even if that makes partitions unavailable.
+  enabled: true
 # -- Pause reconciliation: the operator changes nothing while this is true.
 paused: false
 # -- Request to restart brokers: `requestedAt` (a new time is a new request), `brokerIds`, `force`.
@@ -99,7 +133,7 @@ networkPolicy:
   metricsFrom: {}
 
 # -- Topics, by name. The name also becomes part of the ChronikTopic's name. Fields are those of its `spec`:
-# `topicName`, `partitions`, `walProfile`, `config`, `deletionPolicy`, `adoptionPolicy`.
+# `topicName`, `partitions`, `replicas`, `minInSyncReplicas`, `walProfile`, `config`, `deletionPolicy`, `adoptionPolicy`.
 topics: {}
 
 test:

@@ -6,7 +6,7 @@ fullnameOverride: ""
 commonLabels: {}
 
 image:
-  # -- Operator image. The default is the name that `cargo xtask images` assigns.
+  # -- Operator image.
   repository: localhost/chronik-operator
   # -- Image tag.
   tag: dev

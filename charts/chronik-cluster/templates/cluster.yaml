@@ -60,6 +60,25 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       terminationGracePeriodSeconds: {{ int .Values.pool.terminationGracePeriodSeconds }}
+      {{- range $field, $value := pick .Values.pool "roles" "antiAffinity" "affinity" "topologySpreadConstraints" "podTemplate" }}
+      {{- if $value }}
+      {{- dict $field $value | toYaml | nindent 6 }}
+      {{- end }}
+      {{- end }}
+    {{- range $name, $pool := .Values.extraPools }}
+    {{- if $pool }}
+    {{- if eq $name $.Values.pool.name }}
+    {{- fail (printf "extraPools.%s has the same name as `pool`: rename one of them" $name) }}
+    {{- end }}
+    - name: {{ $name | quote }}
+      {{- toYaml $pool | nindent 6 }}
+    {{- end }}
+    {{- end }}
+  {{- range $field, $value := pick .Values "rackLabel" "logLevel" "serviceAccountAnnotations" "onNodeLost" }}
+  {{- if $value }}
+  {{- dict $field $value | toYaml | nindent 2 }}
+  {{- end }}
+  {{- end }}
   io:
     engine: {{ .Values.io.engine }}
     seccompProfile:
@@ -82,6 +101,15 @@ spec:
   {{- end }}
   rollout:
     unavoidable: {{ .Values.rollout.unavoidable }}
+    {{- with .Values.rollout.maintenanceWindows }}
+    maintenanceWindows:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
+  {{- /* The value is absent after `helm upgrade --reuse-values` from a chart that did not have it. */}}
+  {{- if not (dig "enabled" true (default dict .Values.disruptionBudget)) }}
+  disruptionBudget:
+    enabled: false
+  {{- end }}
   {{- if .Values.paused }}
   paused: true
   {{- end }}

@@ -14,6 +14,12 @@ spec:
   {{- with $topic.partitions }}
   partitions: {{ int . }}
   {{- end }}
+  {{- with $topic.replicas }}
+  replicas: {{ int . }}
+  {{- end }}
+  {{- with $topic.minInSyncReplicas }}
+  minInSyncReplicas: {{ int . }}
+  {{- end }}
   {{- with $topic.walProfile }}
   walProfile: {{ . | quote }}
   {{- end }}

@@ -54,6 +54,39 @@ spec:
             description: The Events of the ChronikClusters name the pods.
     - name: chronik-broker
       rules:
+        # Every broker reports the partitions of the whole cluster, hence `max`.
+        - alert: ChronikPartitionsOffline
+          expr: max by (namespace, broker_cluster) (chronik_partitions_offline) > 0
+          for: 1m
+          labels:
+            severity: critical
+          annotations:
+            summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.broker_cluster }}" }} have no leader."
+            description: They can be neither read nor written. `kubectl chronik status` shows which brokers are down, and why.
+        - alert: ChronikPartitionsUnderMinIsr
+          expr: max by (namespace, broker_cluster) (chronik_partitions_under_min_isr) > 0
+          for: 2m
+          labels:
+            severity: critical
+          annotations:
+            summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.broker_cluster }}" }} have fewer in-sync replicas than min.insync.replicas."
+            description: Producers with acks=all are refused. `kubectl chronik status` shows which brokers are down, and why.
+        - alert: ChronikPartitionsUnderReplicated
+          expr: max by (namespace, broker_cluster) (chronik_partitions_under_replicated) > 0
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.broker_cluster }}" }} have replicas that are not in sync."
+            description: A broker is down, too slow, or still copying its replicas. See `kubectl chronik status`.
+        - alert: ChronikWithoutController
+          expr: max by (namespace, broker_cluster) (chronik_active_controller) == 0
+          for: 2m
+          labels:
+            severity: critical
+          annotations:
+            summary: "{{ "{{ $labels.broker_cluster }}" }} has no active controller."
+            description: A majority of the voters is down or cut off, so no leaders can be elected. `kubectl chronik status` shows the brokers.
         - alert: ChronikPartitionsFenced
           expr: chronik_partitions_fenced > 0
           labels:
