@@ -24,7 +24,7 @@ pub struct Args {
     live_operator: Option<PathBuf>,
 }
 
-const CHARTS: [&str; 2] = ["chronik-operator", "chronik-cluster"];
+pub const CHARTS: [&str; 2] = ["chronik-operator", "chronik-cluster"];
 const BEGIN: &str = "<!-- This table is generated from values.yaml by `cargo xtask charts`. -->\n";
 const END: &str = "<!-- End of the table. -->\n";
 
@@ -76,7 +76,7 @@ pub fn check(root: &Path, live: &Live) -> Result<()> {
 }
 
 /// The README with an up-to-date table.
-fn readme(root: &Path, chart: &str) -> Result<String> {
+pub fn readme(root: &Path, chart: &str) -> Result<String> {
     let directory = root.join("charts").join(chart);
     let text = text_of(&directory.join("README.md"))?;
     let table = values::table(&text_of(&directory.join("values.yaml"))?)
@@ -87,6 +87,6 @@ fn readme(root: &Path, chart: &str) -> Result<String> {
     Ok(format!("{before}{BEGIN}{table}{END}{after}"))
 }
 
-fn text_of(file: &Path) -> Result<String> {
+pub fn text_of(file: &Path) -> Result<String> {
     std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
 }

@@ -13,6 +13,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+pub use oci::sha256_of_file;
 use rootfs::RootFs;
 
 /// Build the container images as OCI tar files, without a container engine.
@@ -40,7 +41,7 @@ pub struct Image {
     /// Name of the image, without the prefix `chronik-`.
     pub name: &'static str,
     /// Cargo package and binary name of the programs. The first one is the entry point.
-    programs: &'static [(&'static str, &'static str)],
+    pub programs: &'static [(&'static str, &'static str)],
     /// Mount points for volumes, owned by the image's user.
     volumes: &'static [&'static str],
     /// Whether to include a shell for debugging, if this machine has a static busybox.
@@ -123,10 +124,18 @@ pub fn write(root: &Path, out: &Path, programs: &Programs, only: &[&str]) -> Res
     let mut written = Vec::new();
     for image in chosen {
         let file = out.join(image.file_name());
-        pack(image, &directory, &file).with_context(|| format!("image {}", image.name))?;
+        pack(image, &image.reference(), &directory, &file)
+            .with_context(|| format!("image {}", image.name))?;
         written.push(Written { reference: image.reference(), file });
     }
     Ok(written)
+}
+
+/// The cargo that runs this program, in the workspace.
+pub fn cargo(root: &Path) -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.current_dir(root);
+    cargo
 }
 
 /// Builds the programs of these images, and returns their directory.
@@ -134,8 +143,8 @@ fn build(root: &Path, profile: &str, images: &[&Image]) -> Result<PathBuf> {
     let mut programs: Vec<_> = images.iter().flat_map(|image| image.programs).collect();
     programs.sort();
     programs.dedup();
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(root).args(["build", "--profile", profile]);
+    let mut cargo = cargo(root);
+    cargo.args(["build", "--profile", profile]);
     for (package, program) in programs {
         cargo.args(["--package", package, "--bin", program]);
     }
@@ -146,7 +155,8 @@ fn build(root: &Path, profile: &str, images: &[&Image]) -> Result<PathBuf> {
     Ok(std::path::absolute(crate::target_dir(root))?.join(directory))
 }
 
-fn pack(image: &Image, programs: &Path, file: &Path) -> Result<()> {
+/// Writes one image with the name `reference`, and returns the shared libraries in it.
+pub fn pack(image: &Image, reference: &str, programs: &Path, file: &Path) -> Result<Vec<PathBuf>> {
     let scratch = tempfile::tempdir()?;
     let mut rootfs = RootFs::with_basics();
     for (_, name) in image.programs {
@@ -165,12 +175,13 @@ fn pack(image: &Image, programs: &Path, file: &Path) -> Result<()> {
     let entry = image.programs.first().map(|(_, name)| format!("/usr/bin/{name}"));
     let layer = scratch.path().join("layer.tar");
     rootfs.write(&layer)?;
-    oci::write(file, &image.reference(), entry.as_deref(), &layer)
+    oci::write(file, reference, entry.as_deref(), &layer)?;
+    Ok(rootfs.libraries())
 }
 
 /// Removes the debug information, which is most of a program's size. Function names are kept for backtraces. Returns
 /// `false` if this fails, such as without `strip`: the image is then larger.
-fn strip(program: &Path, to: &Path) -> bool {
+pub fn strip(program: &Path, to: &Path) -> bool {
     let strip = Command::new("strip").arg("--strip-debug").arg("-o").arg(to).arg(program).output();
     strip.is_ok_and(|output| output.status.success())
 }

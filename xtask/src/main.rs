@@ -16,6 +16,7 @@ mod images;
 mod lifecycle;
 mod mirror;
 mod partitions;
+mod release;
 mod shapes;
 mod test;
 mod throughput;
@@ -61,6 +62,8 @@ enum Task {
     Shapes(shapes::Args),
     /// Build the container images as OCI tar files, without a container engine.
     Images(images::Args),
+    /// Build a release: charts, images, the kubectl plugin, an SBOM and checksums.
+    Release(release::Args),
     /// Generate the tables in the READMEs of the charts, or check charts and documents.
     Charts(charts::Args),
     /// Fuzz the decoders with libFuzzer, on the stable toolchain.
@@ -96,6 +99,7 @@ fn run(task: &Task) -> Result<()> {
         Task::E2e(args) => e2e::run(&root, args),
         Task::Shapes(args) => shapes::run(&root, args),
         Task::Images(args) => images::run(&root, args),
+        Task::Release(args) => release::run(&root, args),
         Task::Charts(args) => charts::run(&root, args),
         Task::Fuzz(args) => fuzz::run(&root, args),
     }

@@ -101,6 +101,12 @@ fn format_digest(hash: &[u8]) -> String {
     })
 }
 
+/// The SHA-256 of a file, in hex digits.
+pub fn sha256_of_file(path: &Path) -> Result<String> {
+    let blob = digest_of_file(path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(blob.digest.replace("sha256:", ""))
+}
+
 fn digest_of_file(path: &Path) -> Result<Blob> {
     let mut file = File::open(path)?;
     let (mut hash, mut size, mut buffer) = (Sha256::new(), 0, vec![0; 1 << 20]);

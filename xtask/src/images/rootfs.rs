@@ -87,6 +87,15 @@ impl RootFs {
         Ok(())
     }
 
+    /// The shared libraries and the dynamic loader. They have the same paths on this machine.
+    pub fn libraries(&self) -> Vec<PathBuf> {
+        self.0
+            .keys()
+            .filter(|path| path.contains(".so.") || path.ends_with(".so"))
+            .map(|path| Path::new("/").join(path))
+            .collect()
+    }
+
     /// Adds a shell and the usual tools, if this machine has a static busybox.
     pub fn add_shell(&mut self, busybox: &Path) -> Result<()> {
         if !busybox.is_file() || !libraries(busybox)?.is_empty() {

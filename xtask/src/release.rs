@@ -1,0 +1,155 @@
+//! `cargo xtask release DIR`: everything that users install, with a software bill of materials (SBOM) and checksums.
+
+mod charts;
+mod programs;
+mod sbom;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::images::{self, IMAGES, Image, sha256_of_file};
+use sbom::Sbom;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const PLUGIN: &str = "kubectl-chronik";
+/// The package and program that is also the plugin.
+const OPERATOR: &str = "chronik-operator";
+
+/// Build a release: charts, images, the kubectl plugin, an SBOM and checksums.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Output directory; it must be empty or absent
+    #[arg(value_name = "DIR")]
+    out: PathBuf,
+    /// Where the images will be, such as registry.example.com/chronik. The charts then use them by default
+    #[arg(long, value_name = "PREFIX", value_parser = parse_registry)]
+    registry: Option<String>,
+    /// Use programs from this directory instead of building them. The SBOM assumes that they are built from this source
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
+    /// The Helm program
+    #[arg(long, value_name = "PROGRAM", default_value = "helm")]
+    helm: PathBuf,
+}
+
+pub fn run(root: &Path, args: &Args) -> Result<()> {
+    let out = &args.out;
+    std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
+    ensure!(file_names(out)?.is_empty(), "{} is not empty: choose another directory", out.display());
+    // A failure leaves nothing behind that looks like a release.
+    let unfinished = tempfile::tempdir_in(out)?;
+    write(root, args, unfinished.path())?;
+    for name in file_names(unfinished.path())? {
+        let file = out.join(&name);
+        std::fs::rename(unfinished.path().join(name), &file)?;
+        println!("{:>8} KiB  {}", file.metadata()?.len().div_ceil(1024), file.display());
+    }
+    if args.registry.is_some() {
+        println!("\nTo push the images:");
+        for image in released() {
+            let file = out.join(image.file_name());
+            println!("  skopeo copy oci-archive:{} docker://{}", file.display(), reference(image, args));
+        }
+    }
+    Ok(())
+}
+
+fn write(root: &Path, args: &Args, out: &Path) -> Result<()> {
+    // First, so that a missing Helm is noticed before the long build.
+    charts::package(root, &args.helm, args.registry.as_deref(), out)?;
+    let programs = args.bin_dir.clone().map_or_else(|| programs::build(root), Ok)?;
+    let mut sbom = Sbom::new(&crate::charts::text_of(&root.join("Cargo.lock"))?);
+    for image in released() {
+        let (file, reference) = (out.join(image.file_name()), reference(image, args));
+        let libraries = images::pack(image, &reference, &programs, &file)?;
+        programs::warn_of_local_paths(&file)?;
+        sbom.add_file("container", &reference, &file)?;
+        for (package, _) in image.programs {
+            sbom.add_crates(&reference, &sbom::linked_crates(root, package)?)?;
+        }
+        for library in libraries {
+            sbom.add_library(&reference, &library)?;
+        }
+    }
+    let (operator, plugin) = (programs.join(OPERATOR), out.join(PLUGIN));
+    if !images::strip(&operator, &plugin) {
+        std::fs::copy(&operator, &plugin)?;
+    }
+    sbom.add_file("application", PLUGIN, &plugin)?;
+    sbom.add_crates(PLUGIN, &sbom::linked_crates(root, OPERATOR)?)?;
+    std::fs::write(out.join("chronik.cdx.json"), format!("{:#}\n", sbom.document()))?;
+
+    let mut sums = String::new();
+    for name in file_names(out)? {
+        sums += &format!("{}  {name}\n", sha256_of_file(&out.join(&name))?);
+    }
+    Ok(std::fs::write(out.join("SHA256SUMS"), sums)?)
+}
+
+fn released() -> impl Iterator<Item = &'static Image> {
+    IMAGES.iter().filter(|image| matches!(image.name, "broker" | "operator"))
+}
+
+fn repository(registry: &str, image: &str) -> String {
+    format!("{registry}/chronik-{image}")
+}
+
+/// The name under which the packaged charts look for an image.
+fn reference(image: &Image, args: &Args) -> String {
+    match &args.registry {
+        Some(registry) => format!("{}:{VERSION}", repository(registry, image.name)),
+        None => image.reference(),
+    }
+}
+
+fn parse_registry(text: &str) -> Result<String> {
+    let prefix = text.trim_end_matches('/');
+    let mut parts = prefix.split('/');
+    let host = parts.next().unwrap_or_default();
+    let host =
+        host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(host, _)| host);
+    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_name = |part: &str| {
+        part.starts_with(plain)
+            && part.ends_with(plain)
+            && part.chars().all(|c| plain(c) || "._-".contains(c))
+    };
+    ensure!(
+        is_name(host) && parts.all(is_name),
+        "expected HOST[:PORT][/PATH] in lowercase, without a scheme or tag"
+    );
+    Ok(prefix.to_owned())
+}
+
+fn file_names(directory: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Runs a program, and returns what it prints.
+fn stdout_of(command: &mut Command) -> Result<String> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().with_context(|| format!("cannot run {program}"))?;
+    ensure!(output.status.success(), "{program} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registry_is_a_host_and_a_path() {
+        assert_eq!(parse_registry("example.com:5000/a/b-c/").unwrap(), "example.com:5000/a/b-c");
+        for wrong in ["", "https://example.com", "example.com/Team", "example.com/a:1", "a//b", "a:b", "a b"]
+        {
+            assert!(parse_registry(wrong).is_err(), "{wrong}");
+        }
+    }
+}
