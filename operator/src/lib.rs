@@ -7,6 +7,7 @@ pub mod crd;
 pub mod http;
 pub mod leader;
 pub mod metrics;
+pub mod plugin;
 pub mod seccomp;
 pub mod topic;
 pub mod unwatched;

@@ -1,8 +1,10 @@
-//! `chronik-operator`: command line, leader election, and the controllers for clusters and topics.
+//! `chronik-operator`: command line, leader election, and the controllers for clusters and topics. Under the name
+//! `kubectl-chronik`, the plugin for kubectl.
 
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use chronik_operator::context::{Context, Options};
 use chronik_operator::http::Server;
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
-use chronik_operator::{cluster, seccomp, topic, unwatched};
+use chronik_operator::{cluster, plugin, seccomp, topic, unwatched};
 use clap::{Args, Parser, Subcommand};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -34,6 +36,8 @@ enum Command {
     Run(RunArgs),
     /// Install a seccomp profile on a node and keep it up to date (used by the chart's DaemonSet)
     InstallSeccomp(seccomp::Args),
+    #[command(flatten)]
+    Plugin(plugin::Command),
 }
 
 #[derive(Args)]
@@ -71,19 +75,33 @@ struct RunArgs {
 }
 
 #[tokio::main]
-async fn main() -> Result<()> {
+async fn main() -> Result<ExitCode> {
+    if let Some(command) = plugin::Command::if_called_as_plugin() {
+        return Ok(plugin::run(command).await);
+    }
     let cli = Cli::parse();
+    match cli.command.unwrap_or(Command::Run(cli.run)) {
+        Command::Run(args) => {
+            start_logging()?;
+            run(args).await?;
+        }
+        Command::InstallSeccomp(args) => {
+            start_logging()?;
+            seccomp::run(args).await?;
+        }
+        Command::Plugin(command) => return Ok(plugin::run(command).await),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn start_logging() -> Result<()> {
     let filter = match std::env::var("CHRONIK_OPERATOR_LOG") {
         Ok(text) => EnvFilter::try_new(&text).with_context(|| format!("CHRONIK_OPERATOR_LOG={text}"))?,
         Err(_) => EnvFilter::new("info"),
     };
     let colours = std::io::IsTerminal::is_terminal(&std::io::stderr());
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours).init();
-    match cli.command {
-        None => run(cli.run).await,
-        Some(Command::Run(args)) => run(args).await,
-        Some(Command::InstallSeccomp(args)) => seccomp::run(args).await,
-    }
+    Ok(())
 }
 
 async fn run(args: RunArgs) -> Result<()> {

@@ -1,0 +1,76 @@
+//! `kubectl chronik`: shows and operates clusters through their custom resources and Events. It never calls a broker.
+
+mod api;
+mod output;
+mod restart;
+mod scale;
+mod show;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Parser, Subcommand};
+
+use api::{Found, Target};
+use output::{complain, print};
+
+/// Show and operate Chronik clusters.
+#[derive(Parser)]
+#[command(name = "kubectl-chronik", bin_name = "kubectl chronik", version)]
+struct Cli {
+    #[command(flatten)]
+    connection: api::Connection,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Show the brokers of a cluster, the operation in progress, and problems
+    Status(Target),
+    /// Explain what a cluster is waiting for, with its latest Events
+    Why(Target),
+    /// Show who holds the disruption lease, which allows one operation at a time
+    Lease(Target),
+    /// Restart brokers, one at a time
+    Restart(restart::Args),
+    /// Show what another number of brokers would mean, and apply it with --execute
+    Scale(scale::Args),
+}
+
+impl Command {
+    /// Parses the command line, if the program has the name under which kubectl looks for the plugin.
+    pub fn if_called_as_plugin() -> Option<Command> {
+        let program = std::env::args_os().next()?;
+        (Path::new(&program).file_stem()? == "kubectl-chronik").then(|| Cli::parse().command)
+    }
+}
+
+pub async fn run(command: Command) -> ExitCode {
+    let Err(error) = execute(command).await else { return ExitCode::SUCCESS };
+    complain(&format!("Error: {error:#}"));
+    ExitCode::FAILURE
+}
+
+async fn execute(command: Command) -> Result<()> {
+    match command {
+        Command::Status(target) => {
+            let Found { cluster, now, .. } = target.find().await?;
+            print(&show::status(&cluster, now))
+        }
+        Command::Why(target) => {
+            let found = target.find().await?;
+            print(&show::why(&found.cluster, found.now))?;
+            print(&show::events(found.events().await?, found.now))
+        }
+        Command::Lease(target) => {
+            let Found { cluster, now, .. } = target.find().await?;
+            print(&show::lease(&cluster, now))
+        }
+        Command::Restart(args) => restart::run(&args).await,
+        Command::Scale(args) => scale::run(&args).await,
+    }
+}
