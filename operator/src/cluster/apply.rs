@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
@@ -82,7 +82,9 @@ impl Apply<'_> {
         self.ensure_admin_token(&mut outcome).await;
         self.apply_object(&mut outcome, &objects.service_account).await;
         if !withhold_config {
-            for service in &objects.services {
+            for service in
+                objects.services.iter().filter(|service| !objects.kept_services.contains(&service.name_any()))
+            {
                 self.apply_object(&mut outcome, service).await;
             }
             // A restarted broker would wait for the missing objects, so running brokers are left as they are.
@@ -106,7 +108,7 @@ impl Apply<'_> {
         for set in &objects.stateful_sets {
             self.apply_stateful_set(outcome, set, plan).await;
         }
-        self.delete_stale_services(outcome, &objects.services).await;
+        self.delete_stale_services(outcome, objects).await;
         for (name, set) in &self.facts.stateful_sets {
             let is_empty = set.spec.as_ref().is_some_and(|spec| spec.replicas == Some(0));
             if is_empty
@@ -258,9 +260,10 @@ impl Apply<'_> {
     }
 
     /// Deletes the Services of listeners and brokers that were removed.
-    async fn delete_stale_services(&self, outcome: &mut Outcome, wanted: &[Service]) {
+    async fn delete_stale_services(&self, outcome: &mut Outcome, objects: &Objects) {
         let stale = self.facts.services.values().filter(|found| {
-            wanted.iter().all(|w| w.name_any() != found.name_any())
+            objects.services.iter().all(|w| w.name_any() != found.name_any())
+                && !objects.kept_services.contains(&found.name_any())
                 && found.metadata.deletion_timestamp.is_none()
                 && self.owns(*found)
         });
@@ -283,7 +286,7 @@ impl Apply<'_> {
     }
 
     /// Applies the NetworkPolicy or the PodDisruptionBudget, or deletes it if it is switched off.
-    async fn apply_optional<K>(&self, outcome: &mut Outcome, desired: Option<&K>)
+    pub async fn apply_optional<K>(&self, outcome: &mut Outcome, desired: Option<&K>)
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
             + Clone

@@ -6,6 +6,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     ConfigMap, ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service,
 };
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -23,6 +24,7 @@ pub struct Facts {
     pub claims: BTreeMap<String, PersistentVolumeClaim>,
     pub services: BTreeMap<String, Service>,
     pub config_map: Option<ConfigMap>,
+    pub network_policy: Option<NetworkPolicy>,
     /// The nodes that the pods run on; all of them whenever there are `volumes`.
     pub nodes: BTreeMap<String, Node>,
     /// All PersistentVolumes. Only read while a broker with a volume cannot be scheduled.

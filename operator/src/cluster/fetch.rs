@@ -10,6 +10,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
 };
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, ListParams};
 use kube::{Client, Error, Resource, ResourceExt};
@@ -28,12 +29,13 @@ use super::nodes;
 /// Reads the Kubernetes objects that a reconciliation of this cluster decides on. The brokers' answers are missing yet.
 pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> Result<Facts, Error> {
     let client = &ctx.client;
-    let (stateful_sets, pods, claims, services, config_map, secret, storage_classes) = tokio::try_join!(
+    let (stateful_sets, pods, claims, services, config_map, network_policy, secret, storage_classes) = tokio::try_join!(
         labelled::<StatefulSet>(client, names),
         labelled::<Pod>(client, names),
         volume_claims(client, cluster, names),
         labelled::<Service>(client, names),
         async { api::<ConfigMap>(client, names).get_opt(&names.config()).await },
+        async { api::<NetworkPolicy>(client, names).get_opt(&names.brokers()).await },
         async { api::<Secret>(client, names).get_opt(&names.token()).await },
         all::<StorageClass>(client),
     )?;
@@ -44,6 +46,7 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         claims,
         services,
         config_map,
+        network_policy,
         storage_classes,
         token: secret.as_ref().and_then(admin_token),
         ..Facts::default()

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_client::{ConfigEntry, ConfigSource, Resource};
+use chronik_core::metadata::config::MIN_IN_SYNC;
 
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::context::Context;
@@ -85,7 +86,12 @@ pub fn steps(wanted: &Live, found: &[ConfigEntry]) -> Vec<Step> {
     }
     let plain = set.keys().filter(|key| profile_field(key).is_none());
     for name in plain.filter(|key| !wanted.settings.contains_key(**key)) {
-        step(true, vec![(name.to_string(), None)]);
+        match *name {
+            // A cluster always has this one, as in Kafka. It goes back to its default instead.
+            MIN_IN_SYNC if differs(name, "1") => step(false, vec![(name.to_string(), Some("1".to_string()))]),
+            MIN_IN_SYNC => (),
+            _ => step(true, vec![(name.to_string(), None)]),
+        }
     }
     let profiles: BTreeSet<&str> = set.keys().filter_map(|key| Some(profile_field(key)?.0)).collect();
     for name in profiles.into_iter().filter(|name| !wanted.profiles.contains_key(*name)) {
@@ -155,8 +161,12 @@ pub fn bootstrap_servers(cluster: &ChronikCluster, names: &Names, facts: &Facts)
     let brokers = brokers.into_iter().filter(|(id, _)| responds(id));
     let pods = brokers.filter_map(|(id, pool)| facts.pods.get(&names.pod(&pool.name, id)));
     let ready = pods.filter(|pod| PodFacts::of(pod).ready);
-    let hosts = ready.filter_map(|pod| pod.status.as_ref()?.pod_ip.clone());
-    let addresses: Vec<String> = hosts.map(|host| host_port(&host, listener.port)).collect();
+    let addresses = ready.filter_map(|pod| {
+        // A pod that waits for its restart may still have another port.
+        let own = PodFacts::of(pod).listeners.into_iter().find(|(name, _)| *name == listener.name);
+        Some(host_port(pod.status.as_ref()?.pod_ip.as_ref()?, own.map_or(listener.port, |(_, port)| port)))
+    });
+    let addresses: Vec<String> = addresses.collect();
     Some(addresses.join(",")).filter(|addresses| !addresses.is_empty())
 }
 
@@ -202,6 +212,21 @@ mod tests {
 
     fn bulk() -> WalProfile {
         WalProfile { policy: Some(Policy::Hybrid), max_delay_us: Some(5000), ..WalProfile::default() }
+    }
+
+    #[test]
+    fn min_in_sync_replicas_is_reset_and_never_removed() {
+        let changes = |value: &str| {
+            let entry = ConfigEntry {
+                name: MIN_IN_SYNC.into(),
+                value: Some(value.into()),
+                source: ConfigSource::ClusterDefault,
+                read_only: false,
+            };
+            Vec::from_iter(steps(&Live::default(), &[entry]).iter().map(|step| describe(&step.changes[0])))
+        };
+        assert_eq!(changes("2"), ["min.insync.replicas=1"]);
+        assert!(changes("1").is_empty());
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod members;
 pub(crate) mod names;
 mod nodes;
 mod observe;
+mod old_listeners;
 mod placement;
 mod plan;
 mod reconcile;

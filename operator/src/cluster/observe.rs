@@ -13,7 +13,7 @@ use super::facts::{Answer, Facts, PodFacts, update_revision};
 use super::members::Members;
 use super::names::{self, DISK_UUID, LOST_WITH, NEEDS_SHARE, Names};
 use super::plan::{Broker, Claim, Lease, LostNode, Spread, Wanted};
-use super::{fetch, live, nodes, storage, template};
+use super::{address, fetch, live, nodes, storage, template};
 use crate::broker::admin::{Admin, Maintenance};
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::context::REPORTER;
@@ -103,9 +103,14 @@ impl Observed<'_> {
             since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
             no_room: nodes::no_room(names, facts, pool, id),
         });
+        let pod = facts.pods.get(&pod_name).map(PodFacts::of);
+        let node = pod.as_ref().and_then(|pod| facts.nodes.get(pod.node.as_ref()?));
+        let mut listeners = self.cluster.spec.listeners.iter();
         Broker {
             id,
-            pod: facts.pods.get(&pod_name).map(PodFacts::of),
+            no_address: listeners
+                .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err()),
+            pod,
             pod_name,
             controller: facts.view().is_some_and(|view| view.controller_id == Some(id)),
             waits_for: answers.readiness.map(|readiness| readiness.reasons).unwrap_or_default(),

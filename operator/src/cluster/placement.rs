@@ -15,7 +15,7 @@ use crate::crd::cluster::Pool;
 
 use super::address;
 use super::facts::{Facts, PodFacts};
-use super::names::{self, ADVERTISED, BOOTSTRAP, DISK_UUID, Names, PEER_PORT, RACK};
+use super::names::{self, ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, DISK_UUID, Names, PEER_PORT, RACK};
 
 /// How many brokers a new one may ask to join. One that runs is enough.
 const SEEDS_MAX: usize = 7;
@@ -103,7 +103,7 @@ pub fn changes(
 }
 
 /// Whether a pod's container has the ports of the cluster's listeners.
-fn listeners_match(cluster: &ChronikCluster, pod: &PodFacts) -> bool {
+pub fn listeners_match(cluster: &ChronikCluster, pod: &PodFacts) -> bool {
     let wanted = cluster.spec.listeners.iter().map(|listener| (listener.name.as_str(), listener.port));
     let has: Vec<(&str, i32)> = pod.listeners.iter().map(|(name, port)| (name.as_str(), *port)).collect();
     wanted.clone().count() == has.len() && wanted.into_iter().all(|listener| has.contains(&listener))
@@ -142,18 +142,15 @@ fn bootstrap(
     }
     let brokers = names::brokers(cluster);
     let first = brokers.get_key_value(&names::first_broker(cluster)).or(brokers.first_key_value());
-    let (founder, founder_pool) = first.map_or((broker, pool), |(id, pool)| (*id, *pool));
+    let founder = first.map_or(broker, |(id, _)| *id);
     // Claims that a user has made for old volumes have no recorded disk.
     let is_restored = |pool: &Pool, id: i32| {
         let claim = facts.claims.get(&names.data_claim(&pool.name, id));
-        claim
-            .and_then(ResourceExt::creation_timestamp)
-            .is_some_and(|at| Some(at) < cluster.creation_timestamp())
+        claim.is_some_and(|claim| !claim.labels().contains_key(CLUSTER_LABEL))
     };
-    let seeds = brokers.iter().filter(|(id, pool)| {
-        recorded_disk(names, facts, pool, **id).is_some()
-            || (is_restored(pool, **id) && !is_restored(founder_pool, founder))
-    });
+    let others = brokers.iter().filter(|(id, _)| **id != broker);
+    let seeds = others
+        .filter(|(id, pool)| recorded_disk(names, facts, pool, **id).is_some() || is_restored(pool, **id));
     let seeds: Vec<String> = seeds
         .take(SEEDS_MAX)
         .map(|(id, pool)| format!("{}:{PEER_PORT}", names.pod_host(&pool.name, id)))
@@ -161,6 +158,7 @@ fn bootstrap(
     match (seeds.is_empty(), broker == founder) {
         (false, _) => Ok(format!("join {}", seeds.join(","))),
         (true, true) => Ok("allowed".to_string()),
+        (true, false) if is_restored(pool, broker) => Ok("forbidden".to_string()),
         (true, false) => Err(format!("broker {founder} has to found the cluster first")),
     }
 }
@@ -313,14 +311,14 @@ mod tests {
     fn exactly_one_broker_founds_the_cluster_once() {
         let mut cluster = small();
         cluster.spec.pools[0].replicas = 3;
-        cluster.metadata.creation_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
         let used = json!({"annotations": {DISK_UUID: "d"}});
         let join = |id| format!("join demo-main-{id}.demo-brokers.shop.svc.local:9645");
         assert_eq!(bootstrap_values(&cluster, &[]), ["allowed", "waits", "waits"]);
         assert_eq!(bootstrap_values(&cluster, &[(0, used.clone())]), ["forbidden", &join(0), &join(0)]);
         // The founder has lost its disk.
         assert_eq!(bootstrap_values(&cluster, &[(1, used)])[0], join(1));
-        let restored = json!({"creationTimestamp": "2025-01-01T00:00:00Z"});
-        assert_eq!(bootstrap_values(&cluster, &[(2, restored)])[0], join(2));
+        let (new, restored) = (json!({"labels": {CLUSTER_LABEL: "demo"}}), json!({}));
+        assert_eq!(bootstrap_values(&cluster, &[(0, new.clone()), (1, new)]), ["allowed", "waits", "waits"]);
+        assert_eq!(bootstrap_values(&cluster, &[(0, restored.clone()), (2, restored)])[0], join(2));
     }
 }

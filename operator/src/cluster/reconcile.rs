@@ -26,7 +26,7 @@ use super::names::{self, CONFIG_FILE, DISK_UUID, NEEDS_SHARE, Names, without_con
 use super::observe::Observed;
 use super::plan::{self, ConfigVerdict, Decision, Lease};
 use super::status::{self, Blocker};
-use super::{fetch, live, placement, replacement, settings, storage, template, validate};
+use super::{fetch, live, old_listeners, placement, replacement, settings, storage, template, validate};
 
 /// How soon to reconcile again while an operation is in progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -125,6 +125,9 @@ async fn reconcile_cluster(
     reconciler.outcome.blocker = reconciler.check_preconditions().await?;
     if reconciler.outcome.blocker.is_none() {
         reconciler.apply_spec().await?;
+    }
+    if reconciler.outcome.blocker.is_some() || reconciler.cluster.spec.paused {
+        reconciler.update_budget().await;
     }
     reconciler.write_status(clusters).await
 }
@@ -259,7 +262,8 @@ impl Reconciler<'_> {
 
     /// Builds the objects, plans the next step, applies everything and carries the decision out.
     async fn apply_spec(&mut self) -> Result<(), ReconcileError> {
-        let objects = self.build()?;
+        let mut objects = self.build()?;
+        old_listeners::keep_reachable(&mut objects, &self.cluster, &self.facts);
         let plan = storage::plan(&self.cluster, &self.names, &self.facts);
         self.outcome.cannot_grow.clone_from(&plan.refused);
         self.outcome.config_verdict = self.check_config(&objects).await;
@@ -299,6 +303,19 @@ impl Reconciler<'_> {
         }
         self.outcome.decision = Some(decision);
         Ok(())
+    }
+
+    /// Node drains go on while the spec is not applied, and a budget of the past would let them stop a broker that is needed.
+    async fn update_budget(&mut self) {
+        if self.facts.stateful_sets.is_empty() {
+            return;
+        }
+        let (image, mut applied) = (self.image(), apply::Outcome::default());
+        let brokers = self.observed().brokers(&image, "", &self.outcome.refused).await;
+        let budget =
+            build::disruption_budget(&self.input(&image, plan::disruptable(&brokers, &Decision::Nothing)));
+        self.apply().apply_optional(&mut applied, budget.as_ref()).await;
+        self.outcome.applied = applied;
     }
 
     /// Whether Kubernetes did not create a pod at the last reconciliation, and would create it now.

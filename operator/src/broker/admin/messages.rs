@@ -49,6 +49,8 @@ pub struct ClusterBroker {
     #[serde(default)]
     pub draining: bool,
     #[serde(default)]
+    pub cordoned: bool,
+    #[serde(default)]
     pub decommissioning: bool,
     #[serde(default)]
     pub voter: bool,

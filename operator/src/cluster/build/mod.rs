@@ -48,6 +48,8 @@ pub struct Objects {
     pub config: String,
     pub config_hash: String,
     pub services: Vec<Service>,
+    /// Existing Services that are neither changed nor deleted yet.
+    pub kept_services: Vec<String>,
     pub network_policy: Option<NetworkPolicy>,
     pub disruption_budget: Option<PodDisruptionBudget>,
     /// One for each pool, in the same order.
@@ -62,6 +64,7 @@ pub fn objects(input: &Input<'_>) -> Result<Objects, serde_yaml::Error> {
         service_account: access::service_account(input),
         config_map: config_map::build(input, &config),
         services: services::build(input),
+        kept_services: Vec::new(),
         network_policy: network::build(input),
         disruption_budget: disruption::build(input),
         stateful_sets: pools.map(|pool| stateful_set::build(input, pool, &config_hash)).collect(),

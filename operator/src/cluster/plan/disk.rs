@@ -73,6 +73,14 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
     if is_alone || (broker.joining && input.feature_level.is_some()) {
         return Ok(());
     }
+    let voters = || input.brokers.iter().filter(|other| other.is_voter());
+    let lost_voters = voters().filter(|voter| voter.lost.is_some()).count();
+    if input.feature_level.is_none() || (lost_voters > 0 && lost_voters * 2 >= voters().count()) {
+        return wait(
+            "Blocked",
+            "the metadata quorum has no majority: bring nodes or brokers back, or see docs/recovery.md",
+        );
+    }
     match &broker.disk_loss {
         Some(Ok(answer)) => match objections(answer) {
             None => Ok(()),

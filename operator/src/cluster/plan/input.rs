@@ -25,6 +25,8 @@ pub struct Broker {
     pub refused: Option<String>,
     /// Why its records would be lost with its pod. Then its pod is kept, unless the restart is forced.
     pub at_risk: Option<String>,
+    /// Why its next pod would have to wait for the address of a listener.
+    pub no_address: Option<String>,
     /// Its registration in the cluster.
     pub member: Option<ClusterBroker>,
     /// The progress of its decommission or drain.

@@ -91,9 +91,7 @@ impl Action {
                 ("Balanced", "the partitions are spread over all brokers".to_string())
             }
             Action::SetVoter(true) => ("VoterAdded", format!("making broker {id} a voter")),
-            Action::SetVoter(false) => {
-                ("VoterRemoved", format!("taking the vote of broker {id}, which lacks the role controller"))
-            }
+            Action::SetVoter(false) => ("VoterRemoved", format!("taking the vote of broker {id}")),
         }
     }
 }
@@ -132,6 +130,15 @@ pub fn decide(input: &Input<'_>) -> Decision {
     if roll.is_step() && !roll.needs_lease() {
         return roll;
     }
+    let mut up = scale::up(input);
+    if let (Decision::Wait(up), Decision::Wait(roll)) = (&mut up, &roll) {
+        // New brokers may be waiting for that restart.
+        up.blocked_by.push(format!(
+            "the restart of broker {} waits: {}",
+            roll.broker_id,
+            roll.blocked_by.join("; ")
+        ));
+    }
     let candidates = [
         roll::undrain(input, &roll),
         disk::decide(input),
@@ -139,7 +146,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         scale::down(input),
         roll,
         voters::decide(input),
-        scale::up(input),
+        up,
     ];
     // An operation that waits must not hold up another one, which may be what it is waiting for.
     let rank = |decision: &Decision| match decision {

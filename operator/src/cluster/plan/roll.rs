@@ -1,7 +1,7 @@
 //! Decides which broker's pod to delete next so that it is recreated, or what to wait for. A pure function of the
 //! facts.
 //!
-//! - One pod at a time, and none while another one is terminating.
+//! - One running broker at a time.
 //! - An outdated pod whose broker is not running is deleted at once, whatever the state of the others: nothing becomes
 //!   unavailable. So a corrected spec always repairs a bad one, even if every broker is down.
 //! - Any other pod has to wait until all other brokers are ready and have caught up, the new configuration is known to
@@ -13,7 +13,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::waiting::{list_partitions, objections, pending, unsettled};
 use super::{Action, Broker, ConfigVerdict, Decision, Input, Lease, Wanted, window};
 use crate::broker::admin::Maintenance;
-use crate::cluster::facts::PodFacts;
+use crate::cluster::facts::{NotRunning, PodFacts};
 use crate::crd::cluster::{Operation, Unavoidable};
 
 /// Why a pod is deleted. Also the label `reason` of the metric `pods_deleted_total`.
@@ -64,12 +64,19 @@ pub struct Delete {
 }
 
 pub fn decide(input: &Input<'_>) -> Decision {
-    let stopping = input.brokers.iter().find(|b| b.pod.as_ref().is_some_and(|pod| pod.terminating));
     let candidates: Vec<Candidate<'_>> =
         input.brokers.iter().filter_map(|broker| candidate(input, broker)).collect();
-    if stopping.is_none()
-        && let Some(broken) = candidates.iter().find(|candidate| candidate.broken)
-    {
+    // A broker that has only crashed comes back by itself, but not with a pod like one that is failing already.
+    let fails =
+        |pod: &PodFacts| matches!(pod.not_running, Some(NotRunning::Failing(_) | NotRunning::Image(_)));
+    let mut pods = input.brokers.iter().filter_map(|b| b.pod.as_ref().zip(b.wanted.as_ref()));
+    let new_pods_fail = pods.any(|(pod, wanted)| outdated(pod, wanted).is_none() && fails(pod));
+    let is_spared = |c: &Candidate<'_>| {
+        new_pods_fail
+            && matches!(c.pod.not_running, Some(NotRunning::Failing(_)))
+            && requested(input, c.broker.id, c.pod).is_none()
+    };
+    if let Some(broken) = candidates.iter().find(|candidate| candidate.broken && !is_spared(candidate)) {
         return broken.replace(input, false, &[]);
     }
     let others = || input.brokers.iter().filter(|b| candidates.iter().all(|c| c.broker.id != b.id));
@@ -84,7 +91,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     let Some(next) = next else { return restarted.unwrap_or(Decision::Nothing) };
     // A forced restart of several brokers still takes them one by one.
     let is_restarting = |b: &Broker| is_selected(input, b.id) && !b.joining && unsettled(input, b).is_some();
-    if stopping.is_none() && next.forced(input) && !(next.pod.ready && others().any(is_restarting)) {
+    if next.forced(input) && !(next.pod.ready && others().any(is_restarting)) {
         return next.replace(input, true, &[]);
     }
     if let Some(restarted) = restarted {
@@ -226,6 +233,9 @@ impl Candidate<'_> {
                 return Err(vec![format!("the new configuration could not be checked: {why}")]);
             }
             _ => (),
+        }
+        if let Some(why) = self.broker.no_address.as_ref().filter(|_| self.pod.ready) {
+            return Err(vec![why.clone()]);
         }
         let answer = match &self.broker.pre_restart {
             Some(Ok(answer)) => answer,

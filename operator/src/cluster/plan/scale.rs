@@ -68,6 +68,10 @@ pub fn down(input: &Input<'_>) -> Decision {
     // A StatefulSet gives up its highest ordinal first.
     let leaving = || input.brokers.iter().rev().filter(|b| b.leaving);
     let Some(last) = leaving().next() else { return Decision::Nothing };
+    if input.brokers.iter().all(|b| b.joining) {
+        let why = "it has to found the cluster first. If it cannot start, delete the cluster and its claims, and apply it again";
+        return input.wait(DOWN, last.id, "Blocked", vec![why.to_string()]);
+    }
     if input.feature_level.is_none() {
         return input.wait(DOWN, last.id, "Pending", vec!["no broker responds to the operator".to_string()]);
     }
@@ -92,12 +96,14 @@ pub fn down(input: &Input<'_>) -> Decision {
 
 fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
     let wait = |step: &str, why: String| input.wait(DOWN, broker.id, step, vec![why]);
-    let staying = input.brokers.iter().filter(|b| !b.leaving && b.holds_partitions).count();
+    let is_cordoned = |b: &Broker| b.member.as_ref().is_some_and(|member| member.cordoned);
+    let staying =
+        input.brokers.iter().filter(|b| !b.leaving && b.holds_partitions && !is_cordoned(b)).count();
     match (&input.widest_topic, disturbed(input)) {
         (Some(Ok(Some((topic, factor)))), _) if *factor > staying => wait(
             "Blocked",
             format!(
-                "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left: lower its replication factor, or raise replicas of the pool again"
+                "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left and not cordoned: lower its replication factor, or raise replicas of the pool again"
             ),
         ),
         (_, Some(why)) => input.wait(DOWN, broker.id, "Pending", why),

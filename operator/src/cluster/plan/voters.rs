@@ -1,4 +1,4 @@
-//! Moves the votes of the metadata quorum to the brokers with the role controller. If all have it, the cluster chooses by itself.
+//! Gives the votes of the metadata quorum to the usual number of brokers with the role controller.
 
 use chronik_core::controller::usual_voter_count;
 
@@ -8,18 +8,25 @@ const KIND: &str = "ChangeVoters";
 
 pub fn decide(input: &Input<'_>) -> Decision {
     let is_changing = input.brokers.iter().any(|b| b.leaving || b.member.is_none());
-    if input.brokers.iter().all(|b| b.may_vote) || is_changing || scale::disturbed(input).is_some() {
+    // Without roles, the cluster promotes new brokers by itself, all in one change.
+    let is_promoting =
+        input.brokers.iter().all(|b| b.may_vote) && input.brokers.iter().any(|b| b.needs_share);
+    let are_known = input.brokers.iter().any(Broker::is_voter);
+    if !are_known || is_promoting || is_changing || scale::disturbed(input).is_some() {
         return Decision::Nothing;
     }
     let (voters, spare): (Vec<&Broker>, Vec<&Broker>) =
         input.brokers.iter().filter(|b| b.may_vote).partition(|b| b.is_voter());
     let rack = |b: &Broker| b.member.as_ref().and_then(|member| member.rack.clone());
     let best = spare.iter().min_by_key(|b| voters.iter().filter(|voter| rack(voter) == rack(b)).count());
+    let count = usual_voter_count(voters.len() + spare.len());
     // Adding comes first, so that the quorum is never smaller than at the end.
-    if let Some(next) = best.filter(|_| voters.len() < usual_voter_count(voters.len() + spare.len())) {
+    if let Some(next) = best.filter(|_| voters.len() < count) {
         return input.act(KIND, next.id, "Voting", Action::SetVoter(true));
     }
-    match input.brokers.iter().filter(|b| b.is_voter() && !b.may_vote).min_by_key(|b| b.controller) {
+    // Of two voters, neither could ever be restarted.
+    let surplus = input.brokers.iter().filter(|b| b.is_voter() && (!b.may_vote || voters.len() > count));
+    match surplus.min_by_key(|b| (b.may_vote, b.controller)) {
         Some(next) => input.act(KIND, next.id, "Voting", Action::SetVoter(false)),
         None => Decision::Nothing,
     }

@@ -86,7 +86,10 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
         }
     }
     if !input.applied.refused.is_empty() {
-        let why = format!("cannot apply {}", input.applied.refused.join("; "));
+        let mut why = format!("cannot apply {}", input.applied.refused.join("; "));
+        if why.contains("loadBalancerClass") {
+            why.push_str("; delete these Services to get new load balancers");
+        }
         problems.push(Problem::severe("ApplyRefused", why));
     }
     problems.extend(producers_rejected(input).map(|why| Problem::latent("ProducersRejected", why)));

@@ -110,6 +110,9 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
         "Pending",
         "no broker",
     );
+    let mut only_voter = brokers.clone();
+    only_voter[0].member.as_mut().unwrap().voter = true;
+    assert_waits(&with_lease(&only_voter), "Blocked", "no majority");
     let never = OnNodeLost { replace: false, ..OnNodeLost::default() };
     assert_waits(&Input { on_node_lost: &never, ..with_lease(&brokers) }, "Blocked", "onNodeLost.replace");
     assert_waits(&with_lease(&brokers[..1]), "Blocked", "allowUnreplicatedLoss");
@@ -129,4 +132,20 @@ fn votes_move_to_the_controllers_without_fewer_voters_meanwhile() {
         brokers[id as usize].member.as_mut().unwrap().voter = votes;
     }
     assert_eq!(decide(&with_lease(&brokers)), Decision::Nothing);
+    assert_eq!(action(&with_lease(&brokers[1..])).1, Action::SetVoter(false), "two are worse than one");
+    brokers.iter_mut().for_each(|b| b.may_vote = true);
+    assert_eq!(action(&with_lease(&brokers)), (3, Action::SetVoter(true)));
+}
+
+#[test]
+fn a_bad_change_does_not_spread_and_nothing_holds_up_its_repair() {
+    let mut brokers = [broker(0), outdated_broker(1)];
+    for pod in brokers.iter_mut().flat_map(|b| &mut b.pod) {
+        (pod.ready, pod.not_running) = (false, Some(NotRunning::Failing("exit status 1".into())));
+    }
+    assert_waits(&with_lease(&brokers), "PreRestart", "demo-main-0: exit status 1");
+    brokers[0].pod = Some(PodFacts { terminating: true, ..pod(0, "old") });
+    assert_eq!(deleted(&decide(&with_lease(&brokers))).pod, "demo-main-1");
+    let brokers = [Broker { no_address: Some("no load balancer".into()), ..outdated_broker(0) }];
+    assert_waits(&with_lease(&brokers), "PreRestart", "no load balancer");
 }

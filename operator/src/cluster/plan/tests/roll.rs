@@ -324,15 +324,15 @@ proptest! {
         prop_assert!(cluster.brokers.iter().all(|b| b.pod.as_ref().unwrap().revision.as_deref() == Some("new")));
     }
 
-    /// No pod is deleted while another one is terminating. A running broker is only stopped while all others are ready.
+    /// A running broker is only stopped while all others are ready.
     #[test]
     fn never_stops_two_brokers_at_once(mut cluster in any_cluster()) {
         for _ in 0..(cluster.brokers.len() * 6 + 10) {
             let decision = cluster.decide();
             if let Decision::Delete(delete) = &decision {
                 let others = || cluster.brokers.iter().filter(|b| b.pod_name != delete.pod);
-                prop_assert!(cluster.brokers.iter().all(|b| b.pod.as_ref().is_none_or(|pod| !pod.terminating)));
                 if delete.cause != Cause::Broken {
+                    prop_assert!(cluster.brokers.iter().all(|b| b.pod.as_ref().is_none_or(|pod| !pod.terminating)));
                     let due = |b: &Broker| b.pod.as_ref().is_some_and(|p| p.revision.as_deref() == Some("old"));
                     prop_assert!(others().all(|b| due(b) || b.pod.as_ref().is_some_and(|pod| pod.ready)));
                 }
