@@ -198,7 +198,7 @@ impl Running {
         match wait(&mut self.child, self.limit)? {
             Some(status) if status.success() => self.read_lines(),
             Some(status) => bail!("{}: {status} upon SIGTERM\n{}", self.program, self.last_words()?),
-            None => bail!("{} has not ended upon SIGTERM\n{}", self.program, self.last_words()?),
+            None => bail!("{} has not ended upon SIGTERM\n{}", self.program, self.stacks()?),
         }
     }
 

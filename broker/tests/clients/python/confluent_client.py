@@ -1,6 +1,8 @@
 """librdkafka, through confluent-kafka."""
 
+import threading
 import time
+from concurrent.futures import Future, wait
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -8,6 +10,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 import records as r
 
 TIMEOUT_S = 30
+TRANSACTION_TIMEOUT_S = 10
 
 
 def create(args, admin, topic):
@@ -238,6 +241,31 @@ def until_done(call, *arguments):
                 raise
 
 
+class Stuck(Exception):
+    """A call has ignored its timeout. Its producer cannot be used any more, not even to abort."""
+
+
+def send_offsets(producer, offsets, group):
+    """send_offsets_to_transaction, with a timeout that holds.
+
+    librdkafka drops a broker that is missing from the metadata, but goes on waiting for it as the group's coordinator, without
+    sending anything and whatever the timeout (its issues 5511 and 5456).
+    """
+    result = Future()
+
+    def send():
+        try:
+            result.set_result(producer.send_offsets_to_transaction(offsets, group, TRANSACTION_TIMEOUT_S))
+        except Exception as error:
+            result.set_exception(error)
+
+    # The call cannot be cancelled, and must not keep the program from ending.
+    threading.Thread(target=send, daemon=True).start()
+    if wait([result], TRANSACTION_TIMEOUT_S * 1.5).not_done:
+        raise Stuck("send_offsets_to_transaction has ignored its timeout")
+    result.result()
+
+
 def transform(args):
     source, out, name = args.topics
     termination = r.Termination()
@@ -247,9 +275,8 @@ def transform(args):
         made = Producer({
             "bootstrap.servers": args.bootstrap,
             "transactional.id": f"{out}.{name}",
-            "transaction.timeout.ms": 10_000,
-            # Otherwise librdkafka forgets its brokers when all are down, and asks the previous one for the group's coordinator:
-            # send_offsets_to_transaction never returns, whatever its timeout (librdkafka's issues 5511 and 5456).
+            "transaction.timeout.ms": TRANSACTION_TIMEOUT_S * 1000,
+            # Otherwise librdkafka also drops its brokers when all are down: see send_offsets.
             "metadata.recovery.strategy": "none",
         })
         until_done(made.init_transactions, TIMEOUT_S)
@@ -292,8 +319,14 @@ def transform(args):
                 producer.produce(out, to.value, to.key, m.partition(), timestamp=to.timestamp, headers=to.headers)
                 offsets[m.partition()] = m.offset() + 1
             next_ones = [TopicPartition(source, partition, offset) for partition, offset in offsets.items()]
-            until_done(producer.send_offsets_to_transaction, next_ones, reader.consumer_group_metadata(), TIMEOUT_S)
+            until_done(send_offsets, producer, next_ones, reader.consumer_group_metadata())
             until_done(producer.commit_transaction, TIMEOUT_S)
+        except Stuck as error:
+            print("not committed:", error, flush=True)
+            # This fences the old one, and returns only when the broker has aborted its transaction.
+            producer = new_producer()
+            start_over(reader)
+            continue
         except KafkaException as error:
             print("not committed:", error, flush=True)
             try:
