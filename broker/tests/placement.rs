@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, BatchBuilder, Client, NewRecord, NewTopic};
 
 use crate::common::{self, Broker, TIMEOUT, free_ports, get};
+use crate::tools::Shell;
 
 /// A broker that reads its placement from files.
 fn start(dir: &Path) -> Result<Broker> {
@@ -141,8 +142,8 @@ fn an_unexpected_empty_disk_is_rejected_with_one_line() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_empty_disk_joins_through_the_seeds_of_its_placement() -> Result<()> {
+#[test]
+fn an_empty_disk_joins_through_the_seeds_of_its_placement() -> Result<()> {
     const READY: &str = "\"ready\":true";
     let (dirs, port) = ([dir()?, dir()?, dir()?], usize::from(free_ports(&[0, 1, 2])?));
     let peer = |n: usize| format!("localhost:{}", port + n);
@@ -167,7 +168,7 @@ async fn an_empty_disk_joins_through_the_seeds_of_its_placement() -> Result<()> 
     founder.wait_for("/readyz", READY)?;
     write(&dirs[2].1, "bootstrap", &format!("join {},{}", peer(1), peer(0)))?;
     joining.wait_for("/readyz", READY)?;
-    acks_all_is_accepted(joining.kafka).await?;
+    Shell { server: format!("127.0.0.1:{}", founder.kafka) }.output("topics create t -p 1 -r 1", b"")?;
     joining.wait_for("/v1/cluster", r#""voter":true,"replicas":0"#)?;
     founder.wait_for("/v1/cluster", r#""voter":false,"replicas":1"#)?;
     let log = String::from_utf8(joining.stop()?.stderr)?;
