@@ -170,6 +170,10 @@ impl Segments {
     /// Checks the lengths, and removes files that are not in the checkpoint.
     pub fn check(&self) -> io::Result<()> {
         self.check_lengths()?;
+        self.remove_unlisted()
+    }
+
+    fn remove_unlisted(&self) -> io::Result<()> {
         if self.dir.is_dir() {
             let logs = self.segments.values().map(|s| self.path_of(&s.state));
             let known: HashSet<PathBuf> = logs.flat_map(files_of).collect();
@@ -285,6 +289,11 @@ impl Segments {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(named(path, e)),
                 _ => _ = self.cut.pop(),
             }
+        }
+        // A damaged log keeps all its files at the start, also those of a repair that no checkpoint has. Once it is
+        // discarded, nothing needs them.
+        if self.segments.is_empty() && self.unsynced.is_none() && !self.is_claimed {
+            self.remove_unlisted()?;
         }
         Ok(())
     }

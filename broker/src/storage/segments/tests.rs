@@ -35,6 +35,18 @@ fn filled(dir: &Path) -> Segments {
 }
 
 #[test]
+fn a_damaged_log_that_is_discarded_leaves_no_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut segments = filled(dir.path());
+    let repaired = segments.dir().join(file_name(0, 1));
+    std::fs::rename(segments.dir().join(file_name(0, 0)), &repaired).unwrap();
+    assert!(segments.check().is_err() && repaired.exists());
+    segments.cut(0).unwrap();
+    segments.remove_cut().unwrap();
+    assert_eq!(std::fs::read_dir(segments.dir()).unwrap().count(), 0);
+}
+
+#[test]
 fn synced_batches_are_read_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let states = filled(dir.path()).states();
