@@ -198,12 +198,7 @@ impl<'a> Actor<'a> {
             }
             (Some(done), None) => {
                 let how = if done.has_begun() { "complete" } else { "no longer needed" };
-                self.event(
-                    EventType::Normal,
-                    "Finished",
-                    format!("{} of broker {} is {how}", done.kind, done.broker_id),
-                )
-                .await;
+                self.event(EventType::Normal, "Finished", format!("{} is {how}", done.kind)).await;
             }
             (None, None) => (),
         }

@@ -27,7 +27,7 @@ pub struct Facts {
     pub network_policy: Option<NetworkPolicy>,
     /// The nodes that the pods run on; all of them whenever there are `volumes`.
     pub nodes: BTreeMap<String, Node>,
-    /// All PersistentVolumes. Only read while a broker with a volume cannot be scheduled.
+    /// All PersistentVolumes. Only read while the node of a broker may be lost.
     pub volumes: BTreeMap<String, PersistentVolume>,
     /// `None` if the operator has no permission to read them.
     pub storage_classes: Option<BTreeMap<String, StorageClass>>,

@@ -16,7 +16,7 @@ use kube::api::{Api, ListParams};
 use kube::{Client, Error, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use crate::broker::admin::Admin;
+use crate::broker::admin::{Admin, Readiness};
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
@@ -55,13 +55,16 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
     let ours = |name: &String, pod: &Pod| is_broker(name) && !facts.is_left_over(&uid, pod);
     facts.pods = pods.into_iter().filter(|(name, pod)| ours(name, pod)).collect();
     facts.nodes = nodes(client, facts.pods.values()).await?;
-    let is_stranded =
-        |(broker, pool): (i32, &Pool)| {
-            let is_bound = |claim: &String| facts.claims.get(claim).and_then(nodes::volume_name).is_some();
-            facts.pods.get(&names.pod(&pool.name, broker)).is_some_and(|pod| {
-                matches!(PodFacts::of(pod).not_running, Some(NotRunning::Unschedulable(_)))
-            }) && names.claims(pool, broker).iter().any(is_bound)
+    let is_stranded = |(broker, pool): (i32, &Pool)| {
+        let is_bound = |claim: &String| facts.claims.get(claim).and_then(nodes::volume_name).is_some();
+        let is_suspect = |pod: PodFacts| match &pod.node {
+            Some(node) => facts.nodes.get(node).is_none_or(nodes::is_shut_down),
+            None => matches!(pod.not_running, Some(NotRunning::Unschedulable(_))),
         };
+        let pod = facts.pods.get(&names.pod(&pool.name, broker)).map(PodFacts::of);
+        (pod.is_some_and(is_suspect) || nodes::lost_since(cluster, broker).is_some())
+            && names.claims(pool, broker).iter().any(is_bound)
+    };
     if names::brokers(cluster).into_iter().any(is_stranded)
         && let (Some(nodes), Some(volumes)) =
             tokio::try_join!(all::<Node>(client), all::<PersistentVolume>(client))?
@@ -180,9 +183,18 @@ pub fn admin(metrics: &Arc<Metrics>, pod: &Pod, token: &str) -> Option<Admin> {
     is_running.then(|| Admin::new(metrics.clone(), address, token))
 }
 
+/// A starting broker also lists the steps that it has not reached. They would hide the one that it is waiting in.
+fn without_later_steps(mut readiness: Readiness) -> Readiness {
+    let has_cause = |reason: &String| !reason.ends_with(": not yet");
+    if readiness.reasons.iter().any(has_cause) {
+        readiness.reasons.retain(has_cause);
+    }
+    readiness
+}
+
 async fn ask_broker(admin: &Admin, broker: i32) -> Answers {
     let (readiness, identity) = tokio::join!(admin.readiness(), admin.identity());
-    let identity = identity.ok();
+    let (readiness, identity) = (readiness.map(without_later_steps), identity.ok());
     if identity.is_none() {
         // The broker does not serve `/v1` until it has started: further calls would fail, too.
         return Answers { readiness: readiness.ok(), ..Answers::default() };

@@ -26,10 +26,12 @@ pub fn lost(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<St
         let (selector, name) = pinned(facts, claim)?;
         let mut nodes =
             facts.nodes.values().filter(|node| selects(selector, node) || node.name_any() == *name);
-        nodes
-            .all(|node| !is_ready(node) && taints(node).any(|taint| taint.key == OUT_OF_SERVICE))
-            .then(|| name.clone())
+        nodes.all(is_shut_down).then(|| name.clone())
     })
+}
+
+pub fn is_shut_down(node: &Node) -> bool {
+    !is_ready(node) && taints(node).any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
 /// When the operator first found the node of this broker lost. A deleted Node object cannot tell.

@@ -274,10 +274,16 @@ impl Reconciler<'_> {
             !self.outcome.refused.is_empty() && !sets.iter().all(|set| apply::has_template(&self.facts, set));
         self.annotate_pods(template::missing_hashes(&self.cluster, &self.names, &self.facts, sets)).await?;
         let (observed, image) = (self.observed(), self.image());
-        let (brokers, lease) = tokio::join!(
+        let (mut brokers, lease) = tokio::join!(
             observed.brokers(&image, &objects.config_hash, &self.outcome.refused),
             observed.lease()
         );
+        for broker in &mut brokers {
+            // The broker only knows that it has no placement, not why.
+            if let Some(why) = self.outcome.unplaced.get(&broker.id) {
+                broker.waits_for = vec![why.clone()];
+            }
+        }
         self.outcome.revision_unknown = brokers.iter().any(|b| b.wanted.is_none() && !b.retired);
         let decision = self.decide(&brokers, lease.clone()).await;
         if self.cluster.spec.paused {
@@ -537,6 +543,10 @@ impl Reconciler<'_> {
             return;
         }
         let degraded = conditions::is_true(&status.conditions, "Degraded");
+        if status.operation.is_some() && !degraded {
+            // The operation has Events of its own.
+            return;
+        }
         let kind = if degraded { EventType::Warning } else { EventType::Normal };
         self.event(kind, &now.reason, now.message.clone()).await;
     }

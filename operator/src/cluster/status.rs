@@ -121,14 +121,17 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
     let pod = input.facts.pods.get(&pod_name).map(PodFacts::of);
     let answers = input.facts.answers.get(&id);
     let identity = answers.and_then(|a| a.identity.as_ref());
-    let (phase, message) = phase(input, id, pod.as_ref(), answers);
+    let lost = nodes::lost(input.names, input.facts, pool, id);
+    let (phase, message) = match &lost {
+        Some(node) => ("Unreachable", Some(format!("node {node} is lost"))),
+        None => phase(input, id, pod.as_ref(), answers),
+    };
     let member = input.facts.member(id);
     let quorum = member.map(|member| match input.facts.view().and_then(|view| view.controller_id) {
         Some(controller) if controller == id => "controller",
         _ if member.voter => "voter",
         _ => "observer",
     });
-    let lost = nodes::lost(input.names, input.facts, pool, id);
     BrokerStatus {
         id,
         rack: member.and_then(|member| member.rack.clone()),

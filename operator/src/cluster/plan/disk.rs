@@ -15,8 +15,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         if let Some(claims) = interrupted(broker) {
             return Some(replace(input, broker, claims));
         }
-        let lost =
-            broker.lost.as_ref().filter(|_| broker.pod.as_ref().is_none_or(|pod| pod.node.is_none()))?;
+        let lost = broker.lost.as_ref()?;
         let claims: Vec<Claim> = broker.claims.iter().filter(|claim| !claim.deleting).cloned().collect();
         (!claims.is_empty()).then(|| match check(input, broker, lost) {
             Ok(()) => replace(input, broker, claims),
@@ -59,6 +58,9 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
         Ok(due) if due <= input.now => (),
         Ok(due) => return wait("Pending", &format!("it has until {due:.0} to come back (onNodeLost.after)")),
         Err(e) => return wait("Blocked", &format!("onNodeLost.after is invalid: {e}")),
+    }
+    if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some()) {
+        return wait("Pending", &format!("Kubernetes has not removed pod {} from it yet", pod.name));
     }
     if let Some(why) = lost.no_room.as_ref().or(broker.refused.as_ref()) {
         return wait("Blocked", why);

@@ -110,6 +110,11 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
         "Pending",
         "no broker",
     );
+    assert_waits(
+        &with_lease(&[Broker { pod: Some(pod(0, "new")), ..lost(10, None) }, broker(1)]),
+        "Pending",
+        "has not removed pod",
+    );
     let mut only_voter = brokers.clone();
     only_voter[0].member.as_mut().unwrap().voter = true;
     assert_waits(&with_lease(&only_voter), "Blocked", "no majority");
