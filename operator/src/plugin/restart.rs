@@ -102,7 +102,8 @@ pub fn progress(cluster: &ChronikCluster, requested_at: Timestamp) -> Option<Str
     let Some(status) = cluster.status.as_ref().filter(|_| show::outdated(cluster).is_none()) else {
         return Some(not_begun());
     };
-    if let Some(operation) = &status.operation {
+    // What waits for a maintenance window is not part of the request.
+    if let Some(operation) = status.operation.as_ref().filter(|operation| !operation.is_scheduled()) {
         return Some(show::operation(operation, None));
     }
     // An operator whose clock is behind has seen the request, and reports an idle cluster until it is due.

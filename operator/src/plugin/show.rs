@@ -93,9 +93,11 @@ pub fn operation(operation: &Operation, now: Option<Timestamp>) -> String {
 
 /// The conditions that differ from those of a healthy, idle cluster. Those with the same message share a line.
 pub fn conditions(status: &ChronikClusterStatus) -> String {
+    // The operation has lines of its own. Progressing repeats it, and so may Ready.
+    let repeated =
+        status.conditions.iter().find(|each| each.type_ == "Progressing" && status.operation.is_some());
     let unusual = |condition: &&Condition| match condition.type_.as_str() {
-        // It repeats the operation.
-        "Progressing" if status.operation.is_some() => false,
+        _ if repeated.is_some_and(|repeated| repeated.message == condition.message) => false,
         "Progressing" | "Degraded" | "Paused" => condition.status != "False",
         _ => condition.status != "True",
     };

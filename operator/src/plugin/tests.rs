@@ -102,6 +102,13 @@ Waiting for the operator to read the spec.
 }
 
 #[test]
+fn conditions_do_not_repeat_the_operation() {
+    let mut cluster = blocked();
+    set(&mut cluster, 100, "Progressing", true);
+    assert_eq!(show::conditions(status_of(&mut cluster)), "");
+}
+
+#[test]
 fn events_count_from_their_last_repetition() {
     let event = |second| json!({"metadata": {}, "involvedObject": {}, "eventTime": time(second), "reason": format!("E{second}")});
     let mut events: Vec<Value> = (0..12).map(event).collect();
@@ -158,6 +165,8 @@ fn a_restart_is_done_only_after_the_operator_has_worked() {
     status_of(&mut cluster).operation = None;
     assert!(!done(&cluster));
     set(&mut cluster, 130, "Ready", true);
+    assert!(done(&cluster));
+    status_of(&mut cluster).operation = from(json!({"type": "Roll", "brokerId": 10, "step": "Scheduled"}));
     assert!(done(&cluster));
     cluster.metadata.generation = Some(5);
     assert!(!done(&cluster));
