@@ -47,8 +47,7 @@ impl Context {
         Context { client, options, metrics, recorder }
     }
 
-    /// Records an Event for an object, and logs it. A failure (such as in a namespace that is being deleted) is only
-    /// logged.
+    /// Records an Event for an object, and logs it. A failure is only logged, unless the namespace is being deleted.
     pub async fn event(&self, on: &ObjectReference, kind: EventType, reason: &str, note: impl Into<String>) {
         let note = truncate(note.into(), NOTE_BYTES_MAX);
         let name = on.name.as_deref().unwrap_or_default();
@@ -59,7 +58,9 @@ impl Context {
         let action = format!("{reason}-{:016x}", fnv(note.as_bytes()));
         let event =
             Event { type_: kind, reason: reason.to_string(), note: Some(note), action, secondary: None };
-        if let Err(e) = self.recorder.publish(&event, on).await {
+        if let Err(e) = self.recorder.publish(&event, on).await
+            && !e.to_string().contains("because it is being terminated")
+        {
             tracing::warn!(
                 object = format_args!("{namespace}/{name}"),
                 reason,

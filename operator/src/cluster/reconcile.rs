@@ -542,7 +542,7 @@ impl Reconciler<'_> {
         if before.is_some_and(|before| (&before.status, &before.reason) == (&now.status, &now.reason)) {
             return;
         }
-        let degraded = conditions::is_true(&status.conditions, "Degraded");
+        let degraded = status.conditions.iter().any(|c| c.type_ == "Degraded" && c.reason == now.reason);
         if status.operation.is_some() && !degraded {
             // The operation has Events of its own.
             return;
