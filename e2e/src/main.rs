@@ -9,14 +9,15 @@ use anyhow::{Context, Result, bail, ensure};
 use chronik_e2e::bed::programs::{self, Programs};
 use chronik_e2e::bed::{Bed, Lock, able, clean};
 use chronik_e2e::scenarios;
-use chronik_e2e::stage::{BROKER_IMAGE, CLIENT_IMAGE, FAILED, Stage};
+use chronik_e2e::stage::{BROKER_IMAGE, CLIENT_IMAGE, FAILED, OPERATOR_IMAGE, Stage};
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// One node for the operator and the clients, and one for the brokers, which the tests may kill.
+/// One node for the operator and the clients, and one for the brokers, which the tests may kill. Scenarios with several
+/// brokers start more.
 const NODES: u32 = 2;
 /// The container images that the scenarios need.
-const IMAGES: [&str; 3] = [BROKER_IMAGE, "localhost/chronik-operator:dev", CLIENT_IMAGE];
+const IMAGES: [&str; 3] = [BROKER_IMAGE, OPERATOR_IMAGE, CLIENT_IMAGE];
 /// The exit status of `check` if this machine cannot run the tests.
 const UNABLE: u8 = 3;
 
@@ -53,7 +54,7 @@ enum Task {
     },
     /// Kill a node and all its containers
     KillNode { node: u32 },
-    /// Start a killed node
+    /// Start a killed node, or a further one
     StartNode { node: u32 },
 }
 
@@ -83,15 +84,18 @@ struct Run {
 
 #[derive(Args)]
 struct Scenarios {
-    /// Run only these scenarios [default: all]
+    /// Run only these scenarios [default: those of the short run]
     #[arg(value_name = "SCENARIO", value_parser = clap::builder::PossibleValuesParser::new(scenarios::ALL.map(|s| s.name)))]
     names: Vec<String>,
-    /// Run the long version of the scenarios
+    /// Run all scenarios, in their long version
     #[arg(long)]
     full: bool,
     /// Path of chronik-e2e-client [default: in the directory of this program]
     #[arg(long)]
     client: Option<PathBuf>,
+    /// Directory with `charts` and `images` of the version that the scenario `upgrade` begins with
+    #[arg(long, default_value = "target/e2e/old")]
+    old: PathBuf,
     /// Root directory of the repository
     #[arg(long = "in", default_value = ".", id = "scenarios_root")]
     root: PathBuf,
@@ -116,7 +120,7 @@ fn main() -> ExitCode {
         Task::Down => Lock::take().and_then(|_lock| clean::down()),
         Task::Sh { command } => sh(&command),
         Task::KillNode { node } => Bed::open().and_then(|bed| bed.kill_node(node)),
-        Task::StartNode { node } => Bed::open().and_then(|bed| bed.start_node(node)),
+        Task::StartNode { node } => Bed::open().and_then(|bed| bed.start_nodes(&[node])),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -221,6 +225,7 @@ async fn spawn_scenarios(bed: &Bed, args: &Run) -> Result<()> {
     let mut command = bed.command(&std::env::current_exe()?.to_string_lossy());
     command.arg("scenarios").args(&args.scenarios.names);
     command.arg("--in").arg(&args.place.root).arg("--out").arg(&args.scenarios.out);
+    command.arg("--old").arg(&args.scenarios.old);
     if args.scenarios.full {
         command.arg("--full");
     }
@@ -246,7 +251,8 @@ async fn run_scenarios(args: &Scenarios) -> Result<()> {
     };
     ensure!(client.is_file(), "{} does not exist", client.display());
     let root = std::path::absolute(&args.root)?;
-    let stage = Stage::open(root, std::path::absolute(&args.out)?, client, args.full).await?;
+    let (out, old) = (std::path::absolute(&args.out)?, std::path::absolute(&args.old)?);
+    let stage = Stage::open(root, out, old, client, args.full).await?;
     scenarios::run(&stage, &args.names).await
 }
 

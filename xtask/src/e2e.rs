@@ -5,6 +5,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::lifecycle::{BROKER, RELEASED, extract, programs_of};
+
 /// The packages whose binaries are in the images, and the tests themselves.
 const PACKAGES: [&str; 6] = ["-p", "chronik-broker", "-p", "chronik-operator", "-p", "chronik-e2e"];
 /// The status by which the tests say that this machine cannot run them.
@@ -13,11 +15,10 @@ const UNABLE: i32 = 3;
 /// End-to-end tests on a real Kubernetes, which they stand up themselves.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Run only these scenarios; all by default
+    /// Run only these scenarios; by default those of the short run
     #[arg(value_name = "SCENARIO")]
     scenarios: Vec<String>,
-    /// The long run: also waits for the eviction from the dead node when the operator is killed too, and restarts a broker
-    /// ten times in a row
+    /// The long run: all scenarios, and every operation also with the operator killed in the middle
     #[arg(long)]
     full: bool,
     /// Leave the Kubernetes up afterwards
@@ -29,6 +30,9 @@ pub struct Args {
     /// The directory of the binaries; built by default
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
+    /// The directory of chronik and chronik-operator of commit 512d7ad, for the scenario `upgrade`; built once by default
+    #[arg(long, value_name = "DIR")]
+    old_bin_dir: Option<PathBuf>,
 }
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
@@ -58,12 +62,33 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     run.current_dir(root).env("CHRONIK_XTASK", this).arg("run").args(&args.scenarios);
     run.arg("--root").arg(root).arg("--dir").arg(&dir).arg("--images").arg(images);
     run.arg("--out").arg(dir.join("out"));
+    if args.scenarios.iter().any(|name| name == "upgrade") || (args.full && args.scenarios.is_empty()) {
+        let old = dir.join("old");
+        prepare_old(root, args, &old)?;
+        run.arg("--old").arg(old);
+    }
     for (given, flag) in [(args.full, "--full"), (args.keep, "--keep")] {
         if given {
             run.arg(flag);
         }
     }
     pass(&mut run)
+}
+
+/// Writes the charts and images that the scenario `upgrade` begins with.
+fn prepare_old(root: &Path, args: &Args, to: &Path) -> Result<()> {
+    extract(root, RELEASED, "charts", to)
+        .with_context(|| format!("cannot read commit {RELEASED}; fetch it"))?;
+    let binaries = match &args.old_bin_dir {
+        Some(dir) => std::path::absolute(dir)?,
+        None => programs_of(root, RELEASED, &[BROKER, ("chronik-operator", "chronik-operator")])
+            .with_context(|| {
+                format!("cannot build commit {RELEASED}; name its programs with --old-bin-dir")
+            })?,
+    };
+    let mut images = Command::new(std::env::current_exe()?);
+    images.current_dir(root).arg("images").arg(to.join("images")).arg("--bin-dir").arg(binaries);
+    pass(images.args(["--only", "broker", "--only", "operator"]))
 }
 
 /// Why the tests cannot run here.

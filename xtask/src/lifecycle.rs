@@ -7,9 +7,15 @@ use anyhow::{Context, Result, ensure};
 
 use crate::failover::Args;
 
+/// The last version whose clusters have a single broker.
+pub const RELEASED: &str = "512d7ad";
+/// The package and the name of a program.
+pub type Program = (&'static str, &'static str);
+pub const BROKER: Program = ("chronik-broker", "chronik");
+
 /// The part of the test that needs an older version, the option for its program, and its commit.
 const OLDER: [(&str, &str, &str); 2] =
-    [("upgrade", "--previous", "161c20d"), ("upgrade-single", "--single", "512d7ad")];
+    [("upgrade", "--previous", "161c20d"), ("upgrade-single", "--single", RELEASED)];
 
 /// Runs the test.
 ///
@@ -22,30 +28,45 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         if is_run && !args.has(option) {
             let failed =
                 || format!("cannot build commit {commit}; fetch it, or name its program with {option}");
-            options.push((option, program_of(root, commit).with_context(failed)?));
+            options.push((option, programs_of(root, commit, &[BROKER]).with_context(failed)?.join(BROKER.1)));
         }
     }
     args.run(root, "lifecycle", options)
 }
 
-/// The broker of a commit. It is built once, and only the program is kept.
-fn program_of(root: &Path, commit: &str) -> Result<PathBuf> {
-    let versions = crate::target_dir(root).join("versions");
-    let (program, source) = (versions.join(format!("chronik-{commit}")), versions.join(commit));
-    if program.exists() {
-        return Ok(program);
+/// A directory with these programs of a commit. They are built once, and nothing else is kept.
+pub fn programs_of(root: &Path, commit: &str, programs: &[Program]) -> Result<PathBuf> {
+    let dir = std::path::absolute(crate::target_dir(root))?.join("versions").join(commit);
+    let missing: Vec<_> = programs.iter().filter(|(_, name)| !dir.join(name).exists()).collect();
+    if missing.is_empty() {
+        return Ok(dir);
     }
     println!("Building commit {commit}, once.");
-    std::fs::create_dir_all(&source)?;
-    let archive = source.join("source.tar");
-    succeed(Command::new("git").args(["archive", commit, "--output"]).arg(&archive).current_dir(root))?;
-    succeed(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
-    // In the usual target directory, it would replace the current broker.
-    let build = ["build", "--locked", "--profile", "ci", "-p", "chronik-broker", "--target-dir", "target"];
-    succeed(Command::new("cargo").args(build).current_dir(&source))?;
-    std::fs::rename(source.join("target/ci/chronik"), &program)?;
+    let source = dir.join("source");
+    extract(root, commit, ".", &source)?;
+    // In the usual target directory, they would replace the current programs.
+    let build = ["build", "--locked", "--profile", "ci", "--target-dir", "target"];
+    let packages = missing.iter().flat_map(|(package, _)| ["-p", package]);
+    succeed(Command::new("cargo").args(build).args(packages).current_dir(&source))?;
+    for (_, name) in missing {
+        std::fs::rename(source.join("target/ci").join(name), dir.join(name))?;
+    }
     std::fs::remove_dir_all(&source)?;
-    Ok(program)
+    Ok(dir)
+}
+
+/// Writes the files below `path` of a commit into the directory `to`, which must be absolute.
+pub fn extract(root: &Path, commit: &str, path: &str, to: &Path) -> Result<()> {
+    std::fs::create_dir_all(to)?;
+    let archive = to.join("source.tar");
+    succeed(
+        Command::new("git")
+            .args(["archive", "--output"])
+            .arg(&archive)
+            .args([commit, path])
+            .current_dir(root),
+    )?;
+    succeed(Command::new("tar").arg("-xf").arg(&archive).current_dir(to))
 }
 
 fn succeed(command: &mut Command) -> Result<()> {

@@ -10,10 +10,7 @@ use rustix::process::Signal;
 
 use super::node::processes_of_node;
 use super::process::{is_running, output, run, signal, wait};
-use super::{Bed, POINTER, STATE, SYSCTLS, ip};
-
-/// More nodes than a bed ever has.
-const NODES_MAX: u32 = 9;
+use super::{Bed, NODES_MAX, POINTER, STATE, SYSCTLS, ip};
 
 /// Removes the bed that is up, and all that is left of one. Nothing is done if there is none.
 pub fn down() -> Result<()> {
@@ -23,7 +20,7 @@ pub fn down() -> Result<()> {
     let bed: Option<Bed> =
         std::fs::read(run_dir.join(STATE)).ok().and_then(|state| serde_json::from_slice(&state).ok());
     if let Some(bed) = &bed {
-        for node in 1..=bed.nodes {
+        for node in bed.nodes() {
             bed.kill_node(node)?;
         }
     }

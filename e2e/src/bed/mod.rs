@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use process::{output, run};
@@ -31,12 +31,16 @@ use programs::Programs;
 
 /// Where the control plane and the test programs are.
 pub const CONTROL_ADDRESS: &str = "10.89.0.1";
+/// The network is made for this many nodes. Idle ones cost processor time, so they start when they are needed.
+const NODES_MAX: u32 = 5;
 /// Held by whoever has a bed up.
 const LOCK: &str = "/run/chronik-e2e.lock";
 /// Names the directory of the bed that is up, or was when its program was killed.
 const POINTER: &str = "/run/chronik-e2e.bed";
 /// In the bed's directory: what it is made of.
 const STATE: &str = "bed.json";
+/// In the bed's directory: the image of the pause program.
+const PAUSE: &str = "pause.tar";
 /// What the kubelet sets for the whole machine; set back at the end.
 const SYSCTLS: [&str; 3] = ["vm/overcommit_memory", "kernel/panic", "kernel/panic_on_oops"];
 
@@ -48,7 +52,8 @@ pub struct Bed {
     /// On the disk.
     volumes: PathBuf,
     kubeall: PathBuf,
-    nodes: u32,
+    /// What each node loads at its first start.
+    images: Vec<PathBuf>,
     /// The machine's own values of [`SYSCTLS`].
     sysctls: Vec<String>,
 }
@@ -76,28 +81,17 @@ impl Bed {
     /// Sets up a Kubernetes below `dir` with `nodes` nodes that have `images` (OCI archives). What an earlier,
     /// interrupted run has left is removed first. `pause` is the source of the pause program.
     pub fn up(dir: &Path, programs: &Programs, nodes: u32, images: &[PathBuf], pause: &Path) -> Result<Bed> {
-        ensure!((1..=9).contains(&nodes), "1 to 9 nodes");
         clean::down()?;
         let dir = std::path::absolute(dir)?;
         let begun = Instant::now();
         let step = |what: &str| println!("  {what} after {:.1} s", begun.elapsed().as_secs_f64());
-        let bed = Bed::prepare(&dir, programs, nodes)?;
-        let pause_image = bed.run.join("pause.tar");
-        programs::pause_image(pause, &pause_image)?;
+        let bed = Bed::prepare(&dir, programs, images)?;
+        programs::pause_image(pause, &bed.run.join(PAUSE))?;
         bed.certificates().context("making the certificates")?;
         bed.network().context("making the network")?;
         bed.control_plane().context("starting the control plane")?;
         step("control plane");
-        let images: Vec<PathBuf> = std::iter::once(pause_image).chain(images.iter().cloned()).collect();
-        let (bed_ref, images) = (&bed, images.as_slice());
-        std::thread::scope(|scope| {
-            let starts: Vec<_> =
-                (1..=nodes).map(|n| scope.spawn(move || bed_ref.first_start(n, images))).collect();
-            starts.into_iter().try_for_each(|start| match start.join() {
-                Ok(done) => done,
-                Err(_) => bail!("a thread panicked"),
-            })
-        })?;
+        bed.start_nodes(&Vec::from_iter(1..=nodes))?;
         step("containers and kubelets");
         bed.wait_for_nodes()?;
         step("nodes ready");
@@ -105,7 +99,7 @@ impl Bed {
     }
 
     /// Directories, the tmpfs, and the pointer by which `down` finds it all.
-    fn prepare(dir: &Path, programs: &Programs, nodes: u32) -> Result<Bed> {
+    fn prepare(dir: &Path, programs: &Programs, images: &[PathBuf]) -> Result<Bed> {
         let (run_dir, volumes) = (dir.join("run"), dir.join("volumes"));
         std::fs::create_dir_all(&run_dir).with_context(|| run_dir.display().to_string())?;
         std::fs::create_dir_all(&volumes).with_context(|| volumes.display().to_string())?;
@@ -120,7 +114,8 @@ impl Bed {
         }
         let read = |name: &&str| std::fs::read_to_string(Path::new("/proc/sys").join(name));
         let sysctls = SYSCTLS.iter().map(read).collect::<Result<_, _>>()?;
-        let bed = Bed { run: run_dir, volumes, kubeall: programs.kubeall.clone(), nodes, sysctls };
+        let images = [&[run_dir.join(PAUSE)], images].concat();
+        let bed = Bed { run: run_dir, volumes, kubeall: programs.kubeall.clone(), images, sysctls };
         std::fs::write(bed.run.join(STATE), serde_json::to_string(&bed)?)?;
         Ok(bed)
     }
@@ -136,9 +131,9 @@ impl Bed {
         Ok(serde_json::from_slice(&text)?)
     }
 
-    /// How many nodes it has: `n1`, `n2`, ….
-    pub fn nodes(&self) -> u32 {
-        self.nodes
+    /// The numbers of the nodes that run.
+    pub fn nodes(&self) -> Vec<u32> {
+        (1..=NODES_MAX).filter(|node| self.pid(&format!("containerd-{node}")).is_some()).collect()
     }
 
     /// A node's address.
@@ -170,7 +165,7 @@ impl Bed {
 
     /// Writes a seccomp profile where the kubelet of each node looks for it.
     pub fn seccomp_profile(&self, name: &str, profile: &str) -> Result<()> {
-        for node in 1..=self.nodes {
+        for node in self.nodes() {
             let path = self.node_dir(node).join("kubelet/seccomp").join(name);
             if let Some(dir) = path.parent() {
                 std::fs::create_dir_all(dir)?;
@@ -182,16 +177,25 @@ impl Bed {
 
     /// Gives an image another name, on every node.
     pub fn tag_image(&self, from: &str, to: &str) -> Result<()> {
-        for node in 1..=self.nodes {
+        for node in self.nodes() {
             let args = ["-n", "k8s.io", "images", "tag", "--force", from, to];
             output(self.in_node(node)?.arg("ctr").args(args))?;
         }
         Ok(())
     }
 
+    /// Loads another version of the image `name` into every node, and calls it `other`. `name` keeps its meaning.
+    pub fn load_version(&self, archive: &Path, name: &str, other: &str) -> Result<()> {
+        let current = format!("{name}-current");
+        self.tag_image(name, &current)?;
+        let loaded = self.nodes().into_iter().try_for_each(|node| self.load_image(node, archive));
+        let tagged = loaded.and_then(|()| self.tag_image(name, other));
+        self.tag_image(&current, name).and(tagged)
+    }
+
     /// Whether every node has an image.
     pub fn has_image(&self, name: &str) -> Result<bool> {
-        for node in 1..=self.nodes {
+        for node in self.nodes() {
             let list = output(self.in_node(node)?.args(["ctr", "-n", "k8s.io", "images", "list", "-q"]))?;
             if !list.lines().any(|line| line == name) {
                 return Ok(false);
@@ -260,7 +264,7 @@ impl Bed {
         let template = r#"jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status} {end}"#;
         process::wait("nodes ready", Duration::from_secs(180), Duration::from_millis(500), || {
             let Ok(ready) = self.kubectl(&["get", "nodes", "-o", template]) else { return false };
-            ready.split_whitespace().filter(|status| *status == "True").count() == self.nodes as usize
+            ready.split_whitespace().filter(|status| *status == "True").count() == self.nodes().len()
         })
     }
 }

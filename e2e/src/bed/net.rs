@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::process::run;
-use super::{Bed, ip};
+use super::{Bed, NODES_MAX, ip};
 
 impl Bed {
     pub(super) fn network(&self) -> Result<()> {
@@ -16,7 +16,7 @@ impl Bed {
         ip("-n kc route add 10.96.0.0/16 dev kbr0")?;
         set("kc", "net/ipv4/ip_forward")?;
         set("kc", "net/ipv4/conf/all/route_localnet")?;
-        for n in 1..=self.nodes {
+        for n in 1..=NODES_MAX {
             ip(&format!("netns add kn{n}"))?;
             ip(&format!("-n kc link add kn{n} type veth peer name eth0 netns kn{n}"))?;
             ip(&format!("-n kc link set kn{n} master kbr0 up"))?;
@@ -27,12 +27,18 @@ impl Bed {
             ip(&format!("-n kc route add 10.88.{n}.0/24 via 10.89.0.1{n}"))?;
             set(&format!("kn{n}"), "net/ipv4/ip_forward")?;
         }
-        for n in 1..=self.nodes {
-            for other in (1..=self.nodes).filter(|other| *other != n) {
+        for n in 1..=NODES_MAX {
+            for other in (1..=NODES_MAX).filter(|other| *other != n) {
                 ip(&format!("-n kn{n} route add 10.88.{other}.0/24 via 10.89.0.1{other}"))?;
             }
         }
         Ok(())
+    }
+
+    /// Sets a node's wire `up` or `down`. With its wire up, a killed node still refuses connections, which tells its peers at
+    /// once. A machine without power is silent.
+    pub fn set_wire(&self, node: u32, state: &str) -> Result<()> {
+        ip(&format!("-n kc link set kn{node} {state}"))
     }
 }
 

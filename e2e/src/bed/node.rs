@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::process::{self, output, signal, wait};
-use super::{Bed, able};
+use super::{Bed, NODES_MAX, able};
 
 /// Runs containerd where a node's directories are the usual ones. The CNI plugins' names for network namespaces stay
 /// inside.
@@ -30,22 +30,36 @@ exec containerd --config "$1/containerd.toml"
 "#;
 
 impl Bed {
-    /// Makes a node's directories, starts it and loads the images.
-    pub(super) fn first_start(&self, node: u32, images: &[PathBuf]) -> Result<()> {
-        self.node_files(node)?;
+    /// Starts nodes side by side: new ones, or ones that were killed.
+    pub fn start_nodes(&self, nodes: &[u32]) -> Result<()> {
+        std::thread::scope(|scope| {
+            let starts: Vec<_> = nodes.iter().map(|node| scope.spawn(|| self.start_node(*node))).collect();
+            starts.into_iter().try_for_each(|start| match start.join() {
+                Ok(done) => done,
+                Err(_) => bail!("a thread panicked"),
+            })
+        })
+    }
+
+    fn start_node(&self, node: u32) -> Result<()> {
+        ensure!((1..=NODES_MAX).contains(&node), "there are only the nodes 1 to {NODES_MAX}");
+        ensure!(!self.nodes().contains(&node), "n{node} is running");
+        self.set_wire(node, "up")?;
+        let is_new = !self.node_dir(node).exists();
+        if is_new {
+            self.node_files(node)?;
+        }
         self.start_containerd(node)?;
-        for image in images {
-            let import = ["ctr", "-n", "k8s.io", "images", "import", "--snapshotter", "overlayfs"];
-            output(self.in_node(node)?.args(import).arg(image))
-                .with_context(|| format!("loading {} into n{node}", image.display()))?;
+        if is_new {
+            self.images.iter().try_for_each(|image| self.load_image(node, image))?;
         }
         self.start_kubelet(node)
     }
 
-    /// Starts a node that was killed.
-    pub fn start_node(&self, node: u32) -> Result<()> {
-        self.start_containerd(node)?;
-        self.start_kubelet(node)
+    pub(super) fn load_image(&self, node: u32, archive: &Path) -> Result<()> {
+        let import = ["ctr", "-n", "k8s.io", "images", "import", "--snapshotter", "overlayfs"];
+        let loaded = output(self.in_node(node)?.args(import).arg(archive));
+        loaded.map(drop).with_context(|| format!("loading {} into n{node}", archive.display()))
     }
 
     /// The node dies at once: kubelet, proxy, containerd, and every container of it.

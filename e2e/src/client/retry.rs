@@ -4,17 +4,26 @@ use std::time::{Duration, Instant};
 
 use chronik_client::{Client, ClientError, error_name};
 
-/// How long connecting is retried.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a call is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Connects to `bootstrap`, with retries like an ordinary client: a Service that was just created may not work yet.
 ///
 /// # Errors
 /// The error of the last attempt.
 pub async fn connect(bootstrap: &str, timeout: Duration) -> Result<Client, ClientError> {
-    let deadline = Instant::now() + CONNECT_TIMEOUT;
+    let bootstrap = bootstrap.to_owned();
+    retried(async move || Client::connect(&bootstrap, timeout).await).await
+}
+
+/// Repeats a call after retriable errors, like an ordinary client: leaders move, and brokers learn of a new topic one by one.
+///
+/// # Errors
+/// The error of the last attempt.
+pub async fn retried<T>(mut call: impl AsyncFnMut() -> Result<T, ClientError>) -> Result<T, ClientError> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        match Client::connect(bootstrap, timeout).await {
+        match call().await {
             Err(error) if classify(&error).retriable && Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

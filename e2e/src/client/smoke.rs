@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use chronik_client::{Acks, BatchBuilder, ClientError, NewRecord, NewTopic, batches};
 
 use super::record::Generator;
-use super::retry::connect;
+use super::retry::{connect, retried};
 
 /// Kafka's error code for a topic that already exists.
 const TOPIC_ALREADY_EXISTS: i16 = 36;
@@ -35,12 +35,14 @@ pub async fn produce_consume(bootstrap: &str, topic: &str, count: u64, timeout: 
         let (key, value) = (Some(key.as_bytes()), Some(value.as_slice()));
         batch.push(NewRecord { timestamp: 1_000, key, value, headers: &[] });
     }
-    let base = client.produce(topic, 0, Acks::All, batch.build()).await?.unwrap_or(-1);
+    let batch = batch.build();
+    let base =
+        retried(async || client.produce(topic, 0, Acks::All, batch.clone()).await).await?.unwrap_or(-1);
     let mut next = base;
     let mut number = 0;
     while number < count {
         let before = number;
-        let fetched = client.fetch(topic, 0, next, 1 << 20, 5000).await?;
+        let fetched = retried(async || client.fetch(topic, 0, next, 1 << 20, 5000).await).await?;
         for batch in batches(fetched.records) {
             for record in batch?.records()?.into_iter().filter(|record| record.offset >= base) {
                 if number == count || record.offset < next {

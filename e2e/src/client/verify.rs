@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ledger::{Delivery, Ledger};
 use super::record::Generator;
-use super::retry::connect;
+use super::retry::{connect, retried};
 
 /// Maximum number of problems that are described. The others are only counted.
 const LISTED: usize = 12;
@@ -169,15 +169,15 @@ pub async fn verify(bootstrap: &str, ledger: &Ledger, timeout: Duration) -> Resu
 }
 
 async fn read(client: &mut Client, topic: &str, partition: i32, checker: &mut Checker<'_>) -> Result<()> {
-    let start = client.list_offset(topic, partition, Position::Earliest).await?;
-    let end = client.list_offset(topic, partition, Position::Latest).await?;
+    let start = retried(async || client.list_offset(topic, partition, Position::Earliest).await).await?;
+    let end = retried(async || client.list_offset(topic, partition, Position::Latest).await).await?;
     if start > 0 {
         checker.gap(partition, 0, start);
     }
     let mut next = start;
     while next < end {
         let before = next;
-        let fetched = client.fetch(topic, partition, next, FETCH_BYTES, 1000).await?;
+        let fetched = retried(async || client.fetch(topic, partition, next, FETCH_BYTES, 1000).await).await?;
         for batch in batches(fetched.records) {
             let batch = batch?;
             for record in batch.records()? {

@@ -7,7 +7,7 @@ use super::Figures;
 use crate::stage::api::{number, text};
 use crate::stage::load::LoadSpec;
 use crate::stage::wait::{s, until};
-use crate::stage::{OPERATOR, SYSTEM, Stage, kafka, manifest};
+use crate::stage::{CRDS, OPERATOR, SYSTEM, Stage, kafka, manifest};
 
 const NAMESPACE: &str = "e2e-deletion";
 const CLUSTER: &str = "kept";
@@ -83,8 +83,13 @@ impl Test<'_> {
     async fn write(&self, ready: &Value) -> Result<std::path::PathBuf> {
         let bootstrap = self.stage.bootstrap(ready, "outside")?;
         kafka::create_topic(&bootstrap, "old", 3).await?;
-        let wanted =
-            LoadSpec { bootstrap: bootstrap.clone(), topic: "old".to_owned(), rate: 1000, acks: "all" };
+        let wanted = LoadSpec {
+            bootstrap: bootstrap.clone(),
+            topic: "old".to_owned(),
+            rate: 1000,
+            acks: "all",
+            idempotent: false,
+        };
         let load = self.stage.start_external_load("deletion", &wanted).await?;
         until("a second of records", s(30), || async {
             let appended = self.stage.broker_metrics(NAMESPACE, CLUSTER).await?;
@@ -156,16 +161,11 @@ impl Test<'_> {
     /// Deletes the CRDs, with all clusters and topics. `helm upgrade` restores the CRDs.
     async fn crds(&self, id: &str, volume: &str, ledger: &std::path::Path) -> Result<()> {
         self.create_topics().await?;
-        let crds = ["chroniktopics.chronik.io", "chronikclusters.chronik.io"];
-        let args = [["delete", "crd"].as_slice(), &crds, &["--wait=false"]].concat();
-        self.stage.kubectl(&args).await?;
-        for crd in crds {
-            self.stage.wait_deleted("", "crd", crd, LIMIT).await?;
-        }
+        self.stage.delete_crds().await?;
         self.stage.wait_deleted(NAMESPACE, "statefulset", &format!("{CLUSTER}-main"), LIMIT).await?;
         self.stage.install_operator().await?;
         until("the CRDs are established", s(60), || async {
-            for crd in crds {
+            for crd in CRDS {
                 let crd = self.stage.api.get("crd", "", crd).await?;
                 let established = crate::stage::api::condition(&crd, "Established");
                 ensure!(established.status == "True", "Established is {established}");

@@ -1,20 +1,19 @@
-//! Restarts and failures under a load of 2,000 records per second, every record of which is checked afterwards. Half of
+//! Restarts and failures of a single broker under a load of 2,000 records per second, every record of which is checked afterwards. Half of
 //! the load comes from a pod and runs all the time, the other half comes from outside and is restarted for each
 //! disturbance.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use rustix::process::Signal;
-use serde_json::{Value, json};
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
 
 use super::Figures;
-use crate::bed::process::signal;
 use crate::client::report::Report;
-use crate::stage::api::{condition, text};
+use crate::stage::api::condition;
+use crate::stage::cluster::{Change, Cluster};
 use crate::stage::load::LoadSpec;
 use crate::stage::wait::{s, until};
-use crate::stage::{BROKER_IMAGE, Stage, manifest};
+use crate::stage::{Stage, manifest};
 
 const NAMESPACE: &str = "e2e-disturbances";
 const CLUSTER: &str = "busy";
@@ -22,25 +21,26 @@ const CLUSTER: &str = "busy";
 const RATE: u64 = 1000;
 /// The node of the broker. The operator and the clients run on the other one.
 const NODE: u32 = 2;
-const OTHER_IMAGE: &str = "localhost/chronik-broker:dev2";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    Config,
-    Image,
-    Request,
+    Change(Change),
     Kill,
     Node,
 }
 
 impl Kind {
-    const ALL: [Kind; 5] = [Kind::Config, Kind::Image, Kind::Request, Kind::Kill, Kind::Node];
+    const ALL: [Kind; 5] = [
+        Kind::Change(Change::Config),
+        Kind::Change(Change::Image),
+        Kind::Change(Change::Request),
+        Kind::Kill,
+        Kind::Node,
+    ];
 
     fn name(self) -> &'static str {
         match self {
-            Kind::Config => "configuration changed",
-            Kind::Image => "image changed",
-            Kind::Request => "restart requested",
+            Kind::Change(change) => change.name(),
             Kind::Kill => "pod killed",
             Kind::Node => "node killed",
         }
@@ -49,7 +49,6 @@ impl Kind {
 
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.ensure_operator().await?;
-    stage.bed.tag_image(BROKER_IMAGE, OTHER_IMAGE)?;
     stage.namespace(NAMESPACE).await?;
     stage.volume(NODE).await?;
     stage.apply(&manifest::cluster(NAMESPACE, CLUSTER)).await?;
@@ -66,16 +65,20 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         topic: "inside".to_owned(),
         rate: RATE,
         acks: "all",
+        idempotent: false,
     };
     let inside = stage.start_pod_load(NAMESPACE, "inside", &inside).await?;
-    let test = Test { stage, outside: stage.bootstrap(&cluster, "outside")? };
+    let outside = stage.bootstrap(&cluster, "outside")?;
+    let test = Test { stage, cluster: Cluster { stage, namespace: NAMESPACE, name: CLUSTER }, outside };
 
     figures.add(format!(
         "{:<22} {:<8} {:>8} {:>9} {:>8} {:>5} {:>4}  {}",
         "under 2,000 records/s", "operator", "Ready", "silence", "records", "lost", "dup", "client errors"
     ));
     for operator_dies in [false, true] {
-        for kind in Kind::ALL {
+        // A new operator waits 15 s for its lease, so the short version kills only one.
+        let is_run = |kind: &Kind| stage.full || !operator_dies || *kind == Kind::Change(Change::Request);
+        for kind in Kind::ALL.into_iter().filter(is_run) {
             let (ready, report) = test
                 .disturb(kind, operator_dies)
                 .await
@@ -110,6 +113,7 @@ fn row(name: &str, operator: &str, ready: &str, report: &Report) -> String {
 
 struct Test<'a> {
     stage: &'a Stage,
+    cluster: Cluster<'a>,
     outside: String,
 }
 
@@ -117,15 +121,20 @@ impl Test<'_> {
     /// Runs one disturbance with its own load. Returns the time until the cluster is ready again.
     async fn disturb(&self, kind: Kind, operator_dies: bool) -> Result<(Duration, Report)> {
         let acks = if operator_dies { "1" } else { "all" };
-        let wanted =
-            LoadSpec { bootstrap: self.outside.clone(), topic: "outside".to_owned(), rate: RATE, acks };
-        let load =
-            self.stage.start_external_load(&format!("disturbance-{kind:?}-{operator_dies}"), &wanted).await?;
+        let wanted = LoadSpec {
+            bootstrap: self.outside.clone(),
+            topic: "outside".to_owned(),
+            rate: RATE,
+            acks,
+            idempotent: false,
+        };
+        let name = format!("disturbance-{}-{operator_dies}", kind.name().replace(' ', "-"));
+        let load = self.stage.start_external_load(&name, &wanted).await?;
         self.wait_for_records().await.context("before")?;
         let before = self.stage.pod_instance(NAMESPACE, CLUSTER).await?;
         let begun = Instant::now();
         match kind {
-            Kind::Config | Kind::Image | Kind::Request => self.change(kind, operator_dies, &before).await?,
+            Kind::Change(change) => self.change(change, operator_dies).await?,
             Kind::Kill => self.kill(operator_dies, &before).await?,
             Kind::Node => self.kill_node(operator_dies).await?,
         }
@@ -143,11 +152,10 @@ impl Test<'_> {
     async fn restart_in_a_row(&self, figures: &Figures) -> Result<()> {
         let mut times = Vec::new();
         for _ in 0..10 {
-            let before = self.stage.pod_instance(NAMESPACE, CLUSTER).await?;
             // Pods that are as old as the request are not restarted, and its time has whole seconds.
             tokio::time::sleep(s(1)).await;
             let begun = Instant::now();
-            self.change(Kind::Request, false, &before).await?;
+            self.change(Change::Request, false).await?;
             self.stage.wait_ready(NAMESPACE, CLUSTER, s(60)).await?;
             times.push(begun.elapsed().as_secs_f64());
         }
@@ -159,22 +167,9 @@ impl Test<'_> {
     }
 
     /// Changes the ChronikCluster so that the broker restarts once, in a new pod.
-    async fn change(&self, kind: Kind, operator_dies: bool, before: &(String, i64)) -> Result<()> {
-        let cluster = self.stage.api.get("chronikcluster", NAMESPACE, CLUSTER).await?;
-        let spec = match kind {
-            Kind::Config => {
-                let idle = cluster["spec"]["config"]["connections.max.idle.ms"].as_str().unwrap_or("600000");
-                let idle: u64 = idle.parse()?;
-                json!({"config": {"connections.max.idle.ms": (idle + 1000).to_string()}})
-            }
-            Kind::Image => {
-                let other = text(&cluster, "/spec/image") != OTHER_IMAGE;
-                json!({"image": if other { OTHER_IMAGE } else { BROKER_IMAGE }})
-            }
-            Kind::Request => json!({"restart": {"requestedAt": self.now().await?}}),
-            Kind::Kill | Kind::Node => bail!("{kind:?} does not change the object"),
-        };
-        self.patch(&json!({"spec": spec})).await?;
+    async fn change(&self, change: Change, operator_dies: bool) -> Result<()> {
+        let before = self.cluster.instances().await?;
+        self.cluster.change(change).await?;
         if operator_dies {
             until("the restart begins", s(30), || async {
                 let cluster = self.stage.api.get("chronikcluster", NAMESPACE, CLUSTER).await?;
@@ -189,26 +184,12 @@ impl Test<'_> {
             .await?;
             self.stage.kill_operator().await?;
         }
-        until("a new pod", s(120), || async {
-            let (uid, _) = self.stage.pod_instance(NAMESPACE, CLUSTER).await?;
-            ensure!(uid != before.0, "still the old pod");
-            Ok(())
-        })
-        .await?;
-        if kind == Kind::Image {
-            let pod = self.stage.broker_pod(NAMESPACE, CLUSTER).await?;
-            let cluster = self.stage.api.get("chronikcluster", NAMESPACE, CLUSTER).await?;
-            let (is, wanted) = (text(&pod, "/spec/containers/0/image"), text(&cluster, "/spec/image"));
-            ensure!(is == wanted, "the new pod has the image {is}, not {wanted}");
-        }
-        Ok(())
+        self.cluster.wait_replaced(&before).await.map(drop)
     }
 
     /// Kills every process of the broker's container with SIGKILL.
     async fn kill(&self, operator_dies: bool, before: &(String, i64)) -> Result<()> {
-        let processes = self.stage.bed.processes_of_pod(&before.0);
-        ensure!(!processes.is_empty(), "no process of the pod {} found", before.0);
-        processes.into_iter().for_each(|pid| signal(pid, Signal::KILL));
+        self.cluster.kill(&before.0)?;
         if operator_dies {
             self.stage.kill_operator().await?;
         }
@@ -224,8 +205,7 @@ impl Test<'_> {
     /// Kills the node, waits until Kubernetes and the operator notice it, and starts the node again.
     async fn kill_node(&self, operator_dies: bool) -> Result<()> {
         let node = format!("n{NODE}");
-        self.stage.nodes.expect(&node);
-        tokio::task::block_in_place(|| self.stage.bed.kill_node(NODE))?;
+        self.stage.kill_node(NODE)?;
         if operator_dies {
             self.stage.kill_operator().await?;
         }
@@ -242,28 +222,13 @@ impl Test<'_> {
             Ok(())
         })
         .await?;
-        // This takes longest, so the short version does it only once.
-        if self.stage.full || !operator_dies {
-            until("Kubernetes evicts the pod", s(60), || async {
-                let pod = self.stage.broker_pod(NAMESPACE, CLUSTER).await?;
-                ensure!(pod["metadata"]["deletionTimestamp"].is_string(), "not yet");
-                Ok(())
-            })
-            .await?;
-        }
+        self.stage.wait_evicted(NAMESPACE, &format!("{CLUSTER}-main-0")).await?;
         let claim = self.stage.api.get("pvc", NAMESPACE, &format!("data-{CLUSTER}-main-0")).await?;
         ensure!(
             claim["metadata"]["deletionTimestamp"].is_null(),
             "the PersistentVolumeClaim is being deleted"
         );
-        tokio::task::block_in_place(|| self.stage.bed.start_node(NODE))?;
-        until(format!("{node} ready"), s(90), || async {
-            let node = self.stage.api.get("node", "", &node).await?;
-            ensure!(condition(&node, "Ready").status == "True", "not yet");
-            Ok(())
-        })
-        .await?;
-        self.stage.nodes.settled(&node);
+        self.stage.ensure_nodes(&[NODE]).await?;
         self.pod_ready(s(120)).await
     }
 
@@ -292,18 +257,5 @@ impl Test<'_> {
             .await?;
         }
         Ok(())
-    }
-
-    async fn patch(&self, patch: &Value) -> Result<()> {
-        let patch = patch.to_string();
-        let args = ["-n", NAMESPACE, "patch", "chronikcluster", CLUSTER, "--type=merge", "-p", &patch];
-        self.stage.kubectl(&args).await.map(|_| ())
-    }
-
-    /// The current time in the format of Kubernetes.
-    async fn now(&self) -> Result<String> {
-        let output =
-            tokio::process::Command::new("date").args(["-u", "+%Y-%m-%dT%H:%M:%SZ"]).output().await?;
-        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }
 }

@@ -2,7 +2,6 @@
 //! running broker if possible, and can be fixed by applying a correct manifest.
 
 use anyhow::{Context, Result, bail, ensure};
-use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::Figures;
@@ -158,7 +157,7 @@ impl Test<'_> {
         });
         self.stage.apply(&quota).await?;
         let mut restarted = self.good.clone();
-        restarted["spec"]["restart"] = json!({"requestedAt": kubernetes_time()});
+        restarted["spec"]["restart"] = manifest::restart();
         self.stage.apply(&restarted).await?;
         let refused = self.reason("PodRefused", "must specify limits.memory").await?;
         self.figures.add(format!("quota: {refused}"));
@@ -245,7 +244,7 @@ impl Test<'_> {
             self.record("no such StorageClass", &cluster);
         }
         self.stage.wait_topic_not_ready(NAMESPACE, "early", "ClusterNotReady", s(30)).await?;
-        self.stage.volume_of("late", 1).await?;
+        self.stage.volumes("late", &[1]).await?;
         self.stage.wait_ready(NAMESPACE, "late", s(90)).await?;
         self.stage.wait_topic_ready(NAMESPACE, "early", s(60)).await?;
         // Now that the cluster has volumes, the class cannot change.
@@ -281,11 +280,6 @@ impl Test<'_> {
         let ready = condition(object, "Ready");
         self.figures.add(format!("{mistake}: {}: {}", ready.reason, short(&ready.message)));
     }
-}
-
-/// The current time in the format of Kubernetes.
-fn kubernetes_time() -> String {
-    Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 fn short(message: &str) -> String {

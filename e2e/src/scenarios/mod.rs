@@ -3,12 +3,18 @@
 mod adoption;
 mod deletion;
 mod disturbances;
+mod fields;
+mod growth;
 mod hygiene;
 mod install;
 mod mending;
+mod operations;
+mod pools;
 mod profiles;
 mod refusals;
 mod seccomp;
+mod upgrade;
+mod waiting;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -59,8 +65,11 @@ macro_rules! scenario {
     };
 }
 
-/// All scenarios, in the order in which they run.
-pub const ALL: [Scenario; 9] = [
+/// How many of [`ALL`] the short run has.
+const SHORT: usize = 10;
+
+/// All scenarios, in the order in which they run. Those that start further nodes come late.
+pub const ALL: [Scenario; 15] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -70,6 +79,12 @@ pub const ALL: [Scenario; 9] = [
     scenario!(seccomp, "a container that may not use io_uring"),
     scenario!(hygiene, "examples, pod security, idle cost, names of metrics"),
     scenario!(deletion, "deleting in every order; old volumes serve old records"),
+    scenario!(operations, "three brokers by helm: restarts, scaling and lost nodes, under load"),
+    scenario!(growth, "one broker becomes three, and its topics get replicas; all pods deleted at once"),
+    scenario!(pools, "roles and WAL volumes; a pool replaces another"),
+    scenario!(waiting, "maintenance windows, too few brokers, and the kubectl plugin"),
+    scenario!(fields, "load balancers, the pod template, default resources"),
+    scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),
 ];
 
 /// What became of a scenario.
@@ -80,13 +95,15 @@ struct Outcome {
     figures: Vec<String>,
 }
 
-/// Runs the scenarios that are named, or all.
+/// Runs the scenarios that are named, or all of the short or the full run.
 ///
 /// # Errors
 /// If one fails, or a node was not ready that nobody had killed.
 pub async fn run(stage: &Stage, names: &[String]) -> Result<()> {
     let mut outcomes = Vec::new();
-    let chosen = ALL.iter().filter(|scenario| names.is_empty() || names.iter().any(|n| n == scenario.name));
+    let offered = if stage.full || !names.is_empty() { &ALL } else { &ALL[..SHORT] };
+    let chosen =
+        offered.iter().filter(|scenario| names.is_empty() || names.iter().any(|n| n == scenario.name));
     for scenario in chosen {
         println!("\n--> {}: {}", scenario.name, scenario.what);
         let (begun, figures) = (Instant::now(), Figures::default());

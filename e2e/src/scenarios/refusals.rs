@@ -19,22 +19,30 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let mut good = manifest::cluster(NAMESPACE, "good");
     good["spec"]["paused"] = json!(true);
     stage.apply(&good).await?;
-    let topic = manifest::topic(NAMESPACE, "good", "topic", &json!({"partitions": 3}));
+    let topic = manifest::topic(
+        NAMESPACE,
+        "good",
+        "topic",
+        &json!({"partitions": 3, "replicas": 3, "minInSyncReplicas": 2}),
+    );
     stage.apply(&topic).await?;
 
     // The cluster was never started, so its StorageClass can still change.
     stage.apply(&with(&good, "/spec/pools/0/storage/storageClassName", &json!("other"))).await?;
     stage.apply(&good).await?;
 
-    let clusters: [Case; 12] = [
+    let clusters: [Case; 23] = [
         ("/spec/pools/0/storage/size", "a volume cannot shrink", json!("5Gi")),
         ("/spec/pools/0/storage/size", "at least 1Gi", json!("10M")),
         ("/spec/pools/0/storage/walVolume", "walVolume cannot be added or removed", json!({"size": "1Gi"})),
-        ("/spec/pools/0/replicas", "one broker until replication is supported", json!(2)),
+        ("/spec/pools/0/replicas", "at least one replica with the role broker", json!(0)),
+        ("/spec/pools/0/roles", "the roles of a pool cannot change", json!(["broker"])),
+        ("/spec/pools/0/name", "cannot be renamed or removed", json!("renamed")),
+        ("/spec/pools/0/resources/claims", "resources.claims is not supported", json!([{"name": "disk"}])),
         ("/spec/pools/0/firstBrokerId", "firstBrokerId cannot change", json!(7)),
         (
             "/spec/pools/1",
-            "one pool until replication is supported",
+            "the broker ids of two pools overlap",
             json!({"name": "more", "storage": {"size": "1Gi"}}),
         ),
         ("/spec/defaultWalProfile", "defaultWalProfile must be", json!("nowhere")),
@@ -42,12 +50,26 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         ("/spec/config", "derives from other fields", json!({"chronik.data.dir": "/elsewhere"})),
         ("/spec/listeners/0/type", "must be of type internal", json!("nodeport")),
         ("/spec/listeners/1/port", "share a port", json!(9092)),
+        ("/spec/config", "derives from other fields", json!({"chronik.peer.listener": "0.0.0.0:9000"})),
+        ("/spec/listeners/0/portTemplate", "of type nodeport, loadbalancer or clusterip", json!("9100")),
+        ("/spec/listeners/0/firstNodePort", "for listeners of type nodeport", json!(32100)),
+        ("/spec/listeners/1/portTemplate", "portTemplate in body should match", json!("{brokerId}*2")),
+        ("/spec/listeners/1/loadBalancerClass", "for listeners of type loadbalancer", json!("cloud")),
+        ("/spec/logLevel", "logLevel in body should match", json!("loud")),
+        ("/spec/onNodeLost", "after in body should match", json!({"after": "soon"})),
+        (
+            "/spec/rollout",
+            "start in body should match",
+            json!({"maintenanceWindows": [{"start": "25:00", "end": "02:00"}]}),
+        ),
         ("/spec/nonsense", "unknown field", json!(true)),
     ];
     for (pointer, why, value) in &clusters {
         stage.apply_rejected(&with(&good, pointer, value), why).await?;
     }
-    let topics: [Case; 4] = [
+    let topics: [Case; 6] = [
+        ("/spec/replicas", "must not be greater than replicas", json!(1)),
+        ("/spec/config", "not both", json!({"min.insync.replicas": "2"})),
         ("/spec/partitions", "can only grow", json!(2)),
         ("/spec/topicName", "topicName cannot change", json!("another")),
         ("/spec/clusterRef/name", "clusterRef cannot change", json!("another")),
@@ -62,7 +84,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
 
     // Valid changes are still accepted.
     let grown = with(&good, "/spec/pools/0/storage/size", &json!("11Gi"));
-    stage.apply(&grown).await?;
+    stage.apply(&with(&grown, "/spec/pools/0/replicas", &json!(2))).await?;
     stage.apply(&with(&topic, "/spec/partitions", &json!(4))).await?;
     figures.add(format!(
         "{} invalid manifests rejected, each with the reason",

@@ -71,7 +71,7 @@ async fn install_profile(stage: &Stage) -> Result<()> {
         let set = sets.first().context("no DaemonSet")?;
         let [wanted, ready] =
             ["/status/desiredNumberScheduled", "/status/numberReady"].map(|count| number(set, count));
-        ensure!(wanted == i64::from(stage.bed.nodes()) && ready == wanted, "{ready} of {wanted} ready");
+        ensure!(wanted == stage.bed.nodes().len() as i64 && ready == wanted, "{ready} of {wanted} ready");
         Ok(())
     })
     .await?;

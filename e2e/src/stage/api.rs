@@ -17,6 +17,7 @@ fn path(kind: &str, namespace: &str) -> Result<String> {
         "pod" => ("api/v1", "pods", true),
         "pvc" => ("api/v1", "persistentvolumeclaims", true),
         "service" => ("api/v1", "services", true),
+        "serviceaccount" => ("api/v1", "serviceaccounts", true),
         "secret" => ("api/v1", "secrets", true),
         "configmap" => ("api/v1", "configmaps", true),
         "event" => ("api/v1", "events", true),
@@ -26,6 +27,7 @@ fn path(kind: &str, namespace: &str) -> Result<String> {
         "statefulset" => ("apis/apps/v1", "statefulsets", true),
         "daemonset" => ("apis/apps/v1", "daemonsets", true),
         "deployment" => ("apis/apps/v1", "deployments", true),
+        "pdb" => ("apis/policy/v1", "poddisruptionbudgets", true),
         "lease" => ("apis/coordination.k8s.io/v1", "leases", true),
         "crd" => ("apis/apiextensions.k8s.io/v1", "customresourcedefinitions", false),
         "chronikcluster" => ("apis/chronik.io/v1alpha1", "chronikclusters", true),
@@ -85,6 +87,11 @@ pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
 /// A number in an object, by its JSON pointer; 0 if it does not exist.
 pub fn number(object: &Value, pointer: &str) -> i64 {
     object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default()
+}
+
+/// A list in an object, by its JSON pointer; empty if it does not exist.
+pub fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
+    object.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 /// A status condition.

@@ -26,6 +26,7 @@ pub struct LoadSpec {
     pub rate: u64,
     /// `all` or `1`.
     pub acks: &'static str,
+    pub idempotent: bool,
 }
 
 impl LoadSpec {
@@ -36,7 +37,7 @@ impl LoadSpec {
             "load", "--bootstrap", &self.bootstrap, "--topic", &self.topic, "--rate", &rate, "--seconds", &seconds,
             "--acks", self.acks, "--until", until, "--out", out, "--verify",
         ];
-        args.map(str::to_owned).to_vec()
+        args.into_iter().chain(self.idempotent.then_some("--idempotent")).map(str::to_owned).collect()
     }
 }
 

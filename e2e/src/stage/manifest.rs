@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 /// A namespace that enforces the pod security standard `restricted`.
@@ -40,18 +41,33 @@ pub fn cluster(namespace: &str, name: &str) -> Value {
         "apiVersion": "chronik.io/v1alpha1", "kind": "ChronikCluster",
         "metadata": {"name": name, "namespace": namespace},
         "spec": {
-            "pools": [{
-                "name": "main",
-                "storage": {"storageClassName": "local", "size": "10Gi"},
-                "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}},
-                "terminationGracePeriodSeconds": 30,
-            }],
-            "listeners": [
-                {"name": "internal", "port": 9092, "type": "internal"},
-                {"name": "outside", "port": 9094, "type": "nodeport"},
-            ],
+            "pools": [pool("main", "local")],
+            "listeners": listeners(),
         },
     })
+}
+
+/// A pool of one small broker.
+pub fn pool(name: &str, class: &str) -> Value {
+    json!({
+        "name": name,
+        "storage": {"storageClassName": class, "size": "10Gi"},
+        "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}},
+        "terminationGracePeriodSeconds": 30,
+    })
+}
+
+/// An internal listener, and a nodeport listener `outside`.
+pub fn listeners() -> Value {
+    json!([
+        {"name": "internal", "port": 9092, "type": "internal"},
+        {"name": "outside", "port": 9094, "type": "nodeport"},
+    ])
+}
+
+/// A request to restart all brokers now.
+pub fn restart() -> Value {
+    json!({"requestedAt": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()})
 }
 
 /// A CRD that accepts any fields.

@@ -2,21 +2,23 @@
 //! waiting.
 
 pub mod api;
+pub mod cluster;
 pub mod kafka;
 pub mod load;
 pub mod manifest;
 pub mod metrics;
 pub mod nodes;
+pub mod traffic;
 pub mod wait;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
@@ -31,10 +33,14 @@ use wait::{s, until};
 pub const CLIENT_IMAGE: &str = "localhost/chronik-e2e:dev";
 /// The operator's default broker image.
 pub const BROKER_IMAGE: &str = "localhost/chronik-broker:dev";
+/// The image of the operator.
+pub const OPERATOR_IMAGE: &str = "localhost/chronik-operator:dev";
 /// The operator's namespace.
 pub const SYSTEM: &str = "chronik-system";
 /// The operator's Helm release.
 pub const OPERATOR: &str = "chronik-operator";
+/// The CRDs that its chart installs.
+pub const CRDS: [&str; 2] = ["chroniktopics.chronik.io", "chronikclusters.chronik.io"];
 /// Prefix of the directories with diagnostics of a failure.
 pub const FAILED: &str = "failed-";
 /// Time limit for kubectl and helm.
@@ -49,6 +55,8 @@ pub struct Stage {
     pub root: PathBuf,
     /// Directory for ledgers and for diagnostics after a failure.
     pub out: PathBuf,
+    /// Directory with `charts` and `images` of an older version.
+    pub old: PathBuf,
     /// Path of `chronik-e2e-client`, for load from outside Kubernetes.
     pub client: PathBuf,
     /// Whether to run the long version of the scenarios.
@@ -59,7 +67,13 @@ pub struct Stage {
 
 impl Stage {
     /// Connects to the running Kubernetes cluster. Must run in the network namespace of its control plane.
-    pub async fn open(root: PathBuf, out: PathBuf, client: PathBuf, full: bool) -> Result<Stage> {
+    pub async fn open(
+        root: PathBuf,
+        out: PathBuf,
+        old: PathBuf,
+        client: PathBuf,
+        full: bool,
+    ) -> Result<Stage> {
         std::fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
         let (bed, api) = (Bed::open()?, Api::connect().await?);
         let nodes = NodeWatch::start(api.clone());
@@ -69,6 +83,7 @@ impl Stage {
             nodes,
             root,
             out,
+            old,
             client,
             full,
             volumes: AtomicU32::new(0),
@@ -95,7 +110,12 @@ impl Stage {
 
     /// `kubectl apply` of a manifest that must be rejected, with an error that contains `why`.
     pub async fn apply_rejected(&self, manifest: &Value, why: &str) -> Result<()> {
-        let output = run("kubectl", &["apply", "-f", "-"], Some(manifest.to_string())).await?;
+        self.rejected(&["apply"], manifest, why).await
+    }
+
+    /// The same for another command of kubectl that takes a manifest.
+    pub async fn rejected(&self, command: &[&str], manifest: &Value, why: &str) -> Result<()> {
+        let output = run("kubectl", &[command, &["-f", "-"]].concat(), Some(manifest.to_string())).await?;
         let error = String::from_utf8_lossy(&output.stderr);
         ensure!(!output.status.success(), "was accepted: {manifest}");
         ensure!(error.contains(why), "rejected, but not because of {why:?}: {error}");
@@ -130,19 +150,20 @@ impl Stage {
     }
 
     /// Creates a local volume with the StorageClass `local` on a node.
-    pub async fn volume(&self, node: u32) -> Result<String> {
-        self.volume_of("local", node).await
+    pub async fn volume(&self, node: u32) -> Result<()> {
+        self.volumes("local", &[node]).await
     }
 
-    /// Creates a local volume on a node.
-    pub async fn volume_of(&self, class: &str, node: u32) -> Result<String> {
-        let number = self.volumes.fetch_add(1, Ordering::Relaxed);
-        // Unique even if scenarios run several times in the same Kubernetes cluster.
-        let name = format!("volume-{}-{number}", std::process::id());
-        let path = self.bed.volume(&name)?;
-        self.apply(&manifest::storage_class(class)).await?;
-        self.apply(&manifest::local_volume(&name, class, node, &path)).await?;
-        Ok(name)
+    /// Creates a StorageClass, and a local volume on each of these nodes.
+    pub async fn volumes(&self, class: &str, nodes: &[u32]) -> Result<()> {
+        let mut items = vec![manifest::storage_class(class)];
+        for node in nodes {
+            let number = self.volumes.fetch_add(1, Ordering::Relaxed);
+            // Unique even if scenarios run several times in the same Kubernetes cluster.
+            let name = format!("volume-{}-{number}", std::process::id());
+            items.push(manifest::local_volume(&name, class, *node, &self.bed.volume(&name)?));
+        }
+        self.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).await
     }
 
     /// Installs the operator if necessary, on node 1, which no test kills.
@@ -162,11 +183,25 @@ impl Stage {
 
     /// The same with further arguments.
     pub async fn install_operator_with(&self, more: &[&str]) -> Result<()> {
-        let chart = self.root.join("charts/chronik-operator").display().to_string();
+        self.install_operator_from(&self.root, more).await
+    }
+
+    /// The same with the chart below another directory.
+    pub async fn install_operator_from(&self, root: &Path, more: &[&str]) -> Result<()> {
+        let chart = root.join("charts/chronik-operator").display().to_string();
         let node = r"nodeSelector.kubernetes\.io/hostname=n1";
         let args = ["upgrade", "--install", OPERATOR, &chart, "-n", SYSTEM, "--wait"];
         let args = [args.as_slice(), &["--set", node, "--set", "resyncSeconds=10"], more].concat();
         self.helm(&args).await.map(|_| ())
+    }
+
+    /// Deletes the CRDs, with all clusters and topics.
+    pub async fn delete_crds(&self) -> Result<()> {
+        self.kubectl(&[["delete", "crd"].as_slice(), &CRDS, &["--wait=false"]].concat()).await?;
+        for crd in CRDS {
+            self.wait_deleted("", "crd", crd, s(90)).await?;
+        }
+        Ok(())
     }
 
     /// Waits until exactly one operator pod exists and is ready.
@@ -202,7 +237,10 @@ impl Stage {
     /// Waits until a cluster is ready for its latest spec, and returns it.
     pub async fn wait_ready(&self, namespace: &str, name: &str, limit: Duration) -> Result<Value> {
         let cluster = self.wait_condition(namespace, name, "Ready", "True", "Ready", limit).await?;
-        ensure!(text(&cluster, "/status/ready") == "1/1", "Ready, but {}", cluster["status"]["ready"]);
+        let wanted: i64 =
+            api::items(&cluster, "/spec/pools").iter().map(|pool| api::number(pool, "/replicas")).sum();
+        let ready = text(&cluster, "/status/ready");
+        ensure!(ready == format!("{wanted}/{wanted}"), "Ready with {ready} brokers, not {wanted}");
         Ok(cluster)
     }
 
@@ -262,9 +300,7 @@ impl Stage {
 
     /// The uid of the broker's pod and the restart count of its container. They only change if the broker restarts.
     pub async fn pod_instance(&self, namespace: &str, cluster: &str) -> Result<(String, i64)> {
-        let pod = self.broker_pod(namespace, cluster).await?;
-        let restarts = api::number(&pod, "/status/containerStatuses/0/restartCount");
-        Ok((text(&pod, "/metadata/uid").to_owned(), restarts))
+        Ok(cluster::instance(&self.broker_pod(namespace, cluster).await?))
     }
 
     /// The current metrics of the broker.
@@ -350,19 +386,16 @@ impl Stage {
     }
 
     /// Cleans up after a failure, so that the next scenario is not affected: starts killed nodes and deletes the
-    /// scenario's namespaces.
+    /// scenario's volumes and namespaces.
     pub async fn recover(&self) -> Result<()> {
-        for name in self.nodes.killed() {
-            let number = name.trim_start_matches('n').parse()?;
-            tokio::task::block_in_place(|| self.bed.start_node(number))?;
-            until(format!("{name} ready"), s(90), || async {
-                let node = self.api.get("node", "", &name).await?;
-                ensure!(condition(&node, "Ready").status == "True", "not yet");
-                Ok(())
-            })
-            .await?;
-            self.nodes.settled(&name);
+        for node in self.api.list("node", "", None).await? {
+            let usable = r#"{"spec": {"unschedulable": null, "taints": null}}"#;
+            self.kubectl(&["patch", "node", text(&node, "/metadata/name"), "-p", usable]).await?;
         }
+        let killed: Result<Vec<u32>> = self.nodes.killed().iter().map(|name| nodes::number(name)).collect();
+        self.ensure_nodes(&killed?).await?;
+        // A free volume would attract the next broker to its node.
+        self.kubectl(&["delete", "pv", "--all", "--wait=false"]).await?;
         let cleared = self.cleared.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for namespace in self.api.list("namespace", "", None).await? {
             let name = text(&namespace, "/metadata/name");

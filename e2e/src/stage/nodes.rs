@@ -1,14 +1,60 @@
-//! Watches the nodes. If a node is not ready although no test has killed it, the run fails: its results would be caused
+//! Starts, kills and watches the nodes. If a node is not ready although no test has killed it, the run fails: its results would be caused
 //! by the test machine and not by the broker.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use anyhow::{Context, Result, ensure};
+
+use super::Stage;
 use super::api::{Api, condition, text};
+use super::wait::{s, until};
 
 /// How often the nodes are checked. A node is always not ready for longer than this.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Stage {
+    /// Starts those of these nodes that do not run, and waits until all are ready.
+    pub async fn ensure_nodes(&self, nodes: &[u32]) -> Result<()> {
+        let running = self.bed.nodes();
+        let missing: Vec<u32> = nodes.iter().copied().filter(|node| !running.contains(node)).collect();
+        missing.iter().for_each(|node| self.nodes.expect(&format!("n{node}")));
+        tokio::task::block_in_place(|| self.bed.start_nodes(&missing))?;
+        for name in nodes.iter().map(|node| format!("n{node}")) {
+            until(format!("{name} ready"), s(120), || async {
+                let node = self.api.get("node", "", &name).await?;
+                ensure!(condition(&node, "Ready").status == "True", "not yet");
+                ensure!(node["spec"]["taints"].is_null(), "it has the taints {}", node["spec"]["taints"]);
+                Ok(())
+            })
+            .await?;
+            self.nodes.settled(&name);
+        }
+        Ok(())
+    }
+
+    /// Kills a node with all its containers.
+    pub fn kill_node(&self, node: u32) -> Result<()> {
+        self.nodes.expect(&format!("n{node}"));
+        tokio::task::block_in_place(|| self.bed.kill_node(node))
+    }
+
+    /// Waits until Kubernetes tries to delete a pod of a dead node.
+    pub async fn wait_evicted(&self, namespace: &str, pod: &str) -> Result<()> {
+        until(format!("Kubernetes evicts {pod}"), s(60), || async {
+            let pod = self.api.get("pod", namespace, pod).await?;
+            ensure!(pod["metadata"]["deletionTimestamp"].is_string(), "not yet");
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// The number of the node with this name.
+pub fn number(name: &str) -> Result<u32> {
+    name.trim_start_matches('n').parse().with_context(|| format!("{name:?} is not the name of a node"))
+}
 
 /// A background task that checks the nodes.
 #[derive(Clone, Debug, Default)]
