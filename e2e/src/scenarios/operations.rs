@@ -8,7 +8,7 @@ use crate::stage::api::{items, text};
 use crate::stage::cluster::{Change, Cluster, LIMIT};
 use crate::stage::traffic::Traffic;
 use crate::stage::wait::until;
-use crate::stage::{Stage, nodes};
+use crate::stage::{Stage, kafka, nodes};
 
 const NAMESPACE: &str = "e2e-operations";
 /// For further brokers, and for those whose node is lost.
@@ -121,7 +121,14 @@ impl Step<'_> {
         let before = self.cluster.instances().await?;
         self.stage.volumes("local", &SPARE_NODES).await?;
         self.cluster.scale(5).await?;
-        self.interrupt(self.cluster.wait_operation("ScaleUp", "")).await?;
+        self.cluster.wait_operation("ScaleUp", "").await?;
+        self.interrupt(until("replicas move to the new brokers", LIMIT, || async {
+            let seen = kafka::connect(&self.cluster.bootstrap("outside").await?).await?.cluster(None).await?;
+            let mut partitions = seen.topics.iter().flat_map(|topic| &topic.partitions);
+            ensure!(partitions.any(|partition| partition.replicas.contains(&4)), "not yet");
+            Ok(())
+        }))
+        .await?;
         self.cluster.wait_settled_on(0..5).await?;
         install::addresses(self.cluster).await?;
         self.cluster.still_runs(&before).await
@@ -130,7 +137,9 @@ impl Step<'_> {
     async fn shrink(&self) -> Result<()> {
         let staying = self.cluster.instances().await?.into_iter().take(3).collect();
         self.cluster.scale(3).await?;
-        self.interrupt(self.cluster.wait_operation("ScaleDown", "")).await?;
+        self.cluster.wait_operation("ScaleDown", "").await?;
+        let last = format!("{}-main-4", self.cluster.name);
+        self.interrupt(self.stage.wait_deleted(NAMESPACE, "pod", &last, LIMIT)).await?;
         self.cluster.wait_settled_on(0..3).await?;
         for id in [3, 4] {
             self.cluster.wait_removed("main", id).await?;

@@ -5,9 +5,10 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::Figures;
-use crate::stage::cluster::{Change, Cluster, LIMIT};
+use crate::client::smoke::produce_consume;
+use crate::stage::cluster::{Cluster, LIMIT};
 use crate::stage::traffic::{TOPICS, Traffic};
-use crate::stage::wait::until;
+use crate::stage::wait::{s, until};
 use crate::stage::{Stage, manifest};
 
 const NAMESPACE: &str = "e2e-waiting";
@@ -30,7 +31,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let mut traffic = Traffic::start(cluster, 3).await?;
     traffic.step("too few brokers requested, and taken back", too_few(cluster, figures)).await?;
     traffic.step("restart by the plugin, outside the window", restart(cluster)).await?;
-    traffic.step("change that waits for its window", postponed(cluster, figures)).await?;
+    traffic.step("new port that waits for its window", postponed(cluster, figures)).await?;
     traffic.finish(|line| figures.add(line)).await?;
     stage.delete_namespace(NAMESPACE).await
 }
@@ -74,11 +75,15 @@ async fn restart(cluster: Cluster<'_>) -> Result<()> {
     cluster.still_runs(&after).await.context("--wait ended too early")
 }
 
+/// The port of a listener changes. Each broker must be reachable at its old one until it restarts.
 async fn postponed(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
     let before = cluster.instances().await?;
-    cluster.change(Change::Config).await?;
+    let mut listeners = manifest::listeners();
+    listeners[1]["port"] = json!(9095);
+    cluster.patch(json!({"listeners": listeners})).await?;
     figures.add(format!("a change waits: {}", explained(cluster, "Roll", "maintenance window").await?));
     cluster.wait_ready().await?;
+    produce_consume(&cluster.bootstrap("outside").await?, "later", 10, s(10)).await?;
     cluster.still_runs(&before).await?;
     cluster.patch(json!({"rollout": window(-1)})).await?;
     cluster.wait_rolled(&before).await

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::api::{items, number, text};
+use super::api::{condition, items, number, text};
 use super::wait::{s, until};
 use super::{BROKER_IMAGE, Stage, kafka, manifest};
 use crate::bed::process::signal;
@@ -220,6 +220,8 @@ impl Cluster<'_> {
                 "the operation is {}",
                 object["status"]["operation"]
             );
+            let degraded = condition(&object, "Degraded");
+            ensure!(degraded.status == "False", "Degraded is {degraded}");
             let mut client = kafka::connect(&self.stage.bootstrap(&object, "outside")?).await?;
             let registered = client.members().await?.brokers;
             let is_complete = registered.len() == items(&object, "/status/brokers").len();
