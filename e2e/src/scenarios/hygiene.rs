@@ -37,7 +37,9 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     // The following checks only use the API server, so the operator and the broker stay idle.
     let mut at_first = Vec::new();
     for (_, node, namespace, pod) in &watched {
-        at_first.push(usage(stage, *node, namespace, pod, None).await?);
+        // The latest measurement may be from before the cluster was ready.
+        let earlier = usage(stage, *node, namespace, pod, None).await?;
+        at_first.push(usage(stage, *node, namespace, pod, Some(&earlier)).await?);
     }
     examples(stage, figures).await?;
     charts(stage, figures).await?;
