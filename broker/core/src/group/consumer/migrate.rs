@@ -66,7 +66,10 @@ pub(super) fn upgrade(ctx: &Context<'_>, classic: &ClassicGroup) -> Result<NewGr
     }
     records.iter().cloned().for_each(|record| group.apply(record));
     let updated = UpdatedGroup { group: &group, without: &[], member: None, regexes: Default::default() };
-    let metadata_hash = updated.metadata_hash(ctx.image);
+    // The member that joins may change no subscription. Without a hash, the group gets a new assignment all the same.
+    let is_settled = classic.state() == classic::State::Stable
+        && updated.subscribed_partitions(ctx.image).all(|partition| taken.contains(&partition));
+    let metadata_hash = if is_settled { updated.metadata_hash(ctx.image) } else { 0 };
     let mut more = vec![ConsumerRecord::Epoch(Some(EpochValue { epoch, metadata_hash }))];
     for (member_id, _, assigned) in &members {
         more.push(ConsumerRecord::Target((*member_id).clone(), Some(plain(assigned))));

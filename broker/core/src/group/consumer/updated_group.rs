@@ -38,6 +38,12 @@ impl<'a> UpdatedGroup<'a> {
         topics
     }
 
+    /// The partitions of those topics.
+    pub fn subscribed_partitions(&self, image: &MetadataImage) -> impl Iterator<Item = (TopicId, i32)> {
+        let topics = self.subscribed_topics().into_iter().filter_map(|name| image.topic(name));
+        topics.flat_map(|topic| (0..topic.partitions.len() as i32).map(|partition| (topic.id, partition)))
+    }
+
     /// The member's topics, by name and by regular expression. An unresolved expression matches nothing.
     pub fn topics_of<'b>(&'b self, member: &'b ConsumerMemberValue) -> impl Iterator<Item = &'b StrBytes> {
         topics_of(member, &self.regexes)

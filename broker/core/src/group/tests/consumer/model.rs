@@ -360,6 +360,32 @@ impl Client {
     }
 }
 
+#[test]
+fn a_group_that_is_upgraded_during_a_rebalance_gets_a_new_assignment() {
+    let mut model = Model::new();
+    // The lost member expires, the group becomes a classic one, and the member comes back without topics.
+    let classic = [1, 3, 4].map(|index| Op::Switch(index, false));
+    for op in classic.iter().chain(&[Op::Lose(0), Op::Subscribe(0, Subscription::Topics(0))]) {
+        model.run(op);
+    }
+    model.settle();
+}
+
+#[test]
+fn a_static_member_that_upgrades_its_group_leaves_no_partition_without_an_owner() {
+    let mut fixture = Fixture::with(GroupConfig::default());
+    fixture.set_topics(&[("t", 3)]);
+    // As the leader, it has not heard of the third partition.
+    let mut old = ClassicClient::new("t", 2).instance("i");
+    while !old.is_working() {
+        old.act(&mut fixture);
+        fixture.advance(500);
+    }
+    let mut new = Client::new("m").instance("i");
+    new.act(&mut fixture);
+    assert_eq!((old.has.len(), new.has.len()), (2, 3));
+}
+
 proptest! {
     #[test]
     fn partitions_have_one_owner_and_all_members_reach_their_target(ops in ops()) {
