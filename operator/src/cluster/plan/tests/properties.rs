@@ -1,7 +1,7 @@
 //! Random histories of changes and faults. [`World`] rejects harmful steps, and each history has to end as its spec says.
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngSeed, TestRunner};
+use proptest::test_runner::{Config, TestRunner};
 
 use super::world::{BROKERS_MAX, World};
 use super::*;
@@ -106,13 +106,7 @@ impl History {
 /// The first failure. `PROPTEST_CASES` asks for more histories.
 fn search(bug: Bug, max_shrink_iters: u32) -> Option<String> {
     let cases = Config::default().cases.max(1000);
-    let config = Config {
-        cases,
-        max_shrink_iters,
-        failure_persistence: None,
-        rng_seed: RngSeed::Fixed(1),
-        ..Config::default()
-    };
+    let config = Config { cases, max_shrink_iters, failure_persistence: None, ..Config::default() };
     let histories = (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300));
     let result = TestRunner::new(config).run(&histories, |(replicas, events)| {
         History { world: World::new(replicas), last: None, bug }.run(events).map_err(TestCaseError::fail)
