@@ -1,5 +1,6 @@
 //! Runs a broker: opens its data directory, joins the metadata quorum, serves clients, and shuts down.
 
+mod certificates;
 mod open;
 mod wal_setup;
 
@@ -92,6 +93,9 @@ async fn serve(config: Config) -> Result<()> {
         let keys: Vec<&str> = config.without_effect.keys().map(String::as_str).collect();
         tracing::info!("settings of Kafka that have no effect here: {}", keys.join(", "));
     }
+    for (listener, tls) in config.tls.all() {
+        tokio::spawn(certificates::watch(listener.to_string(), tls.clone(), metrics.clone()));
+    }
     // The admin server starts first: it reports what the rest of the startup is waiting for.
     let admin_listener = admin_listener(&config).await?;
     let bound_to_loopback = admin_listener.as_ref().is_some_and(|(_, address)| address.ip().is_loopback());
@@ -100,6 +104,7 @@ async fn serve(config: Config) -> Result<()> {
         health: health.clone(),
         metrics: metrics.clone(),
         access,
+        tls: config.tls.admin.clone(),
         broker: Default::default(),
     });
     let (stop_admin, admin_stopped) = watch::channel(false);
@@ -244,8 +249,9 @@ fn log_startup_summary(
         image.cluster_id(),
     );
     tracing::info!("listening for Kafka clients on {}", addresses.join(", "));
+    let scheme = if config.tls.admin.is_some() { "https" } else { "http" };
     match admin {
-        Some(address) => tracing::info!("health and metrics on http://{address}/metrics"),
+        Some(address) => tracing::info!("health and metrics on {scheme}://{address}/metrics"),
         None => tracing::info!("no admin server (chronik.admin.listen=none)"),
     }
     tracing::info!(

@@ -17,5 +17,6 @@ mod reassignments;
 mod released;
 mod replication;
 mod scrub;
+mod tls;
 mod tools;
 mod transactions;

@@ -2,6 +2,7 @@
 //! needs.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -12,6 +13,7 @@ use uuid::Uuid;
 
 use super::connection::{Connection, RequestVersion};
 use super::error::{ClientError, check};
+use super::transport::{Plaintext, Transport};
 
 /// A broker from a Metadata response, with the address of the listener that the client uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +72,7 @@ pub struct Cluster {
 pub struct Client {
     bootstrap: Vec<String>,
     timeout: Duration,
+    transport: Arc<dyn Transport>,
     connections: HashMap<String, Connection>,
     /// The server for requests that any can answer. Another one might not know yet what this one has reported or changed.
     preferred: String,
@@ -85,10 +88,23 @@ impl Client {
     /// # Errors
     /// The [`ClientError`] of the last server, if none responds.
     pub async fn connect(bootstrap: &str, timeout: Duration) -> Result<Self, ClientError> {
+        Self::connect_with(bootstrap, timeout, Arc::new(Plaintext)).await
+    }
+
+    /// Like [`Client::connect`], with a transport such as TLS for all connections.
+    ///
+    /// # Errors
+    /// The [`ClientError`] of the last server, if none responds.
+    pub async fn connect_with(
+        bootstrap: &str,
+        timeout: Duration,
+        transport: Arc<dyn Transport>,
+    ) -> Result<Self, ClientError> {
         let servers = bootstrap.split(',').map(|server| server.trim().to_owned());
         let mut client = Self {
             bootstrap: servers.filter(|server| !server.is_empty()).collect(),
             timeout,
+            transport,
             connections: HashMap::new(),
             preferred: String::new(),
             brokers: BTreeMap::new(),
@@ -221,7 +237,7 @@ impl Client {
         let mut known: Vec<String> = self.bootstrap.clone();
         known.extend(self.brokers.values().map(|broker| broker.address.clone()));
         for address in known {
-            match Connection::connect(&address, self.timeout).await {
+            match Connection::connect_with(&address, self.timeout, &*self.transport).await {
                 Ok(connection) => {
                     self.connections.insert(address.clone(), connection);
                     self.preferred.clone_from(&address);
@@ -234,7 +250,7 @@ impl Client {
     }
 
     async fn connection_to(&mut self, address: &str) -> Result<&mut Connection, ClientError> {
-        if let Some(connection) = self.connections.get(address)
+        if let Some(connection) = self.connections.get_mut(address)
             && connection.has_ended().await
         {
             self.connections.remove(address);
@@ -242,7 +258,7 @@ impl Client {
         match self.connections.entry(address.to_owned()) {
             std::collections::hash_map::Entry::Occupied(entry) => Ok(entry.into_mut()),
             std::collections::hash_map::Entry::Vacant(entry) => {
-                Ok(entry.insert(Connection::connect(address, self.timeout).await?))
+                Ok(entry.insert(Connection::connect_with(address, self.timeout, &*self.transport).await?))
             }
         }
     }

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use super::error::{ClientError, check};
 use super::guard;
+use super::transport::{Plaintext, Stream, Transport};
 
 /// The client id, which appears in the server's logs.
 pub(crate) const CLIENT_ID: &str = "chronik";
@@ -84,7 +85,7 @@ supported! {
 #[derive(Debug)]
 pub struct Connection {
     address: String,
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     timeout: Duration,
     correlation: i32,
     /// The API versions that the server supports: (API key, versions).
@@ -101,12 +102,21 @@ impl Connection {
     /// # Errors
     /// [`ClientError`], with the address.
     pub async fn connect(address: &str, timeout: Duration) -> Result<Self, ClientError> {
+        Self::connect_with(address, timeout, &Plaintext).await
+    }
+
+    pub(super) async fn connect_with(
+        address: &str,
+        timeout: Duration,
+        transport: &dyn Transport,
+    ) -> Result<Self, ClientError> {
         let failed = |source| ClientError::Connect { address: address.to_owned(), source };
         let stream = tokio::time::timeout(timeout, TcpStream::connect(address))
             .await
             .map_err(|_| failed(std::io::ErrorKind::TimedOut.into()))?
             .map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
+        let stream = transport.open(address, stream).await.map_err(failed)?;
         let mut connection = Self {
             address: address.to_owned(),
             stream,
@@ -131,19 +141,13 @@ impl Connection {
     }
 
     /// Whether the next call needs a new connection, because this one is broken or the server has closed it while it was idle.
-    pub(super) async fn has_ended(&self) -> bool {
+    pub(super) async fn has_ended(&mut self) -> bool {
         self.broken || self.last_call.elapsed() > IDLE && self.is_closed().await
     }
 
-    async fn is_closed(&self) -> bool {
-        while timeout(LOOK, self.stream.readable()).await.is_ok() {
-            match self.stream.try_read(&mut [0]) {
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-                // No response is expected, so this is the end, or an error.
-                _ => return true,
-            }
-        }
-        false
+    async fn is_closed(&mut self) -> bool {
+        // No response is expected, so whatever can be read is the end, or an error.
+        timeout(LOOK, self.stream.read(&mut [0])).await.is_ok()
     }
 
     /// The versions of an API that the server supports.
@@ -173,7 +177,7 @@ impl Connection {
     /// [`ClientError`]. Success does not mean that the server has received the request.
     pub async fn send<R: RequestVersion>(&mut self, request: &R) -> Result<(), ClientError> {
         let (_, frame, _) = self.frame(request)?;
-        let result = self.stream.write_all(&frame).await;
+        let result = write(&mut self.stream, &frame).await;
         self.last_call = Instant::now();
         result.map_err(|source| self.io(source))
     }
@@ -262,13 +266,22 @@ impl Connection {
     }
 }
 
-async fn exchange(stream: &mut TcpStream, frame: &[u8]) -> std::io::Result<Bytes> {
+async fn write(stream: &mut Box<dyn Stream>, frame: &[u8]) -> std::io::Result<()> {
     stream.write_all(frame).await?;
+    stream.flush().await
+}
+
+async fn exchange(stream: &mut Box<dyn Stream>, frame: &[u8]) -> std::io::Result<Bytes> {
+    write(stream, frame).await?;
     let length = stream.read_i32().await?;
     let length = usize::try_from(length).ok().filter(|n| *n <= RESPONSE_BYTES_MAX).ok_or_else(|| {
         std::io::Error::new(
             std::io::ErrorKind::InvalidData,
-            format!("invalid response length {length} (is this a Kafka listener without TLS?)"),
+            match length.to_be_bytes() {
+                // A TLS alert.
+                [0x15, 3, ..] => "the server uses TLS; connect with security.protocol=SSL".to_owned(),
+                _ => format!("invalid response length {length} (is this a Kafka listener without TLS?)"),
+            },
         )
     })?;
     // The buffer grows with the received bytes, not with the claimed length.
@@ -337,9 +350,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
-        let connection = Connection {
+        let mut connection = Connection {
             address: String::new(),
-            stream,
+            stream: Box::new(stream),
             timeout: TIMEOUT,
             correlation: 0,
             offered: Vec::new(),

@@ -22,6 +22,7 @@ mod reassignments;
 mod records;
 mod sizes;
 mod transactions;
+mod transport;
 
 pub use admin::{ConfigEntry, ConfigSource, LogDir, NewTopic, PartitionSize, Resource};
 pub use batch::{
@@ -38,5 +39,6 @@ pub use reassignments::{Move, Reassignment};
 pub use records::{Acks, Fetched, Position};
 pub use sizes::{Sizes, readable};
 pub use transactions::{ListedTransaction, Transaction};
+pub use transport::{Opening, Plaintext, Stream, Transport};
 
 pub use kafka_protocol::error::ResponseError;

@@ -66,6 +66,7 @@ pub struct Admin {
     pub health: Arc<Health>,
     pub metrics: Arc<Metrics>,
     pub access: Access,
+    pub tls: Option<Arc<chronik_tls::Tls>>,
     /// Set once the broker has started; `/v1` responds with 503 until then.
     pub broker: OnceLock<Arc<Broker>>,
 }
@@ -79,7 +80,7 @@ impl Admin {
 
 /// Serves until `stop` resolves, then closes the remaining connections.
 pub async fn serve(listener: TcpListener, admin: Arc<Admin>, stop: impl Future<Output = ()>) {
-    let router = router(admin);
+    let router = router(admin.clone());
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     let mut stop = std::pin::pin!(stop);
@@ -94,8 +95,16 @@ pub async fn serve(listener: TcpListener, admin: Arc<Admin>, stop: impl Future<O
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIME);
         http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+        let admin = admin.clone();
         connections.spawn(async move {
             let _slot = slot;
+            let stream: Box<dyn chronik_client::Stream> = match &admin.tls {
+                None => Box::new(stream),
+                Some(tls) => match crate::net::tls::accept(tls, stream, "ADMIN", &admin.metrics).await {
+                    Some(stream) => stream,
+                    None => return,
+                },
+            };
             let serving = http.serve_connection(TokioIo::new(stream), service);
             // Errors are caused by clients that stall or do not speak HTTP; there is no need to log them.
             let _ = tokio::time::timeout(CONNECTION_TIME, serving).await;

@@ -8,6 +8,7 @@ async fn start(token_file: Option<std::path::PathBuf>) -> (SocketAddr, Arc<Admin
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let admin = Arc::new(Admin {
+        tls: None,
         health: Arc::new(Health::new()),
         metrics: Arc::new(Metrics::new([(0, "Produce")])),
         access: Access { token_file, bound_to_loopback: true },

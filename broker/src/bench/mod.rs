@@ -233,6 +233,10 @@ fn run_broker(args: &BenchArgs) -> Result<()> {
         !(args.idempotent && args.acks == Acks::None),
         "--idempotent requires acknowledgements by all in-sync replicas and cannot be combined with --acks 0"
     );
+    ensure!(
+        !args.server.config().uses_tls,
+        "this load generator has no TLS; use a PLAINTEXT listener, or kafka-producer-perf-test"
+    );
     let acks = if args.idempotent { Acks::All } else { args.acks };
     let load = args.load.load(acks, args.verify)?;
     let runtime = runtime()?;

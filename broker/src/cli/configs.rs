@@ -13,6 +13,8 @@ use super::{Server, Table, key_value, runtime};
 /// Show and alter settings
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
+// Here, `--config` is for settings.
+#[command(mut_arg("client_config", |arg| arg.alias(None)))]
 pub struct ConfigsArgs {
     #[command(flatten)]
     server: Server,

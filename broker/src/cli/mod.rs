@@ -4,6 +4,7 @@
 //! Each consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
 //! They return the error of a closed pipe like any other; `main` ends the program quietly then.
 
+mod client_config;
 pub mod cluster;
 pub mod configs;
 pub mod consume;
@@ -28,6 +29,7 @@ use chronik_client::{Client, ClientError, Topic};
 use chronik_core::controller::check_topic_name;
 use clap::Args;
 
+pub use self::client_config::ClientConfig;
 pub use self::output::{Steady, Table, count, is_closed_pipe, note, table};
 
 /// The servers to connect to.
@@ -37,6 +39,10 @@ pub struct Server {
     #[arg(long, short, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = with_ports)]
     #[arg(env = "CHRONIK_BOOTSTRAP", aliases = ["bootstrap-server", "bootstrap-servers", "broker-list", "brokers"])]
     pub bootstrap: String,
+    /// Client properties with security.protocol and ssl.* keys, as for Kafka's tools
+    #[arg(long = "command-config", value_name = "FILE", global = true, value_parser = ClientConfig::read)]
+    #[arg(env = "CHRONIK_COMMAND_CONFIG", aliases = ["config", "producer.config", "consumer.config"])]
+    pub client_config: Option<ClientConfig>,
 }
 
 /// How long a tool waits for a response.
@@ -48,7 +54,21 @@ impl Server {
     /// # Errors
     /// When none of them responds.
     pub async fn connect(&self) -> Result<Client, ClientError> {
-        Client::connect(&self.bootstrap, RESPONSE_TIMEOUT).await
+        let config = self.config();
+        let unusable = |why: String| ClientError::Connect {
+            address: self.bootstrap.clone(),
+            source: std::io::Error::other(why),
+        };
+        Client::connect_with(
+            &self.bootstrap,
+            RESPONSE_TIMEOUT,
+            config.transport(config.uses_tls).map_err(unusable)?,
+        )
+        .await
+    }
+
+    pub fn config(&self) -> ClientConfig {
+        self.client_config.clone().unwrap_or_default()
     }
 }
 
@@ -85,6 +105,9 @@ pub async fn find_topic(client: &mut Client, name: &str) -> Result<Topic> {
 pub fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.trim().is_empty() => Ok((name.trim().to_owned(), value.to_owned())),
+        None if text.ends_with(".properties") => {
+            Err("this is not NAME=VALUE; a client's properties are given with --command-config".to_owned())
+        }
         _ => Err(format!("{text:?} is not NAME=VALUE")),
     }
 }

@@ -13,6 +13,8 @@ use super::{Server, Steady, Table, count, find_topic, key_value, runtime};
 /// List, create, describe, alter and delete topics
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
+// Here, `--config` is for settings.
+#[command(mut_arg("client_config", |arg| arg.alias(None)))]
 pub struct TopicsArgs {
     #[command(flatten)]
     server: Server,

@@ -33,7 +33,15 @@ pub(super) fn parse(bytes: &[u8], is_properties: bool) -> Result<Vec<(String, St
             return Ok(pairs);
         }
     }
-    parse_properties(&text)
+    let pairs = parse_properties(&text)?;
+    // The lines of a private key would be reported as unknown keys.
+    let is_cut = |(name, value): &(String, String)| {
+        name.starts_with("-----") || value.matches("-----BEGIN").count() > value.matches("-----END").count()
+    };
+    match pairs.iter().any(is_cut) {
+        true => Err("PEM text needs a backslash at the end of each line but its last".to_string()),
+        false => Ok(pairs),
+    }
 }
 
 /// Whether a line has `=` after its key, which YAML never has.

@@ -10,6 +10,7 @@ use chronik_core::metadata::config::table::broker_setting;
 use chronik_core::metadata::config::{BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting};
 
 use super::{Config, EngineChoice, kafka, listeners::HostPort};
+use crate::peer::TlsMode;
 use crate::storage::wal::FlushMode;
 
 /// One configuration key: its names, default, meaning, and how its value reaches [`Config`].
@@ -86,8 +87,7 @@ impl Key {
     /// The environment variable that sets this key: `CHRONIK_`, then the name in capitals with underscores, without a
     /// leading `chronik.`.
     pub fn env_name(&self) -> String {
-        let short = self.name.strip_prefix("chronik.").unwrap_or(self.name);
-        format!("CHRONIK_{}", short.replace('.', "_").to_uppercase())
+        env_name(self.name)
     }
 
     /// Whether its values are whole numbers.
@@ -149,6 +149,10 @@ const fn int(min: i64, max: i64, set: fn(&mut Config, i64)) -> Field {
 
 const fn text(rule: &'static str, set: fn(&mut Config, &str) -> Result<(), String>) -> Field {
     Field::Text { rule, set }
+}
+
+pub(super) fn env_name(key: &str) -> String {
+    format!("CHRONIK_{}", key.strip_prefix("chronik.").unwrap_or(key).replace('.', "_").to_uppercase())
 }
 
 pub(super) fn optional(value: &str) -> Option<String> {
@@ -244,11 +248,11 @@ static OWN: &[Key] = &[
     key(
         "listener.security.protocol.map",
         "PLAINTEXT:PLAINTEXT",
-        text("NAME:PLAINTEXT, several separated by commas", |c, v| {
+        text("NAME:PLAINTEXT or NAME:SSL, several separated by commas", |c, v| {
             c.raw.protocols = v.to_string();
             Ok(())
         }),
-        "The security protocol of each listener name. Only PLAINTEXT is supported.",
+        "The security protocol of each listener name. A listener named SSL needs no entry.",
     ),
     key(
         "inter.broker.listener.name",
@@ -276,6 +280,22 @@ static OWN: &[Key] = &[
             Ok(())
         }),
         "The address at which other brokers reach chronik.peer.listener, if it is another one. Port 0 stands for the port that was bound.",
+    ),
+    key(
+        "chronik.peer.tls",
+        "disabled",
+        Field::OneOf {
+            names: &["disabled", "allowed", "preferred", "required"],
+            set: |c, v| {
+                c.raw.peer_tls = match v {
+                    "disabled" => None,
+                    "allowed" => Some(TlsMode::Allowed),
+                    "preferred" => Some(TlsMode::Preferred),
+                    _ => Some(TlsMode::Required),
+                }
+            },
+        },
+        "Mutual TLS between brokers. Only required keeps others out. With allowed, this broker also accepts TLS; with preferred, it also uses it for its own connections.",
     ),
     key(
         SEEDS,
@@ -501,6 +521,12 @@ static OWN: &[Key] = &[
             Ok(())
         }),
         "The file with the bearer token that requests to /v1 of the admin API must present; a change takes effect immediately. If not set, /v1 is served on loopback only.",
+    ),
+    key(
+        "chronik.admin.tls",
+        "false",
+        Field::OneOf { names: &["true", "false"], set: |c, v| c.raw.admin_tls = v == "true" },
+        "Whether the admin server uses HTTPS, also for health checks and metrics.",
     ),
 ];
 

@@ -126,17 +126,17 @@ pub(super) fn binds(
     for (at, (name, bind)) in binds.iter().enumerate() {
         let mapped = protocols.as_ref().map(|map| map.get(name).map(String::as_str));
         match (mapped, protocol_named(name)) {
-            (None | Some(Some("PLAINTEXT")), _) | (Some(None), Some("PLAINTEXT")) => {}
+            (None | Some(Some("PLAINTEXT" | "SSL")), _) | (Some(None), Some("PLAINTEXT" | "SSL")) => {}
             (Some(Some(other)), _) => reject(
                 "listener.security.protocol.map",
                 format!(
-                    "listener {name} is mapped to {other}, but only PLAINTEXT is supported; map it to PLAINTEXT, or remove it from all keys that name it"
+                    "listener {name} is mapped to {other}, but only PLAINTEXT and SSL are supported; map it to one of them, or remove it from all keys that name it"
                 ),
             ),
             (Some(None), Some(other)) => reject(
                 "listeners",
                 format!(
-                    "listener {name} is for {other}, but only PLAINTEXT is supported; use PLAINTEXT instead"
+                    "listener {name} is for {other}, but only PLAINTEXT and SSL are supported; use one of them"
                 ),
             ),
             (Some(None), None) => reject(
@@ -152,6 +152,11 @@ pub(super) fn binds(
         }
     }
     binds
+}
+
+/// Whether the listener with this name has the protocol SSL.
+pub(super) fn uses_tls(name: &str, protocols: &str) -> bool {
+    protocol_map(protocols).is_ok_and(|map| map.get(name).map_or(name, String::as_str) == "SSL")
 }
 
 fn is_in(name: &str, list: &str) -> bool {
@@ -285,7 +290,7 @@ mod tests {
         if wrong.is_empty() { Ok(resolved) } else { Err(wrong.remove(0)) }
     }
 
-    const MAP: &str = "PLAINTEXT:PLAINTEXT,IN:PLAINTEXT,SECURE:SSL";
+    const MAP: &str = "PLAINTEXT:PLAINTEXT,IN:PLAINTEXT,SECURE:SASL_SSL";
 
     fn refused(listeners: &str, advertised: &str) -> String {
         resolve(listeners, advertised, MAP).unwrap_err().why
@@ -371,13 +376,13 @@ mod tests {
     #[test]
     fn all_errors_are_found_at_once() {
         let mut wrong = Vec::new();
-        let binds = binds("SSL://b1:1,SECURE://:2,IN://:3", MAP, "", &mut wrong);
-        advertise(binds, "SSL://b1:1,SECURE://b1:2,OUT://b1:4", "", None, &mut wrong);
+        let binds = binds("SASL_SSL://b1:1,SECURE://:2,IN://:3", MAP, "", &mut wrong);
+        advertise(binds, "SASL_SSL://b1:1,SECURE://b1:2,OUT://b1:4", "", None, &mut wrong);
         let found: Vec<_> = wrong.iter().map(|w| (w.key, w.why.split(' ').nth(1).unwrap())).collect();
         let map = "listener.security.protocol.map";
         assert_eq!(
             found,
-            [("listeners", "SSL"), (map, "SECURE"), ("listeners", "IN"), ("advertised.listeners", "is")]
+            [("listeners", "SASL_SSL"), (map, "SECURE"), ("listeners", "IN"), ("advertised.listeners", "is")]
         );
     }
 

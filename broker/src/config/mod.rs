@@ -11,6 +11,7 @@ mod file;
 mod kafka;
 mod keys;
 mod listeners;
+mod tls;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +29,12 @@ pub use args::BrokerArgs;
 pub use check::check_file;
 pub use keys::{KEYS, Key, find, listing};
 pub use listeners::{HostPort, Listener, PeerListener};
+pub use tls::TlsPorts;
 
 use keys::optional;
 use values::{Values, has_placeholder, profile_key};
 
+use crate::peer::TlsMode;
 use crate::storage::wal::FlushMode;
 
 /// Whether the WAL uses io_uring.
@@ -61,6 +64,7 @@ pub struct Config {
     pub peer_listener: Option<PeerListener>,
     /// Peer addresses of other brokers.
     pub seeds: Vec<HostPort>,
+    pub tls: TlsPorts,
     pub request_bytes_max: usize,
     /// `None`: connections may stay open without a request.
     pub connection_idle_ms: Option<u64>,
@@ -121,6 +125,8 @@ struct Raw {
     peer_listener: Option<HostPort>,
     peer_advertised: Option<HostPort>,
     seeds: String,
+    peer_tls: Option<TlsMode>,
+    admin_tls: bool,
     data_dir: Option<PathBuf>,
     metadata_dir: Option<PathBuf>,
     wal_dir: Option<PathBuf>,
@@ -165,6 +171,8 @@ pub enum ConfigError {
         "{key}={value:?} ({origin}): contradicts {name}={other:?}, which is another name for the same setting"
     )]
     Contradiction { key: &'static str, value: String, origin: Source, name: &'static str, other: String },
+    #[error("TLS of listener {listener}: {why}")]
+    Tls { listener: String, why: String },
     #[error("--set {0:?}: expected NAME=VALUE")]
     BadSet(String),
     #[error("configuration file {path}: {why}")]
@@ -243,6 +251,10 @@ impl Config {
                 values.put(key, key.name, value, &Source::Environment(name), &mut errors);
             }
         }
+        values.tls.extend(
+            tls::variables()
+                .filter_map(|(name, key)| Some((key.to_string(), process.environment.get(&name)?.clone()))),
+        );
         for (flag, name, value) in args.keys() {
             values.add(vec![(name.to_string(), value)], &Source::Flag(flag), &mut errors);
         }
@@ -326,6 +338,7 @@ impl Config {
         }
         config.raise(&mut values);
         config.resolve(&values, process, &mut errors);
+        config.tls = tls::load(config, &mut values, &mut errors);
         (config.set_keys, config.without_effect, config.other_names) =
             (values.set, values.without_effect, values.other_names);
         (self, errors)
@@ -539,7 +552,8 @@ impl Config {
     }
 }
 
-fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
+/// The keys and values of a file with Java properties or YAML.
+pub(crate) fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
     let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
     file::parse(&bytes, path.extension().is_some_and(|e| e == "properties"))
 }
@@ -555,13 +569,14 @@ fn default_data_dir(process: &ProcessContext) -> Option<PathBuf> {
     }
 }
 
-/// Variables that are not configuration keys: the log filter, and the default server of the command line tools.
-const OTHER_VARIABLES: [&str; 2] = ["CHRONIK_LOG", "CHRONIK_BOOTSTRAP"];
+/// Variables that are not configuration keys: the log filter, and the defaults of the command line tools.
+const OTHER_VARIABLES: [&str; 3] = ["CHRONIK_LOG", "CHRONIK_BOOTSTRAP", "CHRONIK_COMMAND_CONFIG"];
 
 /// A warning for each `CHRONIK_…` variable that matches no key, such as a mistyped one. They cannot be rejected: for every
 /// Service whose name begins with `chronik`, Kubernetes sets such variables itself. Those are skipped.
 fn unknown_variables(process: &ProcessContext) -> Vec<String> {
-    let known: BTreeSet<String> = KEYS.iter().map(Key::env_name).collect();
+    let known: BTreeSet<String> =
+        KEYS.iter().map(Key::env_name).chain(tls::variables().map(|(name, _)| name)).collect();
     let from_kubernetes = |name: &str| {
         let port = |rest: &str| rest.chars().next().is_none_or(|c| c == '_');
         name.ends_with("_SERVICE_HOST")

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronik_core::wal::profile;
 
 use super::kafka::{self, Meaning};
-use super::{Config, ConfigError, Key, Source, find, keys};
+use super::{Config, ConfigError, Key, Source, find, keys, tls};
 
 /// What was set so far.
 #[derive(Default)]
@@ -16,6 +16,8 @@ pub(super) struct Values {
     pub other_names: BTreeMap<String, &'static str>,
     /// Keys of Kafka without effect, with their values.
     pub without_effect: BTreeMap<String, String>,
+    /// The `ssl.*` keys, also those of one listener.
+    pub tls: BTreeMap<String, String>,
 }
 
 impl Values {
@@ -37,6 +39,8 @@ impl Values {
             };
             if let Some(key) = find(&name) {
                 self.put(key, &name, &value, source, errors);
+            } else if tls::is_key(&name) {
+                self.tls.insert(name.to_lowercase(), value);
             } else if let Some((profile_name, _)) = profile_key(&name) {
                 match profile::check_name(profile_name) {
                     Ok(()) => drop(self.set.insert(name, (value, source.clone()))),

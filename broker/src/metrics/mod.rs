@@ -103,6 +103,8 @@ pub struct NetworkMetrics {
     pub connections_refused: Counter,
     /// Closed by the broker because of a malformed, oversized or incomplete request.
     pub connections_broken: Counter,
+    pub tls_failures: Counter,
+    tls_expiry: Family<[(&'static str, String); 1], Gauge>,
     pub bytes_received: Counter,
     pub bytes_sent: Counter,
     pub requests_in_work: Gauge,
@@ -154,6 +156,11 @@ impl Default for CleanerMetrics {
 }
 
 impl Metrics {
+    /// When the certificate of a listener expires.
+    pub fn tls_expiry(&self, listener: &str) -> Gauge {
+        self.network.tls_expiry.get_or_create(&[("listener", listener.to_string())]).clone()
+    }
+
     /// `apis` are the served APIs with their names.
     pub fn new(apis: impl IntoIterator<Item = (i16, &'static str)>) -> Metrics {
         let mut registry = Registry::with_prefix("chronik");
@@ -237,6 +244,11 @@ impl Metrics {
                 "Connections closed because of a malformed, oversized or incomplete request",
                 &net.connections_broken,
             ),
+            (
+                "tls_handshake_failures",
+                "Connections of clients whose TLS handshake failed",
+                &net.tls_failures,
+            ),
             ("network_received_bytes", "Bytes read from Kafka clients", &net.bytes_received),
             ("network_sent_bytes", "Bytes written to Kafka clients", &net.bytes_sent),
             (
@@ -280,6 +292,11 @@ impl Metrics {
         ] {
             registry.register(name, help, counter.clone());
         }
+        registry.register(
+            "tls_certificate_expiry_timestamp_seconds",
+            "When the certificate of a listener expires",
+            net.tls_expiry.clone(),
+        );
         registry.register(
             "cleaner_pass_seconds",
             "Duration of a compaction pass",

@@ -20,9 +20,8 @@ use chronik_core::wire::frame::FrameSplitter;
 use chronik_core::wire::guard;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 
 use crate::api::{self, Broker, Close, ConnectionInfo, Frame, Reply, Request, RequestHead, RequestPermit};
@@ -36,6 +35,9 @@ const CHARGE_STEP: usize = 256 << 10;
 const BUFFERS_MAX: usize = 256;
 /// The most bytes in one write call.
 const WRITE_BYTES: usize = 256 << 10;
+
+type ReadHalf<'a> = &'a mut (dyn AsyncRead + Send + Sync + Unpin);
+type WriteHalf<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
 /// Limits the number and the bytes of all requests that are being processed.
 pub struct Budget {
@@ -230,7 +232,29 @@ pub async fn serve(
     budget: Arc<Budget>,
     activity: Arc<Activity>,
 ) {
-    let (read, write) = stream.split();
+    let Some(tls) = broker.config.tls.clients.get(&*conn.listener) else {
+        let (mut read, mut write) = stream.split();
+        return serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
+    };
+    let accepted = tokio::select! {
+        biased;
+        () = activity.close_requested.notified() => None,
+        accepted = super::tls::accept(tls, stream, &conn.listener, &broker.metrics) => accepted,
+    };
+    let Some((mut read, mut write)) = accepted.map(tokio::io::split) else { return };
+    serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
+    // Clients log an error if TLS ends without notice. One that does not read is not waited for.
+    let _ = tokio::time::timeout(Duration::ZERO, write.shutdown()).await;
+}
+
+async fn serve_requests(
+    read: ReadHalf<'_>,
+    write: WriteHalf<'_>,
+    conn: Arc<ConnectionInfo>,
+    broker: Arc<Broker>,
+    budget: Arc<Budget>,
+    activity: Arc<Activity>,
+) {
     let responses = Responses { queue: Mutex::default(), max: broker.config.responses_per_connection.max(1) };
     let reader = Reader {
         read,
@@ -299,6 +323,9 @@ impl Reader<'_> {
                 let frame = match splitter.next_frame(&mut buffer) {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
+                    Err(_) if buffer.starts_with(&[chronik_tls::HANDSHAKE_BYTE, 3]) => {
+                        return self.protocol_error("the client uses TLS, but this listener does not");
+                    }
                     Err(e) => return self.protocol_error(&e.to_string()),
                 };
                 if let Err(why) = self.request(frame, received).await {
@@ -483,6 +510,7 @@ async fn write_responses(
         }
         let total: usize = out.iter().map(Bytes::len).sum();
         write_all(&mut write, &mut out).await?;
+        write.flush().await?;
         broker.metrics.network.bytes_sent.inc_by(total as u64);
     }
 }

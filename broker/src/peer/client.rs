@@ -193,7 +193,8 @@ impl Connection {
         let stream = dialed.map_err(failed)?;
         let seen = stream.peer_addr().map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
-        let (read, mut write) = stream.into_split();
+        let (read, mut write) =
+            super::stream::connect(peers.tls.as_ref(), address, stream).await.map_err(failed)?;
         let mut messages = Messages::new(read);
         let other = handshake::connect(peers, address, to, purpose, &mut messages, &mut write).await?;
         messages.accept_large();

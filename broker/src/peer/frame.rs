@@ -7,10 +7,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use chronik_core::wire::frame::{FrameError, FrameSplitter};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
+
+use super::stream::{self, Reader, Writer};
 
 /// The largest message. The largest ones are batches of metadata records, and clients' requests that are sent on.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -64,7 +63,7 @@ fn decode<T: Message>(frame: &Bytes) -> Result<T, String> {
 }
 
 /// Sends a frame.
-pub async fn send(write: &mut OwnedWriteHalf, frame: &Bytes) -> io::Result<()> {
+pub async fn send(write: &mut Writer, frame: &Bytes) -> io::Result<()> {
     timeout(STALL_LIMIT, write.write_all(frame))
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
@@ -72,20 +71,19 @@ pub async fn send(write: &mut OwnedWriteHalf, frame: &Bytes) -> io::Result<()> {
 
 /// Reads messages. The buffer grows as bytes arrive, not by the length that the other side announces.
 pub struct Messages {
-    read: OwnedReadHalf,
+    read: Reader,
     buffer: BytesMut,
     splitter: FrameSplitter,
 }
 
 impl Messages {
-    pub fn new(read: OwnedReadHalf) -> Messages {
+    pub fn new(read: Reader) -> Messages {
         Messages { read, buffer: BytesMut::new(), splitter: FrameSplitter::new(HANDSHAKE_BYTES_MAX) }
     }
 
     /// Moves the connection to the runtime that calls this.
-    pub fn moved(self, write: OwnedWriteHalf) -> io::Result<(Messages, OwnedWriteHalf)> {
-        let stream = self.read.reunite(write).map_err(io::Error::other)?;
-        let (read, write) = TcpStream::from_std(stream.into_std()?)?.into_split();
+    pub fn moved(self, write: Writer) -> io::Result<(Messages, Writer)> {
+        let (read, write) = stream::moved(self.read, write)?;
         Ok((Messages { read, ..self }, write))
     }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use chronik_core::ids::{BrokerEpoch, BrokerId, DiskUuid, Uuid};
 use serde::{Deserialize, Serialize};
-use tokio::net::tcp::OwnedWriteHalf;
 use tokio::time::timeout;
 
 use super::frame::{Message, Messages, encode, send};
+use super::stream::Writer;
 use super::{PeerError, Peers};
 use crate::clock;
 
@@ -171,7 +171,7 @@ pub async fn connect(
     to: Option<BrokerId>,
     purpose: Purpose,
     messages: &mut Messages,
-    write: &mut OwnedWriteHalf,
+    write: &mut Writer,
 ) -> Result<Introduction, PeerError> {
     let refused = |why: String, reason| PeerError::Refused { address: address.to_string(), why, reason };
     let failed = |e: io::Error| PeerError::Unreachable {
@@ -228,7 +228,7 @@ pub async fn connect(
 pub async fn accept(
     peers: &Peers,
     messages: &mut Messages,
-    write: &mut OwnedWriteHalf,
+    write: &mut Writer,
 ) -> io::Result<Option<(Introduction, Purpose)>> {
     let greet = async {
         let Some(hello) = messages.next::<Hello>().await? else { return Ok(None) };

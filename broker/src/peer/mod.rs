@@ -16,6 +16,7 @@ mod handshake;
 mod message;
 mod server;
 mod services;
+mod stream;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -36,6 +37,7 @@ use dial::Dialer;
 pub use handshake::{Introduction, Purpose, Reason};
 pub use message::{Blob, PeerRequest, PeerResponse};
 pub use services::Services;
+pub use stream::{PeerTls, TlsMode};
 
 use crate::metrics::PeerMetrics;
 
@@ -110,6 +112,7 @@ pub struct Peers {
     excluded: watch::Sender<Option<String>>,
     services: Services,
     metrics: PeerMetrics,
+    tls: Option<PeerTls>,
     /// Nobody is reached, and nobody is answered, like behind a broken switch.
     #[cfg(test)]
     pub isolated: std::sync::atomic::AtomicBool,
@@ -130,7 +133,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Peers {
     /// To be called by a worker. `control` is [the control thread](crate::control).
-    pub fn new(me: Introduction, control: Handle, metrics: PeerMetrics) -> Arc<Peers> {
+    pub fn new(me: Introduction, control: Handle, metrics: PeerMetrics, tls: Option<PeerTls>) -> Arc<Peers> {
         Arc::new(Peers {
             me: ArcSwap::from_pointee(me),
             workers: Handle::current(),
@@ -143,6 +146,7 @@ impl Peers {
             excluded: watch::Sender::default(),
             services: Services::default(),
             metrics,
+            tls,
             #[cfg(test)]
             isolated: Default::default(),
             #[cfg(test)]

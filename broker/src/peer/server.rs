@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::ids::{BrokerId, DiskUuid};
 use serde::{Deserialize, Serialize};
-use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::frame::{Message, Messages, encode, send};
+use super::stream::{self, Writer};
 use super::{Introduction, PeerRequest, PeerResponse, Peers, Purpose, handshake};
 use crate::config::HostPort;
 
@@ -103,7 +103,7 @@ async fn connection(
     this: (u64, AbortHandle),
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let (read, mut write) = stream.into_split();
+    let Some((read, mut write)) = stream::accept(peers.tls.as_ref(), stream).await? else { return Ok(()) };
     let mut messages = Messages::new(read);
     let Some((caller, purpose)) = handshake::accept(&peers, &mut messages, &mut write).await? else {
         return Ok(());
@@ -135,7 +135,7 @@ async fn connection(
 async fn serve_requests(
     peers: Arc<Peers>,
     messages: Messages,
-    write: OwnedWriteHalf,
+    write: Writer,
     from: SocketAddr,
     caller: Introduction,
     purpose: Purpose,

@@ -28,7 +28,7 @@ async fn one_on(control: Handle, id: i32, disk: u128) -> One {
         cluster_id: Some("c".to_string()),
         ..Introduction::new(BrokerId(id), DiskUuid(Uuid::from_u128(disk)), address.clone())
     };
-    let peers = Peers::new(me, control.clone(), PeerMetrics::default());
+    let peers = Peers::new(me, control.clone(), PeerMetrics::default(), None);
     let serving = control.spawn(peers.clone().serve(listener));
     One { peers, address, serving }
 }

@@ -92,7 +92,7 @@ impl Node {
             cluster_id: (!is_new).then(|| self.cluster_id.clone()),
             ..Introduction::new(broker_id, disk_uuid, address.to_string())
         };
-        let peers = Peers::new(me, Handle::current(), PeerMetrics::default());
+        let peers = Peers::new(me, Handle::current(), PeerMetrics::default(), None);
         let serving = tokio::spawn(peers.clone().serve(listener));
         if let Some(seed) = seed.filter(|_| is_new) {
             let join = Join {

@@ -179,6 +179,7 @@ pub(super) async fn open(
     let peer_listener = peers.as_ref().map(|(_, listener)| listener.clone());
     let mut advertised = placement::advertised(configured, &bound);
     advertised.extend(peer_listener.clone());
+    config.tls.set_protocols(&mut advertised, metadata.image().feature_level());
     let registration = Registration {
         cluster_id: data_id.cluster_id.clone(),
         broker_id: config.broker_id,
@@ -288,7 +289,7 @@ async fn listen_to_peers(
         configured_cluster_id: config.cluster_id.clone(),
         ..Introduction::new(config.broker_id, data.disk_uuid, advertised.to_string())
     };
-    let peers = Peers::new(me, control.clone(), metrics.peers.clone());
+    let peers = Peers::new(me, control.clone(), metrics.peers.clone(), config.tls.peer.clone());
     tracing::info!("listening for other brokers on {}, which reach it at {advertised}", listener.bind);
     control.spawn(peers.clone().serve(socket));
     let registered = AdvertisedListener {

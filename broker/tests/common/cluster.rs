@@ -22,7 +22,8 @@ pub struct Cluster {
     root: TempDir,
     /// The first of the ports for clients. Those of the admin servers and for peers follow.
     port: u16,
-    settings: String,
+    /// Those of the next start.
+    pub settings: String,
     is_founded: bool,
 }
 

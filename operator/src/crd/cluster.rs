@@ -113,7 +113,7 @@ pub struct ChronikClusterSpec {
     /// all others restart the brokers.
     #[serde(default, deserialize_with = "settings::read", skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "settings::Schema", extend("maxProperties" = 128))]
-    #[x_kube(validation = Rule::new("self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))")
+    #[x_kube(validation = Rule::new("self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.tls', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))")
         .message("a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config"))]
     pub config: BTreeMap<String, String>,
     /// How brokers are restarted.

@@ -37,22 +37,9 @@ pub const MAINTENANCE_LEVEL: u16 = 3;
 pub enum SecurityProtocol {
     #[serde(rename = "PLAINTEXT")]
     Plaintext,
-}
-
-impl SecurityProtocol {
-    /// Kafka's number of the protocol.
-    pub fn id(self) -> i16 {
-        match self {
-            SecurityProtocol::Plaintext => 0,
-        }
-    }
-
-    /// Kafka's name of the protocol.
-    pub fn name(self) -> &'static str {
-        match self {
-            SecurityProtocol::Plaintext => "PLAINTEXT",
-        }
-    }
+    /// Below [`MAINTENANCE_LEVEL`], such a listener is recorded as `Plaintext`, which is all that older versions can read.
+    #[serde(rename = "SSL")]
+    Ssl,
 }
 
 /// The advertised address of a broker's listener.

@@ -90,7 +90,7 @@ async fn drive(args: &CompareArgs, cases: &[Case]) -> Result<Vec<Verdict>> {
     let began = now_ms();
     // The last topic is only used to detect the end of compaction.
     let topics = [cases, &[cases::sentinel()]].concat();
-    let server = Server { bootstrap: args.reference.clone() };
+    let server = Server { bootstrap: args.reference.clone(), client_config: None };
     let (mut reference, mut broker) = tokio::try_join!(
         Side::open("the reference", &server, &topics),
         Side::open("the broker", &args.server, &topics)

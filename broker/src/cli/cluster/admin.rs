@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
-use chronik_client::{Broker, Client};
+use chronik_client::{Broker, Client, Transport};
 use clap::Args;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, HOST};
@@ -18,6 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::admin::{Failure, read_token};
+use crate::cli::ClientConfig;
 
 const CALL_LIMIT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -25,18 +27,21 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// How to reach an admin server.
 #[derive(Debug, Args)]
 pub struct AdminOptions {
-    /// Admin server of any broker [default: chronik.admin.listen of the brokers]
+    /// Admin server of any broker, with https:// if it uses TLS [default: chronik.admin.listen of the brokers]
     #[arg(long, value_name = "HOST:PORT")]
     admin: Option<String>,
     /// File with the admin server's token, if it has one (chronik.admin.token.file)
     #[arg(long, value_name = "FILE", env = "CHRONIK_ADMIN_TOKEN_FILE")]
     token_file: Option<PathBuf>,
+    #[arg(from_global)]
+    client_config: Option<ClientConfig>,
 }
 
 /// The admin server of one broker.
 pub struct AdminServer {
     address: String,
     token: Option<Vec<u8>>,
+    transport: Arc<dyn Transport>,
 }
 
 impl AdminOptions {
@@ -44,8 +49,13 @@ impl AdminOptions {
     pub async fn connect(&self, client: &mut Client) -> Result<AdminServer> {
         let cluster = client.cluster(Some(&[])).await?;
         let token = self.token_file.as_deref().map(read_token).transpose().map_err(anyhow::Error::msg)?;
-        let check = async |address: String| {
-            let server = AdminServer { address, token: token.clone() };
+        let config = self.client_config.clone().unwrap_or_default();
+        let check = async |url: String| {
+            let (scheme, address) =
+                url.trim_end_matches('/').split_once("://").unwrap_or(("http", url.trim_end_matches('/')));
+            let transport =
+                config.transport(!scheme.eq_ignore_ascii_case("http")).map_err(anyhow::Error::msg)?;
+            let server = AdminServer { address: address.to_owned(), token: token.clone(), transport };
             // A loopback address may be that of another cluster, on this machine.
             let found: Value = server.get("/v1/identity").await?;
             ensure!(
@@ -56,7 +66,7 @@ impl AdminOptions {
             Ok(server)
         };
         if let Some(address) = &self.admin {
-            return check(address.trim_start_matches("http://").trim_end_matches('/').to_owned()).await;
+            return check(address.clone()).await;
         }
         let mut last = anyhow!("there is no broker");
         for broker in cluster.brokers.values() {
@@ -72,7 +82,12 @@ impl AdminOptions {
 async fn admin_address(client: &mut Client, broker: &Broker) -> Result<String> {
     let listen = client.broker_setting(broker.id, "chronik.admin.listen").await?;
     let address = listen.and_then(|listen| reachable(&listen, &broker.address));
-    address.with_context(|| format!("broker {} has none", broker.id))
+    let address = address.with_context(|| format!("broker {} has none", broker.id))?;
+    let uses_tls = client
+        .broker_setting(broker.id, "chronik.admin.tls")
+        .await?
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    Ok(if uses_tls { format!("https://{address}") } else { address })
 }
 
 /// Where a server that listens at `listen` is reached, on the host that clients know by the address `advertised`.
@@ -102,7 +117,7 @@ impl AdminServer {
     }
 
     async fn exchange(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Bytes)> {
-        let stream = TcpStream::connect(&self.address).await?;
+        let stream = self.transport.open(&self.address, TcpStream::connect(&self.address).await?).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         let mut request = Request::builder().method(method).uri(path).header(HOST, &self.address);

@@ -60,7 +60,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config
-                  rule: self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))
+                  rule: self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.tls', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))
               defaultWalProfile:
                 description: 'WAL profile of topics that do not set one. Applied without a restart. Default: `high`.'
                 maxLength: 64

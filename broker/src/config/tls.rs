@@ -1,0 +1,87 @@
+//! Which ports use TLS, and with which certificates.
+//!
+//! The `ssl.*` keys are not in the table of keys: they may contain a private key, and so are in no response and no message.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_core::metadata::{Listener as AdvertisedListener, SecurityProtocol};
+use chronik_tls::{KEYS, Role, Settings, Tls};
+
+use super::values::Values;
+use super::{Config, ConfigError, kafka, listeners};
+use crate::peer::{PEER_LISTENER, PeerTls};
+
+/// The admin server's name in `listener.name.NAME.ssl.*`.
+const ADMIN: &str = "ADMIN";
+
+/// The ports with TLS.
+#[derive(Clone, Debug, Default)]
+pub struct TlsPorts {
+    /// By the name of the listener.
+    pub clients: BTreeMap<String, Arc<Tls>>,
+    pub peer: Option<PeerTls>,
+    pub admin: Option<Arc<Tls>>,
+}
+
+impl TlsPorts {
+    /// All of them, with their names.
+    pub fn all(&self) -> impl Iterator<Item = (&str, &Arc<Tls>)> {
+        let clients = self.clients.iter().map(|(name, tls)| (name.as_str(), tls));
+        clients
+            .chain(self.peer.iter().map(|peer| (PEER_LISTENER, &peer.tls)))
+            .chain(self.admin.iter().map(|tls| (ADMIN, tls)))
+    }
+
+    /// Gives the listeners of a registration their protocols, as far as the feature level has them.
+    pub fn set_protocols(&self, listeners: &mut [AdvertisedListener], feature_level: u16) {
+        let uses_tls =
+            |name: &str| self.clients.contains_key(name) || (name == PEER_LISTENER && self.peer.is_some());
+        for listener in
+            listeners.iter_mut().filter(|l| feature_level >= MAINTENANCE_LEVEL && uses_tls(&l.name))
+        {
+            listener.security_protocol = SecurityProtocol::Ssl;
+        }
+    }
+}
+
+/// Whether this is a key for TLS, of all listeners or of one.
+pub(super) fn is_key(name: &str) -> bool {
+    let key = kafka::of_listener(name).map_or(name, |(_, key)| key);
+    KEYS.iter().any(|group| group.contains(&key))
+}
+
+/// The environment variables for the keys of all listeners, and those keys.
+pub(super) fn variables() -> impl Iterator<Item = (String, &'static str)> {
+    KEYS.into_iter().flatten().map(|key| (super::keys::env_name(key), *key))
+}
+
+/// Reads the certificates of all ports. Keys that none of them uses have no effect.
+pub(super) fn load(config: &Config, values: &mut Values, errors: &mut Vec<ConfigError>) -> TlsPorts {
+    let mut unused: BTreeSet<&str> = values.tls.keys().map(String::as_str).collect();
+    let mut load = |listener: &str, role: Role| {
+        let prefix = format!("listener.name.{}.", listener.to_lowercase());
+        let settings = Settings::new(&values.tls, &prefix);
+        settings.names().for_each(|name| _ = unused.remove(name));
+        let loaded = match role {
+            // Otherwise each client with a certificate could act as a broker.
+            Role::Peer if !settings.has_own_trust() => Err(format!(
+                "set {prefix}ssl.truststore.location to an authority that signs only the brokers of this cluster"
+            )),
+            _ => Tls::new(settings, role).map_err(|e| format!("{e:#}")),
+        };
+        loaded
+            .map(Arc::new)
+            .map_err(|why| errors.push(ConfigError::Tls { listener: listener.to_string(), why }))
+            .ok()
+    };
+    let encrypted = config.listeners.iter().filter(|l| listeners::uses_tls(&l.name, &config.raw.protocols));
+    let clients = encrypted.filter_map(|l| Some((l.name.clone(), load(&l.name, Role::Server)?))).collect();
+    let mode = config.raw.peer_tls.filter(|_| config.peer_listener.is_some());
+    let peer = mode.and_then(|mode| Some(PeerTls { mode, tls: load(PEER_LISTENER, Role::Peer)? }));
+    let admin =
+        config.admin_listen.as_ref().filter(|_| config.raw.admin_tls).and_then(|_| load(ADMIN, Role::Server));
+    values.without_effect.extend(unused.into_iter().map(|name| (name.to_string(), String::new())));
+    TlsPorts { clients, peer, admin }
+}

@@ -1,0 +1,36 @@
+//! The TLS handshake with a client.
+
+use std::time::Duration;
+
+use chronik_tls::{Tls, TlsStream};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::metrics::Metrics;
+
+/// Without this, a client that has proved nothing could hold a connection for `connections.max.idle.ms`.
+const FIRST_BYTE_LIMIT: Duration = Duration::from_secs(10);
+
+/// `None` if it fails, which is logged and counted.
+pub async fn accept(
+    tls: &Tls,
+    stream: TcpStream,
+    listener: &str,
+    metrics: &Metrics,
+) -> Option<Box<TlsStream>> {
+    let from = stream.peer_addr().ok()?.ip().to_canonical();
+    // Until the first byte, a connection needs no memory for TLS.
+    let why = match timeout(FIRST_BYTE_LIMIT, stream.peek(&mut [0])).await {
+        // The health check of a load balancer.
+        Ok(Ok(0) | Err(_)) => return None,
+        Ok(Ok(_)) => match Box::pin(tls.accept(stream)).await {
+            Ok(stream) => return Some(Box::new(stream)),
+            Err(e) => e.to_string(),
+        },
+        Err(_) => format!("no TLS handshake began within {FIRST_BYTE_LIMIT:?}"),
+    };
+    metrics.network.tls_failures.inc();
+    // Without the port, which differs each time, repeated lines are joined.
+    tracing::info!(%from, listener, "connection closed: {why}");
+    None
+}

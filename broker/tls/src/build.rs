@@ -1,0 +1,148 @@
+//! Builds the configurations of rustls.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use rustls::client::WebPkiServerVerifier;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{
+    ClientConfig, Error, RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
+};
+
+use crate::Role;
+use crate::pem::{self, Material};
+use crate::settings::{CIPHER_SUITES, CLIENT_AUTH, PROTOCOLS, Settings};
+use crate::verify::{ClientVerifier, ServerVerifier, rejection};
+
+const NO_IDENTITY: &str = "set ssl.keystore.location to a PEM file with certificate and key, or ssl.certificate.location and ssl.key.location";
+
+/// The configurations for one version of the files.
+pub struct Loaded {
+    pub material: Material,
+    pub server: Option<Arc<ServerConfig>>,
+    pub client: Option<Arc<ClientConfig>>,
+}
+
+impl Loaded {
+    pub fn new(settings: &Settings, role: Role, material: Material) -> Result<Loaded> {
+        let provider = Arc::new(provider(settings)?);
+        let versions = [("TLSv1.3".to_owned(), &TLS13), ("TLSv1.2".to_owned(), &TLS12)];
+        let versions: Vec<&'static SupportedProtocolVersion> = selected(settings, PROTOCOLS, &versions)?;
+        let identity = identity(&material, &provider)?;
+        let no_suite = || format!("{CIPHER_SUITES} has none for {PROTOCOLS}");
+        let (mut server, mut client) = (None, None);
+        if role != Role::Client {
+            let mut config = ServerConfig::builder_with_provider(provider.clone())
+                .with_protocol_versions(&versions)
+                .with_context(no_suite)?
+                .with_client_cert_verifier(client_verifier(settings, role, &material, &provider)?)
+                .with_cert_resolver(
+                    identity.clone().with_context(|| format!("there is no certificate; {NO_IDENTITY}"))?,
+                );
+            // A resumed session would outlive the client's certificate.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+            server = Some(Arc::new(config));
+        }
+        if role != Role::Server {
+            let inner =
+                WebPkiServerVerifier::builder_with_provider(roots(&material, role)?, provider.clone())
+                    .build()?;
+            let builder = ClientConfig::builder_with_provider(provider)
+                .with_protocol_versions(&versions)
+                .with_context(no_suite)?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(ServerVerifier {
+                    inner,
+                    checks_host: settings.checks_host(),
+                }));
+            client = Some(Arc::new(match identity {
+                Some(identity) => builder.with_client_cert_resolver(identity),
+                None => builder.with_no_client_auth(),
+            }));
+        }
+        Ok(Loaded { material, server, client })
+    }
+}
+
+fn identity(material: &Material, provider: &CryptoProvider) -> Result<Option<Arc<SingleCertAndKey>>> {
+    let (own, key) = match (material.chain.first(), &material.key) {
+        (Some(own), Some(key)) => (own, key),
+        (None, None) => return Ok(None),
+        (None, Some(_)) => bail!("there is a private key, but no certificate; {NO_IDENTITY}"),
+        (Some(own), None) => bail!("there is no private key for {}; {NO_IDENTITY}", pem::describe(own)),
+    };
+    if let Some(valid) = pem::validity(own) {
+        ensure!(SystemTime::now() <= valid.end, "{} has expired", pem::describe(own));
+        ensure!(SystemTime::now() >= valid.start, "{} is not valid yet", pem::describe(own));
+    }
+    let pair =
+        CertifiedKey::from_der(material.chain.clone(), key.clone_key(), provider).map_err(|e| match e {
+            Error::InconsistentKeys(_) => {
+                anyhow!("the private key is not that of {}, which comes first", pem::describe(own))
+            }
+            Error::InvalidCertificate(e) => anyhow!("{} {}", pem::describe(own), rejection(&e)),
+            _ => anyhow!(
+                "the private key is none of RSA with 2048 to 4096 bits, ECDSA P-256, P-384 and Ed25519"
+            ),
+        })?;
+    Ok(Some(Arc::new(pair.into())))
+}
+
+fn client_verifier(
+    settings: &Settings,
+    role: Role,
+    material: &Material,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ClientCertVerifier>> {
+    let (name, value) = settings.get(CLIENT_AUTH).unwrap_or((CLIENT_AUTH, "none"));
+    let is_required = match value.to_lowercase().as_str() {
+        _ if role == Role::Peer => true,
+        "required" => true,
+        "requested" => false,
+        "none" => return Ok(WebPkiClientVerifier::no_client_auth()),
+        _ => bail!("{name}={value}: must be one of none, requested, required"),
+    };
+    let inner =
+        WebPkiClientVerifier::builder_with_provider(roots(material, role)?, provider.clone()).build()?;
+    Ok(Arc::new(ClientVerifier { inner, is_required }))
+}
+
+/// Only a client falls back on the system's authorities. For a server, that would let in everybody with a public certificate.
+fn roots(material: &Material, role: Role) -> Result<Arc<RootCertStore>> {
+    let mut roots = RootCertStore::empty();
+    for authority in &material.trusted {
+        roots.add(authority.clone()).with_context(|| format!("cannot trust {}", pem::describe(authority)))?;
+    }
+    if roots.is_empty() && role == Role::Client {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    ensure!(!roots.is_empty(), "no authority is trusted; set ssl.truststore.location");
+    Ok(Arc::new(roots))
+}
+
+fn provider(settings: &Settings) -> Result<CryptoProvider> {
+    let named =
+        |suite: &SupportedCipherSuite| (format!("{:?}", suite.suite()).replace("TLS13_", "TLS_"), *suite);
+    let suites = Vec::from_iter(ring::DEFAULT_CIPHER_SUITES.iter().map(named));
+    Ok(CryptoProvider {
+        cipher_suites: selected(settings, CIPHER_SUITES, &suites)?,
+        ..ring::default_provider()
+    })
+}
+
+/// Those that a key lists, or all. Lists for Java often have older entries, too, which are left out.
+fn selected<T: Copy>(settings: &Settings, key: &str, all: &[(String, T)]) -> Result<Vec<T>> {
+    let (name, list) = settings.get(key).unwrap_or_default();
+    let is_listed =
+        |one: &str| list.is_empty() || list.split(',').any(|listed| listed.trim().eq_ignore_ascii_case(one));
+    let found: Vec<T> = all.iter().filter(|(one, _)| is_listed(one)).map(|(_, value)| *value).collect();
+    let names: Vec<&str> = all.iter().map(|(one, _)| one.as_str()).collect();
+    ensure!(!found.is_empty(), "{name}={list}: must contain one of {}", names.join(", "));
+    Ok(found)
+}

@@ -1,0 +1,114 @@
+//! TLS with Kafka's `ssl.*` settings, for servers and clients. Certificates are PEM, and can be renewed: new connections get the
+//! new ones, and open connections stay as they are.
+
+mod build;
+mod pem;
+mod settings;
+mod verify;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use std::{fmt, io};
+
+use anyhow::Result;
+use arc_swap::ArcSwap;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use build::Loaded;
+use pem::Material;
+pub use settings::{KEYS, Settings};
+
+pub type TlsStream = tokio_rustls::TlsStream<TcpStream>;
+
+/// The first byte that a TLS client sends.
+pub const HANDSHAKE_BYTE: u8 = 0x16;
+const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+
+/// Which end of its connections a program is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Server,
+    Client,
+    /// Both, and the other end always needs a certificate.
+    Peer,
+}
+
+/// The TLS of one listener or client.
+pub struct Tls {
+    settings: Settings,
+    role: Role,
+    loaded: ArcSwap<Loaded>,
+}
+
+/// Without the settings, which may contain a private key.
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Tls({:?})", self.role)
+    }
+}
+
+impl Tls {
+    /// Reads the certificates.
+    ///
+    /// # Errors
+    /// A message that names the setting or certificate, and never contains a key.
+    pub fn new(settings: Settings, role: Role) -> Result<Tls> {
+        let loaded = ArcSwap::from_pointee(Loaded::new(&settings, role, Material::read(&settings)?)?);
+        Ok(Tls { settings, role, loaded })
+    }
+
+    /// Reads the files again, and returns whether they have changed.
+    ///
+    /// # Errors
+    /// If they cannot be used, for example while only one of them is replaced. The previous ones stay in use.
+    pub fn reload(&self) -> Result<bool> {
+        let material = Material::read(&self.settings)?;
+        if material == self.loaded.load().material {
+            return Ok(false);
+        }
+        self.loaded.store(Arc::new(Loaded::new(&self.settings, self.role, material)?));
+        Ok(true)
+    }
+
+    /// Subject, issuer and end of the own certificate.
+    pub fn describe(&self) -> Option<String> {
+        self.loaded.load().material.chain.first().map(|own| pem::describe(own))
+    }
+
+    /// When the own certificate expires.
+    pub fn expiry(&self) -> Option<SystemTime> {
+        pem::validity(self.loaded.load().material.chain.first()?).map(|valid| valid.end)
+    }
+
+    /// The server's side of the handshake.
+    ///
+    /// # Errors
+    /// If it fails or takes too long.
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream> {
+        let config = self.loaded.load().server.clone().ok_or(io::ErrorKind::Unsupported)?;
+        handshake(TlsAcceptor::from(config).accept(stream)).await
+    }
+
+    /// The client's side of the handshake with the server at `address`, `host:port`.
+    ///
+    /// # Errors
+    /// If it fails or takes too long. With TLS 1.3, only the first read tells whether the server has accepted the client.
+    pub async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<TlsStream> {
+        let config = self.loaded.load().client.clone().ok_or(io::ErrorKind::Unsupported)?;
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        handshake(TlsConnector::from(config).connect(name, stream)).await
+    }
+}
+
+async fn handshake<S: Into<TlsStream>>(work: impl Future<Output = io::Result<S>>) -> io::Result<TlsStream> {
+    let late = |_| {
+        io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("the TLS handshake took more than {HANDSHAKE_LIMIT:?}"),
+        )
+    };
+    tokio::time::timeout(HANDSHAKE_LIMIT, verify::explained(work)).await.map_err(late)?.map(Into::into)
+}

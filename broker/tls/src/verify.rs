@@ -1,0 +1,150 @@
+//! Leaves the checks of certificates to rustls, and says which certificate a handshake has failed with, and why.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, SignatureScheme,
+};
+
+use crate::pem::describe;
+
+tokio::task_local! {
+    /// The rejected certificate of this handshake. An error that carried it would change the alert that the other side gets.
+    static REJECTED: Cell<Option<String>>;
+}
+
+fn note_rejected(certificate: &[u8]) {
+    let _ = REJECTED.try_with(|rejected| rejected.set(Some(describe(certificate))));
+}
+
+/// Runs a handshake, and puts its failure into plain words.
+pub async fn explained<S>(handshake: impl Future<Output = io::Result<S>>) -> io::Result<S> {
+    let (result, rejected) =
+        REJECTED.scope(Cell::new(None), async { (handshake.await, REJECTED.with(Cell::take)) }).await;
+    result.map_err(|e| {
+        let why = match (e.get_ref().and_then(|inner| inner.downcast_ref()), rejected) {
+            (Some(Error::InvalidCertificate(e)), Some(certificate)) => {
+                format!("{certificate} {}", rejection(e))
+            }
+            (Some(Error::NoCertificatesPresented), _) => "the client has sent no certificate".to_owned(),
+            (Some(Error::AlertReceived(alert)), _) => format!("the other side has refused it ({alert:?})"),
+            (Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)), _) => {
+                "the other side does not use TLS".to_owned()
+            }
+            (Some(other), _) => other.to_string(),
+            (None, _) => "the other side has closed the connection; it may not use TLS".to_owned(),
+        };
+        io::Error::new(e.kind(), format!("the TLS handshake failed: {why}"))
+    })
+}
+
+/// What is wrong with a certificate, as the rest of a sentence about it.
+pub fn rejection(e: &CertificateError) -> String {
+    let text = e.to_string();
+    match e {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "has expired, or that of an issuer has".to_owned()
+        }
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet".to_owned()
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "is not from a trusted authority (ssl.truststore.location)".to_owned()
+        }
+        // Both are what `openssl` makes without further options.
+        _ if text.contains("CaUsedAsEndEntity") => {
+            "is that of an authority; issue one with basicConstraints=CA:FALSE".to_owned()
+        }
+        _ if text.contains("UnsupportedCertVersion") => {
+            "is X.509 version 1; issue it with an extension, such as subjectAltName".to_owned()
+        }
+        _ => format!("is rejected: {text}"),
+    }
+}
+
+/// The methods that both kinds of verifiers have.
+macro_rules! delegate_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.inner.verify_tls12_signature(message, certificate, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.inner.verify_tls13_signature(message, certificate, signature)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.inner.supported_verify_schemes()
+        }
+    };
+}
+
+#[derive(Debug)]
+pub struct ClientVerifier {
+    pub inner: Arc<dyn ClientCertVerifier>,
+    pub is_required: bool,
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_required
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        issuers: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.inner.verify_client_cert(own, issuers, now).inspect_err(|_| note_rejected(own))
+    }
+
+    delegate_signatures!();
+}
+
+#[derive(Debug)]
+pub struct ServerVerifier {
+    pub inner: Arc<WebPkiServerVerifier>,
+    pub checks_host: bool,
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        issuers: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match self.inner.verify_server_cert(own, issuers, host, ocsp, now) {
+            // The name is checked last, so everything else is in order.
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if !self.checks_host => Ok(ServerCertVerified::assertion()),
+            result => result.inspect_err(|_| note_rejected(own)),
+        }
+    }
+
+    delegate_signatures!();
+}
