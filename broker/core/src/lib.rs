@@ -17,6 +17,7 @@ mod pattern;
 pub mod record_batch;
 pub mod replication;
 pub mod scrub;
+pub mod security;
 pub mod store;
 pub mod telemetry;
 pub mod txn;

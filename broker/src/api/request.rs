@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use chronik_core::ids::BrokerId;
+use chronik_core::security::ANONYMOUS;
 use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 use thiserror::Error;
@@ -26,11 +27,24 @@ pub struct ConnectionInfo {
     pub software: OnceLock<(StrBytes, StrBytes)>,
     /// The broker that the client is connected to, if it is another one, which has sent the request on.
     pub via: Option<BrokerId>,
+    /// The name that the client has proved, by its certificate or by SASL. It never changes.
+    pub authenticated: OnceLock<String>,
 }
 
 impl ConnectionInfo {
     pub fn new(peer: SocketAddr, listener: Arc<str>) -> ConnectionInfo {
-        ConnectionInfo { peer, listener, software: OnceLock::new(), via: None }
+        ConnectionInfo {
+            peer,
+            listener,
+            software: OnceLock::new(),
+            via: None,
+            authenticated: OnceLock::new(),
+        }
+    }
+
+    /// The name in the principal `User:NAME`.
+    pub fn user(&self) -> &str {
+        self.authenticated.get().map_or(ANONYMOUS, String::as_str)
     }
 }
 

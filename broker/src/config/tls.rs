@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_core::metadata::record::SECURITY_LEVEL;
 use chronik_core::metadata::{Listener as AdvertisedListener, SecurityProtocol};
 use chronik_tls::{KEYS, Role, Settings, Tls};
 
@@ -38,8 +38,7 @@ impl TlsPorts {
     pub fn set_protocols(&self, listeners: &mut [AdvertisedListener], feature_level: u16) {
         let uses_tls =
             |name: &str| self.clients.contains_key(name) || (name == PEER_LISTENER && self.peer.is_some());
-        for listener in
-            listeners.iter_mut().filter(|l| feature_level >= MAINTENANCE_LEVEL && uses_tls(&l.name))
+        for listener in listeners.iter_mut().filter(|l| feature_level >= SECURITY_LEVEL && uses_tls(&l.name))
         {
             listener.security_protocol = SecurityProtocol::Ssl;
         }

@@ -196,6 +196,10 @@ impl<'a> MetadataDelta<'a> {
                     broker.maintenance = *state
                 })?;
             }
+            MetadataRecord::Acl { acl, exists } => self.next.acls.set(acl, *exists),
+            MetadataRecord::ScramCredential { user, mechanism, credential } => {
+                self.next.users.set(user, *mechanism, credential.as_ref())
+            }
             MetadataRecord::DisruptionLease { lease } => self.next.lease = lease.clone().map(Arc::new),
             MetadataRecord::Voters { brokers } => self.next.chosen_voters = brokers.clone().map(Arc::new),
             MetadataRecord::RetireDisk { disk_uuid } => {

@@ -15,6 +15,8 @@ use super::record::{
     ConfigResource, Lease, Listener, LogDir, Maintenance, MetadataError, MetadataRecord, Reassignment,
 };
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
+use crate::security::acl::Acls;
+use crate::security::users::Users;
 use crate::wal::profile::{self, WalProfile};
 
 /// The topic of the group coordinator: consumer groups and committed offsets.
@@ -150,6 +152,8 @@ pub struct MetadataImage {
     pub(super) wal_profiles: Arc<BTreeMap<Arc<str>, Arc<WalProfile>>>,
     pub(super) next_producer_id: ProducerId,
     pub(super) lease: Option<Arc<Lease>>,
+    pub(super) acls: Acls,
+    pub(super) users: Users,
     pub(super) chosen_voters: Option<Arc<BTreeSet<BrokerId>>>,
     pub(super) unfinished: Option<Unfinished>,
     /// This broker's static configuration. It is not replicated, but effective settings depend on it.
@@ -173,6 +177,8 @@ impl MetadataImage {
             wal_profiles: Arc::new(built_in.map(|(n, (p, _))| (Arc::from(n), Arc::new(p))).collect()),
             next_producer_id: ProducerId(0),
             lease: None,
+            acls: Acls::default(),
+            users: Users::default(),
             chosen_voters: None,
             unfinished: None,
             local,
@@ -222,6 +228,14 @@ impl MetadataImage {
     /// The disruption lease, if an operation holds it.
     pub fn lease(&self) -> Option<&Lease> {
         self.lease.as_deref()
+    }
+
+    pub fn acls(&self) -> &Acls {
+        &self.acls
+    }
+
+    pub fn users(&self) -> &Users {
+        &self.users
     }
 
     /// See [`MetadataRecord::Voters`].
@@ -345,6 +359,14 @@ impl MetadataImage {
         if self.lease.is_some() {
             records.push(MetadataRecord::DisruptionLease { lease: self.lease().cloned() });
         }
+        records.extend(self.acls.iter().map(|acl| MetadataRecord::Acl { acl: acl.clone(), exists: true }));
+        records.extend(self.users.iter().map(|(user, mechanism, credential)| {
+            MetadataRecord::ScramCredential {
+                user: user.to_owned(),
+                mechanism,
+                credential: Some(credential.clone()),
+            }
+        }));
         if self.chosen_voters.is_some() {
             records.push(MetadataRecord::Voters { brokers: self.chosen_voters().cloned() });
         }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
+use crate::security::acl::Acl;
+use crate::security::users::{Credential, ScramMechanism};
 use crate::wal::profile::WalProfile;
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
@@ -32,14 +34,21 @@ pub const CLIENT_METRICS_LEVEL: u16 = 2;
 /// [`MetadataRecord::Voters`] may occur.
 pub const MAINTENANCE_LEVEL: u16 = 3;
 
+/// From this feature level on, [`MetadataRecord::Acl`], [`MetadataRecord::ScramCredential`] and every [`SecurityProtocol`] may occur.
+/// Below it, all listeners are recorded as `Plaintext`.
+pub const SECURITY_LEVEL: u16 = 3;
+
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SecurityProtocol {
     #[serde(rename = "PLAINTEXT")]
     Plaintext,
-    /// Below [`MAINTENANCE_LEVEL`], such a listener is recorded as `Plaintext`, which is all that older versions can read.
     #[serde(rename = "SSL")]
     Ssl,
+    #[serde(rename = "SASL_PLAINTEXT")]
+    SaslPlaintext,
+    #[serde(rename = "SASL_SSL")]
+    SaslSsl,
 }
 
 /// The advertised address of a broker's listener.
@@ -215,6 +224,10 @@ pub enum MetadataRecord {
     WalProfile { name: String, definition: Option<WalProfile> },
     /// Producer ids below `next_producer_id` are allocated.
     ProducerIds { broker_id: BrokerId, broker_epoch: BrokerEpoch, next_producer_id: ProducerId },
+    /// Adds an access rule, or removes it.
+    Acl { acl: Acl, exists: bool },
+    /// A user's password for one mechanism; `None` removes it.
+    ScramCredential { user: String, mechanism: ScramMechanism, credential: Option<Credential> },
 }
 
 /// Why a metadata record could not be read or applied.
@@ -236,7 +249,7 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 24] = [
+    pub const NAMES: [&'static str; 26] = [
         "Cluster",
         "FeatureLevel",
         "DecidedIn",
@@ -261,6 +274,8 @@ impl MetadataRecord {
         "Config",
         "WalProfile",
         "ProducerIds",
+        "Acl",
+        "ScramCredential",
     ];
 
     /// The record as one line of JSON.

@@ -1,0 +1,7 @@
+//! Who a client is, and what it may do.
+
+pub mod acl;
+pub mod users;
+
+/// The user of a connection without authentication.
+pub const ANONYMOUS: &str = "ANONYMOUS";
