@@ -53,7 +53,7 @@ enum Command {
     /// Run several brokers on this machine, for development and tests
     DevCluster(DevClusterArgs),
     /// Measure a broker: write records, read them back, and print the results
-    Bench(BenchArgs),
+    Bench(Box<BenchArgs>),
     /// Measure a storage device, or inspect and verify a write-ahead log
     Wal(WalArgs),
     /// Inspect and verify segment files, or print their records
@@ -110,7 +110,7 @@ fn main() {
         }
         Some(Command::Config { command: Some(ConfigCommand::Check { file }), .. }) => check_config(file),
         Some(Command::DevCluster(args)) => dev_cluster::run(args),
-        Some(Command::Bench(args)) => bench::run(args),
+        Some(Command::Bench(args)) => bench::run(*args),
         Some(Command::Wal(args)) => wal::run(args),
         Some(Command::Segment(args)) => segment::run(args),
         Some(Command::Topics(args)) => topics::run(args),
