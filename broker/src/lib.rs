@@ -22,5 +22,6 @@ pub mod placement;
 pub mod quorum;
 pub mod replication;
 pub mod run;
+pub mod sasl;
 pub mod storage;
 pub mod txn;

@@ -19,6 +19,7 @@ use chronik_broker::cli::quorum::{self, QuorumArgs};
 use chronik_broker::cli::segment::{self, SegmentArgs};
 use chronik_broker::cli::topics::{self, TopicsArgs};
 use chronik_broker::cli::transactions::{self, TransactionsArgs};
+use chronik_broker::cli::users::{self, UsersArgs};
 use chronik_broker::cli::wal::{self, WalArgs};
 use chronik_broker::cli::{install, is_closed_pipe, note};
 use chronik_broker::config::{BrokerArgs, Config, ProcessContext};
@@ -72,6 +73,8 @@ enum Command {
     Configs(ConfigsArgs),
     /// Show the disk space used by each partition
     LogDirs(LogDirsArgs),
+    /// List, create and delete users, and change their passwords
+    Users(UsersArgs),
     /// Write lines from standard input to a topic
     Produce(ProduceArgs),
     /// Print the records of a topic
@@ -120,6 +123,7 @@ fn main() {
         Some(Command::Quorum(args)) => quorum::run(args),
         Some(Command::Configs(args)) => configs::run(args),
         Some(Command::LogDirs(args)) => log_dirs::run(args),
+        Some(Command::Users(args)) => users::run(args),
         Some(Command::Produce(args)) => produce::run(args),
         Some(Command::Consume(args)) => consume::run(args),
         Some(Command::Completions { shell }) => install::completions(Cli::command(), shell),

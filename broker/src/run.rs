@@ -22,6 +22,7 @@ use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::net::listener::Connections;
 use crate::placement;
+use crate::sasl::Verifier;
 use crate::storage::filesystem::needs_space_to_overwrite;
 use crate::storage::logs::LogManager;
 use open::{Open, admin_listener};
@@ -95,6 +96,12 @@ async fn serve(config: Config) -> Result<()> {
     }
     for (listener, tls) in config.tls.all() {
         tokio::spawn(certificates::watch(listener.to_string(), tls.clone(), metrics.clone()));
+    }
+    for mechanism in config.authentication.sasl.values().flat_map(|sasl| &sasl.mechanisms) {
+        if let Verifier::OAuth(oauth) = &mechanism.verifier {
+            let oauth = oauth.clone();
+            tokio::spawn(async move { oauth.keys.watch().await });
+        }
     }
     // The admin server starts first: it reports what the rest of the startup is waiting for.
     let admin_listener = admin_listener(&config).await?;
@@ -249,6 +256,13 @@ fn log_startup_summary(
         image.cluster_id(),
     );
     tracing::info!("listening for Kafka clients on {}", addresses.join(", "));
+    let mut mechanisms = config.authentication.sasl.values().flat_map(|sasl| &sasl.mechanisms);
+    if image.users().iter().next().is_none() && mechanisms.any(|m| matches!(m.verifier, Verifier::Scram(_))) {
+        tracing::info!(
+            "SCRAM has no users yet. For the first one, run `chronik users set NAME --data-dir {}` and restart",
+            absolute(&config.data_dir)
+        );
+    }
     let scheme = if config.tls.admin.is_some() { "https" } else { "http" };
     match admin {
         Some(address) => tracing::info!("health and metrics on {scheme}://{address}/metrics"),

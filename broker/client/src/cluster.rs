@@ -243,6 +243,8 @@ impl Client {
                     self.preferred.clone_from(&address);
                     return self.connection_to(&address).await;
                 }
+                // The other servers would refuse the password, too, and one that is down would hide that.
+                Err(error @ ClientError::Refused(_)) => return Err(error),
                 Err(error) => result = Err(error),
             }
         }

@@ -1,17 +1,20 @@
 //! A connection to a single server. Requests are sent one at a time.
 
+mod sasl;
+
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::{
-    AddRaftVoterRequest, AlterPartitionReassignmentsRequest, ApiKey, ConsumerGroupDescribeRequest,
-    ConsumerGroupHeartbeatRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteGroupsRequest,
-    DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeGroupsRequest,
-    DescribeLogDirsRequest, DescribeQuorumRequest, DescribeTransactionsRequest, ElectLeadersRequest,
-    FetchRequest, FindCoordinatorRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
-    ListGroupsRequest, ListOffsetsRequest, ListPartitionReassignmentsRequest, ListTransactionsRequest,
-    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RemoveRaftVoterRequest,
-    RequestHeader, UnregisterBrokerRequest, UpdateFeaturesRequest,
+    AddRaftVoterRequest, AlterPartitionReassignmentsRequest, AlterUserScramCredentialsRequest, ApiKey,
+    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, CreatePartitionsRequest,
+    CreateTopicsRequest, DeleteGroupsRequest, DeleteTopicsRequest, DescribeClusterRequest,
+    DescribeConfigsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
+    DescribeTransactionsRequest, DescribeUserScramCredentialsRequest, ElectLeadersRequest, FetchRequest,
+    FindCoordinatorRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest, ListGroupsRequest,
+    ListOffsetsRequest, ListPartitionReassignmentsRequest, ListTransactionsRequest, MetadataRequest,
+    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RemoveRaftVoterRequest, RequestHeader,
+    SaslAuthenticateRequest, SaslHandshakeRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
 use kafka_protocol::protocol::{Decodable, HeaderVersion, Request, StrBytes, VersionRange};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,7 +23,7 @@ use tokio::time::timeout;
 
 use super::error::{ClientError, check};
 use super::guard;
-use super::transport::{Plaintext, Stream, Transport};
+use super::transport::{Login, Plaintext, Stream, Transport};
 
 /// The client id, which appears in the server's logs.
 pub(crate) const CLIENT_ID: &str = "chronik";
@@ -49,6 +52,10 @@ macro_rules! supported {
 
 // Flexible versions that identify topics by name. Every broker since Kafka 2.8 supports them.
 supported! {
+    SaslHandshakeRequest => 1..=1,
+    SaslAuthenticateRequest => 2..=2,
+    AlterUserScramCredentialsRequest => 0..=0,
+    DescribeUserScramCredentialsRequest => 0..=0,
     MetadataRequest => 11..=12,
     ProduceRequest => 9..=9,
     FetchRequest => 12..=12,
@@ -93,6 +100,8 @@ pub struct Connection {
     /// Set when a call was abandoned: the next response could belong to it.
     broken: bool,
     last_call: Instant,
+    /// How to authenticate, and when that is due next.
+    login: Option<(Box<dyn Login>, Instant)>,
 }
 
 impl Connection {
@@ -125,8 +134,10 @@ impl Connection {
             offered: Vec::new(),
             broken: false,
             last_call: Instant::now(),
+            login: transport.login().map(|login| (login, Instant::now())),
         };
         connection.negotiate().await?;
+        connection.authenticate_if_due().await?;
         Ok(connection)
     }
 
@@ -160,6 +171,11 @@ impl Connection {
     /// # Errors
     /// [`ClientError`]. After an I/O error, a timeout or an invalid response the connection [is broken](Self::is_broken).
     pub async fn call<R: RequestVersion>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+        self.authenticate_if_due().await?;
+        self.call_now(request).await
+    }
+
+    async fn call_now<R: RequestVersion>(&mut self, request: &R) -> Result<R::Response, ClientError> {
         let (api, frame, version) = self.frame(request)?;
         let response = self.exchange(&frame, api).await?;
         let mut body = self.without_header(response, R::Response::header_version(version))?;
@@ -176,6 +192,7 @@ impl Connection {
     /// # Errors
     /// [`ClientError`]. Success does not mean that the server has received the request.
     pub async fn send<R: RequestVersion>(&mut self, request: &R) -> Result<(), ClientError> {
+        self.authenticate_if_due().await?;
         let (_, frame, _) = self.frame(request)?;
         let result = write(&mut self.stream, &frame).await;
         self.last_call = Instant::now();
@@ -215,6 +232,15 @@ impl Connection {
             Err(_) => {
                 let address = self.address.clone();
                 return Err(ClientError::Timeout { address, api: format!("{api:?}"), after });
+            }
+            // This is all that a listener with SASL tells a client without it, at the first request after ApiVersions.
+            Ok(Err(e))
+                if self.correlation == 2
+                    && api != ApiKey::SaslHandshake
+                    && e.kind() == std::io::ErrorKind::UnexpectedEof =>
+            {
+                let hint = "the server has closed it; if it needs SASL, set security.protocol";
+                return Err(self.io(std::io::Error::new(e.kind(), hint)));
             }
             Ok(Err(source)) => return Err(self.io(source)),
             Ok(Ok(response)) => response,

@@ -192,6 +192,11 @@ const DESCRIBE_PLACED_QUORUM: &[Shape] = &[
 /// A short description of what is invalid.
 pub(super) fn check_version(api: ApiKey, version: i16, body: &Bytes) -> Result<(), &'static str> {
     match (api, version) {
+        // The only one that is not flexible: an error code, and a list of names.
+        (ApiKey::SaslHandshake, _) => match body.get(2..6) {
+            Some([0, 0, 0, _]) => Ok(()),
+            _ => Err("an invalid number of mechanisms"),
+        },
         (ApiKey::ListGroups, 5..) => structure(&mut body.as_ref(), LIST_TYPED_GROUPS),
         (ApiKey::DescribeCluster, 1) => structure(&mut body.as_ref(), DESCRIBE_TYPED_CLUSTER),
         (ApiKey::DescribeCluster, 2..) => structure(&mut body.as_ref(), DESCRIBE_WHOLE_CLUSTER),
@@ -208,6 +213,11 @@ pub(super) fn check_version(api: ApiKey, version: i16, body: &Bytes) -> Result<(
 fn check(api: ApiKey, body: &Bytes) -> Result<(), &'static str> {
     let shape = match api {
         ApiKey::Metadata => METADATA,
+        ApiKey::SaslAuthenticate => &[Fixed(2), Text, Text, Fixed(8)],
+        ApiKey::AlterUserScramCredentials => &[Fixed(4), List(&[Text, Fixed(2), Text])],
+        ApiKey::DescribeUserScramCredentials => {
+            &[Fixed(4), Fixed(2), Text, List(&[Text, Fixed(2), Text, List(&[Fixed(5)])])]
+        }
         ApiKey::Produce => PRODUCE,
         ApiKey::Fetch => FETCH,
         ApiKey::ListOffsets => LIST_OFFSETS,

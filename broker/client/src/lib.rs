@@ -23,6 +23,7 @@ mod records;
 mod sizes;
 mod transactions;
 mod transport;
+mod users;
 
 pub use admin::{ConfigEntry, ConfigSource, LogDir, NewTopic, PartitionSize, Resource};
 pub use batch::{
@@ -39,6 +40,7 @@ pub use reassignments::{Move, Reassignment};
 pub use records::{Acks, Fetched, Position};
 pub use sizes::{Sizes, readable};
 pub use transactions::{ListedTransaction, Transaction};
-pub use transport::{Opening, Plaintext, Stream, Transport};
+pub use transport::{Login, Opening, Plaintext, Stream, Transport};
+pub use users::SaltedPassword;
 
 pub use kafka_protocol::error::ResponseError;

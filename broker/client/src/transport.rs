@@ -1,4 +1,4 @@
-//! What lies between TCP and Kafka's protocol. Programs bring their own TLS, so that this crate needs no cryptography.
+//! What lies between TCP and Kafka's protocol. Programs bring their own TLS and SASL, so that this crate needs no cryptography.
 
 use std::fmt::Debug;
 use std::io;
@@ -19,6 +19,25 @@ pub type Opening<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> 
 pub trait Transport: Debug + Send + Sync {
     /// `address` is the server's `host:port`.
     fn open<'a>(&'a self, address: &'a str, stream: TcpStream) -> Opening<'a>;
+
+    /// How a new connection authenticates, if it uses SASL.
+    fn login(&self) -> Option<Box<dyn Login>> {
+        None
+    }
+}
+
+/// The client's side of a SASL mechanism.
+pub trait Login: Debug + Send + Sync {
+    fn mechanism(&self) -> &'static str;
+
+    /// The first message of a new exchange.
+    fn begin(&mut self) -> String;
+
+    /// The next message after an answer of the server; `None` at the end.
+    ///
+    /// # Errors
+    /// What is wrong with the answer.
+    fn step(&mut self, answer: &str) -> Result<Option<String>, &'static str>;
 }
 
 /// No encryption.

@@ -1,10 +1,12 @@
-//! DescribeUserScramCredentials (50): there are no users, because Chronik does not support authentication
-//! yet.
+//! DescribeUserScramCredentials (50): the users, with their mechanisms and iterations.
 
 use std::collections::BTreeMap;
 
+use chronik_core::security::users::ScramMechanism;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::describe_user_scram_credentials_response::DescribeUserScramCredentialsResult;
+use kafka_protocol::messages::describe_user_scram_credentials_response::{
+    CredentialInfo, DescribeUserScramCredentialsResult,
+};
 use kafka_protocol::messages::{
     ApiKey, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
@@ -19,7 +21,20 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let body: DescribeUserScramCredentialsRequest = request.decode()?;
     let mut times: BTreeMap<StrBytes, usize> = BTreeMap::new();
     body.users.into_iter().flatten().for_each(|user| *times.entry(user.name).or_default() += 1);
+    let image = request.broker.metadata.image();
+    if times.is_empty() {
+        times.extend(image.users().iter().map(|(user, ..)| (text(user), 1)));
+    }
     let results = times.into_iter().map(|(user, times)| {
+        let infos = Vec::from_iter(ScramMechanism::ALL.into_iter().filter_map(|mechanism| {
+            let iterations = image.users().get(&user, mechanism)?.iterations;
+            Some(CredentialInfo::default().with_mechanism(mechanism as i8).with_iterations(iterations as i32))
+        }));
+        if times == 1 && !infos.is_empty() {
+            return DescribeUserScramCredentialsResult::default()
+                .with_user(user)
+                .with_credential_infos(infos);
+        }
         let (error, why) = if times > 1 {
             let why = "Cannot describe SCRAM credentials for the same user twice in a single request";
             (ResponseError::DuplicateResource, why)

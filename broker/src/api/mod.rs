@@ -9,6 +9,7 @@ mod add_partitions_to_txn;
 mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
+mod alter_user_scram_credentials;
 mod api_versions;
 mod broker_logger;
 mod by_topic;
@@ -61,6 +62,7 @@ mod produce;
 mod raft_voters;
 pub mod relay;
 mod request;
+mod sasl;
 mod sync_group;
 mod telemetry;
 #[cfg(test)]
@@ -159,6 +161,9 @@ pub static TABLE: &[Api] = &[
     raft_voters::REMOVE,
     telemetry::GET,
     telemetry::PUSH,
+    sasl::HANDSHAKE,
+    sasl::AUTHENTICATE,
+    alter_user_scram_credentials::API,
 ];
 
 /// The table entry of an API key.
@@ -229,6 +234,9 @@ pub fn name(key: ApiKey) -> &'static str {
         ApiKey::PushTelemetry => "PushTelemetry",
         ApiKey::AddRaftVoter => "AddRaftVoter",
         ApiKey::RemoveRaftVoter => "RemoveRaftVoter",
+        ApiKey::SaslHandshake => "SaslHandshake",
+        ApiKey::SaslAuthenticate => "SaslAuthenticate",
+        ApiKey::AlterUserScramCredentials => "AlterUserScramCredentials",
         _ => "Other",
     }
 }

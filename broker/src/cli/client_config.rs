@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use chronik_client::{Opening, Plaintext, Stream, Transport};
+use chronik_client::{Login, Opening, Plaintext, Stream, Transport};
+use chronik_core::security::users::jaas;
 use chronik_tls::{Role, Settings, Tls};
 use tokio::net::TcpStream;
 
 use crate::config::read_file;
+use crate::sasl::client::PasswordLogin;
 
 #[derive(Clone, Debug, Default)]
 pub struct ClientConfig {
@@ -16,31 +18,52 @@ pub struct ClientConfig {
     pub uses_tls: bool,
     /// An admin server may need it even if that listener does not, so an error counts only when it is used.
     tls: Option<Result<Arc<Tls>, String>>,
+    login: Option<PasswordLogin>,
 }
 
 impl ClientConfig {
     pub fn read(path: &str) -> Result<ClientConfig, String> {
         let all: BTreeMap<String, String> = read_file(Path::new(path))?.into_iter().collect();
-        let uses_tls = match all.get("security.protocol").map(|name| name.trim().to_uppercase()).as_deref() {
-            None | Some("PLAINTEXT") => false,
-            Some("SSL") => true,
-            Some(other) => {
-                return Err(format!("security.protocol={other}: only PLAINTEXT and SSL are supported"));
-            }
-        };
+        let (uses_tls, login) =
+            match all.get("security.protocol").map(|name| name.trim().to_uppercase()).as_deref() {
+                None | Some("PLAINTEXT") => (false, None),
+                Some("SSL") => (true, None),
+                Some("SASL_PLAINTEXT") => (false, Some(login(&all)?)),
+                Some("SASL_SSL") => (true, Some(login(&all)?)),
+                Some(other) => {
+                    return Err(format!(
+                        "security.protocol={other}: must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL"
+                    ));
+                }
+            };
         match load(Settings::new(&all, "")) {
             Err(why) if uses_tls => Err(why),
-            tls => Ok(ClientConfig { uses_tls, tls: Some(tls) }),
+            tls => Ok(ClientConfig { uses_tls, tls: Some(tls), login }),
         }
     }
 
     /// How to connect to a server with or without TLS.
     pub fn transport(&self, uses_tls: bool) -> Result<Arc<dyn Transport>, String> {
-        if !uses_tls {
-            return Ok(Arc::new(Plaintext));
-        }
-        Ok(Arc::new(Encrypted(self.tls.clone().unwrap_or_else(|| load(Settings::default()))?)))
+        let tls = uses_tls.then(|| self.tls.clone().unwrap_or_else(|| load(Settings::default())));
+        Ok(Arc::new(Configured { tls: tls.transpose()?, login: self.login.clone() }))
     }
+}
+
+/// With the keys of Java's clients, or those of librdkafka.
+fn login(all: &BTreeMap<String, String>) -> Result<PasswordLogin, String> {
+    let options = all.get("sasl.jaas.config").map(|text| jaas::options(text)).transpose();
+    let options = options.map_err(|why| format!("sasl.jaas.config {why}"))?.unwrap_or_default();
+    let get = |name: &str| options.get(name).or(all.get(&format!("sasl.{name}"))).map_or("", String::as_str);
+    let mechanism = all.get("sasl.mechanism").map_or(get("mechanisms"), String::as_str).to_uppercase();
+    let (user, password) = (get("username"), get("password"));
+    let login = PasswordLogin::new(&mechanism, user, password)
+        .ok_or("set sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512")?;
+    if user.is_empty() || password.is_empty() {
+        return Err(
+            "set username and password in sasl.jaas.config, or sasl.username and sasl.password".to_owned()
+        );
+    }
+    Ok(login)
 }
 
 fn load(settings: Settings) -> Result<Arc<Tls>, String> {
@@ -48,10 +71,18 @@ fn load(settings: Settings) -> Result<Arc<Tls>, String> {
 }
 
 #[derive(Debug)]
-struct Encrypted(Arc<Tls>);
+struct Configured {
+    tls: Option<Arc<Tls>>,
+    login: Option<PasswordLogin>,
+}
 
-impl Transport for Encrypted {
+impl Transport for Configured {
     fn open<'a>(&'a self, address: &'a str, stream: TcpStream) -> Opening<'a> {
-        Box::pin(async { Ok(Box::new(self.0.connect(address, stream).await?) as Box<dyn Stream>) })
+        let Some(tls) = &self.tls else { return Plaintext.open(address, stream) };
+        Box::pin(async { Ok(Box::new(tls.connect(address, stream).await?) as Box<dyn Stream>) })
+    }
+
+    fn login(&self) -> Option<Box<dyn Login>> {
+        Some(Box::new(self.login.clone()?))
     }
 }

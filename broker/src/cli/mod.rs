@@ -20,6 +20,7 @@ pub mod segment;
 mod time;
 pub mod topics;
 pub mod transactions;
+pub mod users;
 pub mod wal;
 
 use std::time::Duration;
@@ -39,7 +40,7 @@ pub struct Server {
     #[arg(long, short, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = with_ports)]
     #[arg(env = "CHRONIK_BOOTSTRAP", aliases = ["bootstrap-server", "bootstrap-servers", "broker-list", "brokers"])]
     pub bootstrap: String,
-    /// Client properties with security.protocol and ssl.* keys, as for Kafka's tools
+    /// Client properties with security.protocol, ssl.* and sasl.* keys, as for Kafka's tools
     #[arg(long = "command-config", value_name = "FILE", global = true, value_parser = ClientConfig::read)]
     #[arg(env = "CHRONIK_COMMAND_CONFIG", aliases = ["config", "producer.config", "consumer.config"])]
     pub client_config: Option<ClientConfig>,

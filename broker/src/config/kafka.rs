@@ -175,7 +175,7 @@ const TABLE: &[(&str, Meaning)] = &[
             instead: "metadata is not read from ZooKeeper; remove the key, and copy the topics with MirrorMaker 2",
         },
     ),
-    // No listener with SASL is served. Keys of TLS that a listener uses never get here.
+    // Brokers do not use SASL with each other. Keys of TLS and SASL that a listener uses never get here.
     (
         "
         sasl.client.callback.handler.class sasl.enabled.mechanisms sasl.jaas.config sasl.kerberos.kinit.cmd

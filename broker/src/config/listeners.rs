@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use super::{Raw, keys};
+use chronik_core::metadata::record::SECURITY_LEVEL;
+use chronik_core::metadata::{Listener as AdvertisedListener, SecurityProtocol};
+
+use super::{Config, Raw, keys};
 use crate::peer::PEER_LISTENER;
 
 /// A host name or address, and a port.
@@ -126,17 +129,12 @@ pub(super) fn binds(
     for (at, (name, bind)) in binds.iter().enumerate() {
         let mapped = protocols.as_ref().map(|map| map.get(name).map(String::as_str));
         match (mapped, protocol_named(name)) {
-            (None | Some(Some("PLAINTEXT" | "SSL")), _) | (Some(None), Some("PLAINTEXT" | "SSL")) => {}
+            (None, _) | (Some(None), Some(_)) => {}
+            (Some(Some(known)), _) if protocol_named(known).is_some() => {}
             (Some(Some(other)), _) => reject(
                 "listener.security.protocol.map",
                 format!(
-                    "listener {name} is mapped to {other}, but only PLAINTEXT and SSL are supported; map it to one of them, or remove it from all keys that name it"
-                ),
-            ),
-            (Some(None), Some(other)) => reject(
-                "listeners",
-                format!(
-                    "listener {name} is for {other}, but only PLAINTEXT and SSL are supported; use one of them"
+                    "listener {name} is mapped to {other}, but the protocols are PLAINTEXT, SSL, SASL_PLAINTEXT and SASL_SSL"
                 ),
             ),
             (Some(None), None) => reject(
@@ -154,9 +152,22 @@ pub(super) fn binds(
     binds
 }
 
-/// Whether the listener with this name has the protocol SSL.
-pub(super) fn uses_tls(name: &str, protocols: &str) -> bool {
-    protocol_map(protocols).is_ok_and(|map| map.get(name).map_or(name, String::as_str) == "SSL")
+impl Config {
+    /// The protocol of a listener for clients. A configuration with an unknown one has been rejected.
+    pub(super) fn protocol_of(&self, name: &str) -> SecurityProtocol {
+        let map = protocol_map(&self.raw.protocols).unwrap_or_default();
+        protocol_named(map.get(name).map_or(name, String::as_str)).unwrap_or(SecurityProtocol::Plaintext)
+    }
+
+    /// Gives the listeners of a registration their protocols, as far as the feature level has them.
+    pub fn set_protocols(&self, listeners: &mut [AdvertisedListener], feature_level: u16) {
+        for listener in listeners.iter_mut().filter(|_| feature_level >= SECURITY_LEVEL) {
+            listener.security_protocol = match listener.name.as_str() {
+                PEER_LISTENER if self.tls.peer.is_some() => SecurityProtocol::Ssl,
+                name => self.protocol_of(name),
+            };
+        }
+    }
 }
 
 fn is_in(name: &str, list: &str) -> bool {
@@ -164,8 +175,14 @@ fn is_in(name: &str, list: &str) -> bool {
 }
 
 /// A listener named like a security protocol has that one, unless the map has another.
-fn protocol_named(name: &str) -> Option<&'static str> {
-    ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"].into_iter().find(|protocol| *protocol == name)
+fn protocol_named(name: &str) -> Option<SecurityProtocol> {
+    match name {
+        "PLAINTEXT" => Some(SecurityProtocol::Plaintext),
+        "SSL" => Some(SecurityProtocol::Ssl),
+        "SASL_PLAINTEXT" => Some(SecurityProtocol::SaslPlaintext),
+        "SASL_SSL" => Some(SecurityProtocol::SaslSsl),
+        _ => None,
+    }
 }
 
 /// Assigns each listener its advertised address, and adds what is wrong to `invalid_keys`. The address is the one in
@@ -290,7 +307,7 @@ mod tests {
         if wrong.is_empty() { Ok(resolved) } else { Err(wrong.remove(0)) }
     }
 
-    const MAP: &str = "PLAINTEXT:PLAINTEXT,IN:PLAINTEXT,SECURE:SASL_SSL";
+    const MAP: &str = "PLAINTEXT:PLAINTEXT,IN:PLAINTEXT,SECURE:TLS";
 
     fn refused(listeners: &str, advertised: &str) -> String {
         resolve(listeners, advertised, MAP).unwrap_err().why
@@ -376,13 +393,13 @@ mod tests {
     #[test]
     fn all_errors_are_found_at_once() {
         let mut wrong = Vec::new();
-        let binds = binds("SASL_SSL://b1:1,SECURE://:2,IN://:3", MAP, "", &mut wrong);
-        advertise(binds, "SASL_SSL://b1:1,SECURE://b1:2,OUT://b1:4", "", None, &mut wrong);
+        let binds = binds("SASL://b1:1,SECURE://:2,IN://:3", MAP, "", &mut wrong);
+        advertise(binds, "SASL://b1:1,SECURE://b1:2,OUT://b1:4", "", None, &mut wrong);
         let found: Vec<_> = wrong.iter().map(|w| (w.key, w.why.split(' ').nth(1).unwrap())).collect();
         let map = "listener.security.protocol.map";
         assert_eq!(
             found,
-            [("listeners", "SASL_SSL"), (map, "SECURE"), ("listeners", "IN"), ("advertised.listeners", "is")]
+            [("listeners", "SASL"), (map, "SECURE"), ("listeners", "IN"), ("advertised.listeners", "is")]
         );
     }
 
@@ -394,7 +411,7 @@ mod tests {
             ("PLAINTEXT://127.0.0.1", "", "no port"),
             ("PLAINTEXT://127.0.0.1:70000", "", "not a port"),
             ("PLAINTEXT://::1:9092", "", "write an IPv6 address"),
-            ("SECURE://b1:9092", "", "only PLAINTEXT"),
+            ("SECURE://b1:9092", "", "the protocols are"),
             ("OTHER://b1:9092", "", "no security protocol"),
             ("IN://b1:1,IN://b1:2", "", "twice"),
             ("PLAINTEXT://b1:1,IN://b1:1", "", "same address"),

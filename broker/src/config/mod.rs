@@ -6,6 +6,7 @@
 //! the metadata and resolved there ([`Config::local`]).
 
 mod args;
+mod authentication;
 mod check;
 mod file;
 mod kafka;
@@ -26,6 +27,7 @@ use chronik_core::wal::profile::{self, WalProfile};
 use thiserror::Error;
 
 pub use args::BrokerArgs;
+pub use authentication::Authentication;
 pub use check::check_file;
 pub use keys::{KEYS, Key, find, listing};
 pub use listeners::{HostPort, Listener, PeerListener};
@@ -65,6 +67,7 @@ pub struct Config {
     /// Peer addresses of other brokers.
     pub seeds: Vec<HostPort>,
     pub tls: TlsPorts,
+    pub authentication: Authentication,
     pub request_bytes_max: usize,
     /// `None`: connections may stay open without a request.
     pub connection_idle_ms: Option<u64>,
@@ -173,6 +176,8 @@ pub enum ConfigError {
     Contradiction { key: &'static str, value: String, origin: Source, name: &'static str, other: String },
     #[error("TLS of listener {listener}: {why}")]
     Tls { listener: String, why: String },
+    #[error("authentication of listener {listener}: {why}")]
+    Authentication { listener: String, why: String },
     #[error("--set {0:?}: expected NAME=VALUE")]
     BadSet(String),
     #[error("configuration file {path}: {why}")]
@@ -251,10 +256,11 @@ impl Config {
                 values.put(key, key.name, value, &Source::Environment(name), &mut errors);
             }
         }
-        values.tls.extend(
-            tls::variables()
-                .filter_map(|(name, key)| Some((key.to_string(), process.environment.get(&name)?.clone()))),
-        );
+        for (name, key) in tls::variables() {
+            if let Some(value) = process.environment.get(&name) {
+                values.add(vec![(key.to_string(), value.clone())], &Source::Environment(name), &mut errors);
+            }
+        }
         for (flag, name, value) in args.keys() {
             values.add(vec![(name.to_string(), value)], &Source::Flag(flag), &mut errors);
         }
@@ -339,6 +345,7 @@ impl Config {
         config.raise(&mut values);
         config.resolve(&values, process, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
+        authentication::load(config, &mut values, &mut errors);
         (config.set_keys, config.without_effect, config.other_names) =
             (values.set, values.without_effect, values.other_names);
         (self, errors)

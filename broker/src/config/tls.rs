@@ -5,12 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use chronik_core::metadata::record::SECURITY_LEVEL;
-use chronik_core::metadata::{Listener as AdvertisedListener, SecurityProtocol};
+use chronik_core::metadata::SecurityProtocol;
 use chronik_tls::{KEYS, Role, Settings, Tls};
 
 use super::values::Values;
-use super::{Config, ConfigError, kafka, listeners};
+use super::{Config, ConfigError, authentication, kafka};
 use crate::peer::{PEER_LISTENER, PeerTls};
 
 /// The admin server's name in `listener.name.NAME.ssl.*`.
@@ -33,16 +32,6 @@ impl TlsPorts {
             .chain(self.peer.iter().map(|peer| (PEER_LISTENER, &peer.tls)))
             .chain(self.admin.iter().map(|tls| (ADMIN, tls)))
     }
-
-    /// Gives the listeners of a registration their protocols, as far as the feature level has them.
-    pub fn set_protocols(&self, listeners: &mut [AdvertisedListener], feature_level: u16) {
-        let uses_tls =
-            |name: &str| self.clients.contains_key(name) || (name == PEER_LISTENER && self.peer.is_some());
-        for listener in listeners.iter_mut().filter(|l| feature_level >= SECURITY_LEVEL && uses_tls(&l.name))
-        {
-            listener.security_protocol = SecurityProtocol::Ssl;
-        }
-    }
 }
 
 /// Whether this is a key for TLS, of all listeners or of one.
@@ -51,9 +40,9 @@ pub(super) fn is_key(name: &str) -> bool {
     KEYS.iter().any(|group| group.contains(&key))
 }
 
-/// The environment variables for the keys of all listeners, and those keys.
+/// The environment variables for the keys of all listeners, also of their authentication, and those keys.
 pub(super) fn variables() -> impl Iterator<Item = (String, &'static str)> {
-    KEYS.into_iter().flatten().map(|key| (super::keys::env_name(key), *key))
+    KEYS.into_iter().flatten().chain(&authentication::KEYS).map(|key| (super::keys::env_name(key), *key))
 }
 
 /// Reads the certificates of all ports. Keys that none of them uses have no effect.
@@ -61,7 +50,12 @@ pub(super) fn load(config: &Config, values: &mut Values, errors: &mut Vec<Config
     let mut unused: BTreeSet<&str> = values.tls.keys().map(String::as_str).collect();
     let mut load = |listener: &str, role: Role| {
         let prefix = format!("listener.name.{}.", listener.to_lowercase());
-        let settings = Settings::new(&values.tls, &prefix);
+        let mut all = values.tls.clone();
+        // As in Kafka (KIP-684), a listener with SASL asks for certificates only by a key of its own.
+        if config.protocol_of(listener) == SecurityProtocol::SaslSsl {
+            all.remove("ssl.client.auth");
+        }
+        let settings = Settings::new(&all, &prefix);
         settings.names().for_each(|name| _ = unused.remove(name));
         let loaded = match role {
             // Otherwise each client with a certificate could act as a broker.
@@ -75,7 +69,10 @@ pub(super) fn load(config: &Config, values: &mut Values, errors: &mut Vec<Config
             .map_err(|why| errors.push(ConfigError::Tls { listener: listener.to_string(), why }))
             .ok()
     };
-    let encrypted = config.listeners.iter().filter(|l| listeners::uses_tls(&l.name, &config.raw.protocols));
+    let encrypted = config
+        .listeners
+        .iter()
+        .filter(|l| matches!(config.protocol_of(&l.name), SecurityProtocol::Ssl | SecurityProtocol::SaslSsl));
     let clients = encrypted.filter_map(|l| Some((l.name.clone(), load(&l.name, Role::Server)?))).collect();
     let mode = config.raw.peer_tls.filter(|_| config.peer_listener.is_some());
     let peer = mode.and_then(|mode| Some(PeerTls { mode, tls: load(PEER_LISTENER, Role::Peer)? }));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronik_core::wal::profile;
 
 use super::kafka::{self, Meaning};
-use super::{Config, ConfigError, Key, Source, find, keys, tls};
+use super::{Config, ConfigError, Key, Source, authentication, find, keys, tls};
 
 /// What was set so far.
 #[derive(Default)]
@@ -18,6 +18,8 @@ pub(super) struct Values {
     pub without_effect: BTreeMap<String, String>,
     /// The `ssl.*` keys, also those of one listener.
     pub tls: BTreeMap<String, String>,
+    /// The same for SASL, and for the users of certificates.
+    pub authentication: BTreeMap<String, String>,
 }
 
 impl Values {
@@ -41,6 +43,8 @@ impl Values {
                 self.put(key, &name, &value, source, errors);
             } else if tls::is_key(&name) {
                 self.tls.insert(name.to_lowercase(), value);
+            } else if authentication::is_key(&name) {
+                self.authentication.insert(name.to_lowercase(), value);
             } else if let Some((profile_name, _)) = profile_key(&name) {
                 match profile::check_name(profile_name) {
                     Ok(()) => drop(self.set.insert(name, (value, source.clone()))),

@@ -104,6 +104,8 @@ pub struct NetworkMetrics {
     /// Closed by the broker because of a malformed, oversized or incomplete request.
     pub connections_broken: Counter,
     pub tls_failures: Counter,
+    pub authentications: Counter,
+    pub authentication_failures: Counter,
     tls_expiry: Family<[(&'static str, String); 1], Gauge>,
     pub bytes_received: Counter,
     pub bytes_sent: Counter,
@@ -248,6 +250,12 @@ impl Metrics {
                 "tls_handshake_failures",
                 "Connections of clients whose TLS handshake failed",
                 &net.tls_failures,
+            ),
+            ("authentications", "Successful SASL authentications, also repeated ones", &net.authentications),
+            (
+                "authentication_failures",
+                "Connections closed because the client did not authenticate, or its session expired",
+                &net.authentication_failures,
             ),
             ("network_received_bytes", "Bytes read from Kafka clients", &net.bytes_received),
             ("network_sent_bytes", "Bytes written to Kafka clients", &net.bytes_sent),

@@ -24,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
+use super::authentication::{self, Session};
 use crate::api::{self, Broker, Close, ConnectionInfo, Frame, Reply, Request, RequestHead, RequestPermit};
 use crate::storage::admission::Admission;
 
@@ -241,7 +242,11 @@ pub async fn serve(
         () = activity.close_requested.notified() => None,
         accepted = super::tls::accept(tls, stream, &conn.listener, &broker.metrics) => accepted,
     };
-    let Some((mut read, mut write)) = accepted.map(tokio::io::split) else { return };
+    let Some(stream) = accepted else { return };
+    if let Err(why) = super::tls::identify(&stream, &broker, &conn) {
+        return authentication::log_failure(&broker, &conn, &why);
+    }
+    let (mut read, mut write) = tokio::io::split(stream);
     serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
     // Clients log an error if TLS ends without notice. One that does not read is not waited for.
     let _ = tokio::time::timeout(Duration::ZERO, write.shutdown()).await;
@@ -266,7 +271,9 @@ async fn serve_requests(
         held: None,
         overcommit: None,
         client_id: ClientId::default(),
+        session: Session::new(&broker, &conn),
     };
+    let has_sasl = reader.session.is_some();
     let mut reader = pin!(reader.run());
     let mut writer = pin!(write_responses(write, &responses, &broker, &conn));
     let shutdown = tokio::select! {
@@ -279,6 +286,7 @@ async fn serve_requests(
             reader.await;
             return;
         }
+        () = authentication::overdue(&broker, &conn), if has_sasl => return,
     };
     responses.close();
     if let Shutdown::Drain = shutdown {
@@ -297,6 +305,8 @@ struct Reader<'a> {
     held: Option<Share>,
     overcommit: Option<tokio::sync::OwnedSemaphorePermit>,
     client_id: ClientId,
+    /// On a listener with SASL.
+    session: Option<Session<'a>>,
 }
 
 /// The client id of the last request. A client sends the same one each time, so it is copied only once.
@@ -315,16 +325,18 @@ impl ClientId {
 impl Reader<'_> {
     async fn run(mut self) -> Shutdown {
         let mut close_requested = pin!(self.activity.close_requested.notified());
-        let splitter = FrameSplitter::new(self.broker.config.request_bytes_max);
         let mut buffer = BytesMut::new();
         let mut received = Instant::now();
         loop {
             loop {
-                let frame = match splitter.next_frame(&mut buffer) {
+                let frame = match self.splitter().next_frame(&mut buffer) {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
                     Err(_) if buffer.starts_with(&[chronik_tls::HANDSHAKE_BYTE, 3]) => {
                         return self.protocol_error("the client uses TLS, but this listener does not");
+                    }
+                    Err(_) if self.sasl_limit().is_some() => {
+                        return self.protocol_error("a frame is larger than sasl.server.max.receive.size");
                     }
                     Err(e) => return self.protocol_error(&e.to_string()),
                 };
@@ -333,10 +345,12 @@ impl Reader<'_> {
                 }
             }
             self.activity.partial.store(!buffer.is_empty(), Ordering::Relaxed);
-            if let Err(e) = splitter.reserve(&mut buffer) {
+            if let Err(e) = self.splitter().reserve(&mut buffer) {
                 return self.protocol_error(&e.to_string());
             }
-            self.charge(buffer.len()).await;
+            if self.sasl_limit().is_none() {
+                self.charge(buffer.len()).await;
+            }
             let arrived = tokio::select! {
                 biased;
                 arrived = self.read.read_buf(&mut buffer) => arrived,
@@ -357,6 +371,15 @@ impl Reader<'_> {
                 }
             }
         }
+    }
+
+    /// The limit for frames of a client that has yet to authenticate.
+    fn sasl_limit(&self) -> Option<usize> {
+        self.session.as_ref().and_then(Session::frame_bytes_max)
+    }
+
+    fn splitter(&self) -> FrameSplitter {
+        FrameSplitter::new(self.sasl_limit().unwrap_or(self.broker.config.request_bytes_max))
     }
 
     /// Reserves budget for the bytes of an incomplete frame.
@@ -425,6 +448,13 @@ impl Reader<'_> {
 
     /// Processes one request until its response is in the writer's queue.
     async fn request(&mut self, mut frame: Bytes, received: Instant) -> Result<(), Shutdown> {
+        if let Some(session) = self.session.as_mut().filter(|session| !session.admits(&frame, received)) {
+            (self.held, self.overcommit) = (None, None);
+            return match Box::pin(session.answer(frame)).await {
+                Ok(reply) => self.send(reply).await,
+                Err(last) => self.send(last).await.and(Err(Shutdown::Drain)),
+            };
+        }
         let facts = guard::check_header(&frame).map_err(|e| self.protocol_error(&e.to_string()))?;
         let head = RequestHead {
             api_key: facts.api_key,
@@ -452,6 +482,10 @@ impl Reader<'_> {
         })
         .await
         .map_err(|Close(why)| self.protocol_error(&why))?;
+        self.send(reply).await
+    }
+
+    async fn send(&self, reply: Reply) -> Result<(), Shutdown> {
         let pending = match reply {
             Reply::None => return Ok(()),
             Reply::Now(frame) => Pending::Ready(frame),
@@ -462,7 +496,10 @@ impl Reader<'_> {
 
     /// Closes the connection because of an invalid request or a response that could not be built.
     fn protocol_error(&self, reason: &str) -> Shutdown {
-        log_closed(self.broker, self.conn, reason);
+        match self.sasl_limit() {
+            Some(_) => authentication::log_failure(self.broker, self.conn, reason),
+            None => log_closed(self.broker, self.conn, reason),
+        }
         Shutdown::Drain
     }
 

@@ -6,6 +6,7 @@ use chronik_tls::{Tls, TlsStream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::api::{Broker, ConnectionInfo};
 use crate::metrics::Metrics;
 
 /// Without this, a client that has proved nothing could hold a connection for `connections.max.idle.ms`.
@@ -33,4 +34,20 @@ pub async fn accept(
     // Without the port, which differs each time, repeated lines are joined.
     tracing::info!(%from, listener, "connection closed: {why}");
     None
+}
+
+/// Takes the user from the client's certificate, if it has one and the listener has no SASL.
+///
+/// # Errors
+/// Why the certificate names no user.
+pub fn identify(stream: &TlsStream, broker: &Broker, conn: &ConnectionInfo) -> Result<(), String> {
+    let Some(rules) = broker.config.authentication.certificates.get(&*conn.listener) else { return Ok(()) };
+    let subject = chronik_tls::peer_subject(stream).map_err(|e| format!("an unreadable certificate: {e}"))?;
+    let Some(subject) = subject else { return Ok(()) };
+    let user = rules
+        .user(&subject)
+        .ok_or_else(|| format!("ssl.principal.mapping.rules give no name for {subject:?}"))?;
+    tracing::debug!(peer = %conn.peer, "authenticated as {user:?} by a certificate");
+    let _ = conn.authenticated.set(user);
+    Ok(())
 }

@@ -163,7 +163,7 @@ impl PlacementWatcher {
             Placement::of(&self.dir, &files, &self.config, true).map_err(|why| why.to_string())?;
         let mut listeners = advertised(&placement.listeners, &self.bound);
         listeners.extend(self.peer_listener.clone());
-        self.config.tls.set_protocols(&mut listeners, self.metadata.image().feature_level());
+        self.config.set_protocols(&mut listeners, self.metadata.image().feature_level());
         let rack = placement.rack.as_deref();
         let change = BrokerRequest::ChangeRegistration {
             broker_id: self.config.broker_id,

@@ -1,6 +1,9 @@
 //! Startup: from the configuration to a broker that is ready to serve.
 
+use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
@@ -29,6 +32,7 @@ use crate::peer::{Introduction, PEER_LISTENER, Peers};
 use crate::placement::{self, Placement, PlacementWatcher};
 use crate::quorum::{DiskWal, MetadataStore, QuorumOptions, Seeds, join_cluster};
 use crate::replication::Replication;
+use crate::sasl::new_users;
 use crate::storage::admission::Admission;
 use crate::storage::disk::{DataObserver, Disk};
 use crate::storage::identity::{self, DirIdentity};
@@ -106,6 +110,7 @@ pub(super) async fn open(
         tokio::task::spawn_blocking(move || DiskWal::open(&dir, disk_uuid, engine, flush, metrics))
     };
     let (metadata_wal, replayed) = opening.await??;
+    hide_from_others(&metadata_dir);
     let options = QuorumOptions {
         cluster_id: data_id.cluster_id.clone(),
         disk_uuid,
@@ -179,7 +184,7 @@ pub(super) async fn open(
     let peer_listener = peers.as_ref().map(|(_, listener)| listener.clone());
     let mut advertised = placement::advertised(configured, &bound);
     advertised.extend(peer_listener.clone());
-    config.tls.set_protocols(&mut advertised, metadata.image().feature_level());
+    config.set_protocols(&mut advertised, metadata.image().feature_level());
     let registration = Registration {
         cluster_id: data_id.cluster_id.clone(),
         broker_id: config.broker_id,
@@ -213,6 +218,7 @@ pub(super) async fn open(
         why = metadata.excluded() => bail!("the cluster does not accept this broker any more: {why}"),
     }
     health.met("unfenced");
+    new_users::apply(&config.data_dir, &metadata, &seeds).await?;
 
     let identity = api::Identity {
         disk_uuid: data_id.disk_uuid,
@@ -242,6 +248,17 @@ pub(super) async fn open(
         placement_watcher,
         recovered_bytes,
     })
+}
+
+/// Passwords can be guessed from the credentials in the metadata. The group keeps its rights, which volumes of Kubernetes need.
+fn hide_from_others(dir: &Path) {
+    let hidden = fs::metadata(dir).and_then(|found| match found.permissions().mode() {
+        mode if mode & 0o007 == 0 => Ok(()),
+        mode => fs::set_permissions(dir, fs::Permissions::from_mode(mode & !0o007)),
+    });
+    if let Err(e) = hidden {
+        tracing::warn!("all users of this machine can read {}; use chmod o-rwx ({e})", dir.display());
+    }
 }
 
 /// Applies all changes of the metadata to the partitions, also those made since they were opened.

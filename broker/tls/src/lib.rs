@@ -4,6 +4,7 @@
 mod build;
 mod pem;
 mod settings;
+mod subject;
 mod verify;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use build::Loaded;
 use pem::Material;
 pub use settings::{KEYS, Settings};
+pub use subject::peer_subject;
 
 pub type TlsStream = tokio_rustls::TlsStream<TcpStream>;
 

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::ids::{BrokerEpoch, BrokerId, TopicId};
 use crate::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
+use crate::security::users::Change;
 
 /// A request of a broker. Each may be repeated if its answer was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +57,8 @@ pub enum BrokerRequest {
     },
     /// Drains, cordons or decommissions a broker, or takes that back.
     Maintain(MaintenanceRequest),
+    /// Sets the passwords that were left in the broker's data directory.
+    SetUsers(Vec<Change>),
 }
 
 /// The answer to a [`BrokerRequest`].
@@ -118,6 +121,10 @@ pub fn decide(
             let (records, topics) = auto_create_topics(image, names, fresh_id);
             let failed = topics.into_iter().filter_map(|(name, created)| Some((name, created.err()?)));
             Ok((records, BrokerAnswer::NotCreated(failed.collect())))
+        }
+        BrokerRequest::SetUsers(changes) => {
+            let records = changes.iter().map(|change| change.record(image));
+            Ok((records.collect::<Result<_, _>>()?, BrokerAnswer::Done))
         }
         BrokerRequest::AcquireLease(request) => {
             acquire_lease(image, request).map(|(records, lease)| (records, BrokerAnswer::Lease(lease)))

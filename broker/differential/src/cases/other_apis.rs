@@ -10,10 +10,19 @@ pub fn cases() -> Vec<Case> {
 }
 
 fn security() -> Vec<Case> {
+    let set = |mechanism: i8, iterations: i32| {
+        json!({"Name": "new", "Mechanism": mechanism, "Iterations": iterations,
+            "Salt": "01", "SaltedPassword": "02"})
+    };
     let anything = json!({"ResourceTypeFilter": 1, "ResourceNameFilter": null, "PatternTypeFilter": 1,
         "PrincipalFilter": null, "HostFilter": null, "Operation": 1, "PermissionType": 1});
     vec![
         sample("SaslHandshake", json!({"Mechanism": "PLAIN"})),
+        sample("SaslAuthenticate", json!({"AuthBytes": "0061006162"})),
+        sample("AlterUserScramCredentials", json!({"Deletions": [{"Name": "nobody", "Mechanism": 1}]})),
+        case("AlterUserScramCredentials", "too few iterations", json!({"Upsertions": [set(1, 4095)]})),
+        case("AlterUserScramCredentials", "too many iterations", json!({"Upsertions": [set(2, 16_385)]})),
+        case("AlterUserScramCredentials", "twice", json!({"Upsertions": [set(1, 4096), set(2, 4096)]})),
         sample("DescribeUserScramCredentials", json!({"Users": [{"Name": "somebody"}]})),
         case("DescribeUserScramCredentials", "all", json!({"Users": null})),
         case("DescribeUserScramCredentials", "twice", json!({"Users": [{"Name": "a"}, {"Name": "a"}]})),

@@ -1,14 +1,46 @@
-//! The SCRAM credentials of users.
+//! Users: their SCRAM credentials, and the parts of authentication that need no cryptography.
+
+mod alter;
+pub mod claims;
+pub mod jaas;
+pub mod mapping;
+pub mod messages;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
+pub use alter::{Change, UserResults, alter};
+
+/// How often a password may be hashed, as in Kafka.
+pub const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;
+
+/// With Kafka's codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ScramMechanism {
-    Sha256,
-    Sha512,
+    Sha256 = 1,
+    Sha512 = 2,
+}
+
+impl ScramMechanism {
+    pub const ALL: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            ScramMechanism::Sha256 => "SCRAM-SHA-256",
+            ScramMechanism::Sha512 => "SCRAM-SHA-512",
+        }
+    }
+
+    pub fn named(name: &str) -> Option<ScramMechanism> {
+        Self::ALL.into_iter().find(|known| known.name() == name)
+    }
+
+    pub fn of_code(code: i8) -> Option<ScramMechanism> {
+        Self::ALL.into_iter().find(|known| *known as i8 == code)
+    }
 }
 
 /// What a server needs to check a password (RFC 5802).
@@ -39,6 +71,10 @@ impl Users {
             Some(credential) => self.0.insert_mut(key, credential.clone()),
             None => _ = self.0.remove_mut(&key),
         }
+    }
+
+    pub fn get(&self, user: &str, mechanism: ScramMechanism) -> Option<&Credential> {
+        self.0.get(&(user.to_owned(), mechanism))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, ScramMechanism, &Credential)> {

@@ -1,0 +1,55 @@
+//! Authenticates a connection, and does so again before its session expires (KIP-368).
+
+use std::time::{Duration, Instant};
+
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use kafka_protocol::protocol::StrBytes;
+
+use super::Connection;
+use crate::error::{ClientError, check};
+use crate::transport::Login;
+
+impl Connection {
+    pub(super) async fn authenticate_if_due(&mut self) -> Result<(), ClientError> {
+        let Some((mut login, _)) = self.login.take_if(|(_, due)| *due <= Instant::now()) else {
+            return Ok(());
+        };
+        let lifetime = Box::pin(self.authenticate(&mut *login)).await.inspect_err(|_| self.broken = true)?;
+        let due = Instant::now().checked_add(lifetime / 2).filter(|_| !lifetime.is_zero());
+        self.login = due.map(|due| (login, due));
+        Ok(())
+    }
+
+    /// Returns the lifetime of the session, or zero.
+    async fn authenticate(&mut self, login: &mut dyn Login) -> Result<Duration, ClientError> {
+        let what = format!("authenticate to {} with {}", self.address, login.mechanism());
+        let handshake =
+            SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(login.mechanism()));
+        let response = self.call_now(&handshake).await?;
+        let offered: Vec<&str> = response.mechanisms.iter().map(StrBytes::as_str).collect();
+        let hint = match response.error_code == ResponseError::IllegalSaslState.code() {
+            true => "this listener has no SASL; check security.protocol".to_owned(),
+            false => format!("set sasl.mechanism to one of {}", offered.join(", ")),
+        };
+        check(response.error_code, Some(&hint), || what.clone())?;
+        let mut message = login.begin();
+        loop {
+            let response =
+                self.call_now(&SaslAuthenticateRequest::default().with_auth_bytes(message.into())).await?;
+            check(response.error_code, response.error_message.as_deref(), || what.clone())?;
+            message = match login.step(&String::from_utf8_lossy(&response.auth_bytes)) {
+                Ok(Some(next)) => next,
+                Ok(None) => {
+                    return Ok(Duration::from_millis(response.session_lifetime_ms.try_into().unwrap_or(0)));
+                }
+                Err(what) => {
+                    return Err(ClientError::Malformed {
+                        address: self.address.clone(),
+                        what: what.to_owned(),
+                    });
+                }
+            };
+        }
+    }
+}

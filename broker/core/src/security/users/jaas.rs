@@ -1,0 +1,57 @@
+//! The value of `sasl.jaas.config`: `MODULE required name="value" …;`.
+
+use std::collections::BTreeMap;
+
+const MODULES: [&str; 3] =
+    ["plain.PlainLoginModule", "scram.ScramLoginModule", "oauthbearer.OAuthBearerLoginModule"];
+
+/// The options of one of Kafka's own login modules.
+///
+/// # Errors
+/// The rest of a sentence about the value. It contains no part of it.
+pub fn options(text: &str) -> Result<BTreeMap<String, String>, &'static str> {
+    let (module, options) = parse(text).ok_or("must have the form: MODULE required name=\"value\" ...;")?;
+    match module.strip_prefix("org.apache.kafka.common.security.") {
+        Some(name) if MODULES.contains(&name) => Ok(options),
+        _ => Err(
+            "must name Kafka's PlainLoginModule, ScramLoginModule or OAuthBearerLoginModule with its package",
+        ),
+    }
+}
+
+fn parse(mut rest: &str) -> Option<(String, BTreeMap<String, String>)> {
+    let (module, flag) = (word(&mut rest)?, word(&mut rest)?.to_lowercase());
+    let mut options = BTreeMap::new();
+    while rest.trim() != ";" {
+        let name = word(&mut rest)?;
+        rest = rest.trim_start().strip_prefix('=')?;
+        options.insert(name, word(&mut rest)?);
+    }
+    ["required", "requisite", "sufficient", "optional"].contains(&flag.as_str()).then_some((module, options))
+}
+
+/// Takes a word, or a text in quotes.
+fn word(rest: &mut &str) -> Option<String> {
+    let text = rest.trim_start();
+    let mut chars = text.chars();
+    let Some(quote) = chars.next().filter(|c| matches!(c, '"' | '\'')) else {
+        let (word, after) = text.split_at(text.find(|c: char| c.is_whitespace() || "=;\"'".contains(c))?);
+        *rest = after;
+        return (!word.is_empty()).then(|| word.to_owned());
+    };
+    let mut word = String::new();
+    loop {
+        word.push(match chars.next()? {
+            '\\' => match chars.next()? {
+                'n' => '\n',
+                'r' => '\r',
+                't' => '\t',
+                other => other,
+            },
+            c if c == quote => break,
+            c => c,
+        });
+    }
+    *rest = chars.as_str();
+    Some(word)
+}

@@ -1,0 +1,48 @@
+//! AlterUserScramCredentials (51): sets and deletes the passwords of users.
+
+use chronik_core::security::users::{Change, ScramMechanism, alter};
+use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
+use kafka_protocol::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ApiKey};
+
+use super::alter_configs::CHANGE_MS;
+use super::{Api, Close, Reply, Request, text};
+use crate::sasl::scram;
+
+pub const API: Api =
+    Api { key: ApiKey::AlterUserScramCredentials, min: 0, max: 0, serve: super::Serve::Controller(serve) };
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let body: AlterUserScramCredentialsRequest = request.decode()?;
+    let broker = request.broker.clone();
+    request.later(async move {
+        let changes = changes(&body);
+        let users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
+        let decided = broker.change(CHANGE_MS, move |image| alter(image, &changes)).await;
+        let results =
+            decided.unwrap_or_else(|e| users.into_iter().map(|user| (user, Err(e.clone()))).collect());
+        let results = results.into_iter().map(|(user, result)| {
+            let (code, message) = broker.error_fields(API.key, result);
+            AlterUserScramCredentialsResult::default()
+                .with_user(text(user))
+                .with_error_code(code)
+                .with_error_message(message)
+        });
+        AlterUserScramCredentialsResponse::default().with_results(results.collect())
+    })
+}
+
+fn changes(body: &AlterUserScramCredentialsRequest) -> Vec<Change> {
+    let deleted = body.deletions.iter().map(|old| Change {
+        user: old.name.to_string(),
+        mechanism: ScramMechanism::of_code(old.mechanism),
+        credential: None,
+    });
+    let set = body.upsertions.iter().map(|new| {
+        let (mechanism, iterations) =
+            (ScramMechanism::of_code(new.mechanism), new.iterations.try_into().unwrap_or(0));
+        let credential =
+            mechanism.map(|known| scram::credential(known, &new.salted_password, &new.salt, iterations));
+        Change { user: new.name.to_string(), mechanism, credential }
+    });
+    deleted.chain(set).collect()
+}

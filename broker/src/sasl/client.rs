@@ -1,0 +1,101 @@
+//! The client's side of PLAIN and SCRAM, for the tools.
+
+use std::fmt;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use chronik_client::Login;
+use chronik_core::security::users::messages::{ServerFirst, escape};
+use chronik_core::security::users::{ITERATIONS, ScramMechanism};
+
+use super::{PLAIN, is_equal, scram};
+
+/// Authenticates with a password.
+#[derive(Clone)]
+pub struct PasswordLogin {
+    scram: Option<ScramMechanism>,
+    user: String,
+    password: String,
+    nonce: String,
+    /// What the server must send last.
+    server_final: Option<String>,
+}
+
+impl fmt::Debug for PasswordLogin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} as {}", self.mechanism(), self.user)
+    }
+}
+
+impl PasswordLogin {
+    /// `None` if the mechanism is not one for passwords.
+    pub fn new(mechanism: &str, user: &str, password: &str) -> Option<PasswordLogin> {
+        let scram = if mechanism == PLAIN { None } else { Some(ScramMechanism::named(mechanism)?) };
+        let (user, password) = (user.to_owned(), password.to_owned());
+        Some(PasswordLogin { scram, user, password, nonce: String::new(), server_final: None })
+    }
+
+    fn bare(&self) -> String {
+        format!("n={},r={}", escape(&self.user), self.nonce)
+    }
+
+    fn prove(&mut self, mechanism: ScramMechanism, answer: &str) -> Option<String> {
+        // With fewer iterations, a false server could guess the password faster.
+        let first = ServerFirst::parse(answer)
+            .filter(|first| first.nonce.starts_with(&self.nonce) && ITERATIONS.contains(&first.iterations))?;
+        let salt = BASE64_STANDARD.decode(first.salt).ok()?;
+        let salted = scram::salted_password(mechanism, &self.password, &salt, first.iterations);
+        let credential = scram::credential(mechanism, &salted, &salt, first.iterations);
+        let without_proof = format!("c=biws,r={}", first.nonce);
+        let transcript = format!("{},{answer},{without_proof}", self.bare());
+        let signature = scram::sign(mechanism, &credential.stored_key, &transcript);
+        let proof = scram::xor(&scram::sign(mechanism, &salted, scram::CLIENT_KEY), &signature);
+        self.server_final = Some(scram::server_final(mechanism, &credential, &transcript));
+        Some(format!("{without_proof},p={}", BASE64_STANDARD.encode(proof)))
+    }
+}
+
+impl Login for PasswordLogin {
+    fn mechanism(&self) -> &'static str {
+        self.scram.map_or(PLAIN, ScramMechanism::name)
+    }
+
+    fn begin(&mut self) -> String {
+        (self.nonce, self.server_final) = (scram::nonce(), None);
+        match self.scram {
+            Some(_) => format!("n,,{}", self.bare()),
+            None => format!("\0{}\0{}", self.user, self.password),
+        }
+    }
+
+    fn step(&mut self, answer: &str) -> Result<Option<String>, &'static str> {
+        match (self.scram, &self.server_final) {
+            (None, _) => Ok(None),
+            (Some(mechanism), None) => {
+                self.prove(mechanism, answer).map(Some).ok_or("an unacceptable SCRAM challenge")
+            }
+            (_, Some(expected)) if is_equal(answer.as_bytes(), expected.as_bytes()) => Ok(None),
+            _ => Err("the server has not proved that it knows this user"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_example_of_rfc_7677() {
+        let mut login = PasswordLogin::new("SCRAM-SHA-256", "user", "pencil").unwrap();
+        login.nonce = "rOprNGfwEbeRWgbNEkqO".to_owned();
+        let nonce = "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
+        let first = format!("{nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
+        assert!(
+            login.step(&first.replace("4096", "1")).is_err()
+                && login.step(&first.replace("rO", "x")).is_err()
+        );
+        let last = format!("c=biws,{nonce},p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=");
+        assert_eq!(login.step(&first), Ok(Some(last)));
+        assert!(login.step("v=").is_err());
+        assert_eq!(login.step("v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="), Ok(None));
+    }
+}

@@ -1,0 +1,118 @@
+//! The SASL mechanisms, with their cryptography. `core` parses their messages, and `net/authentication` carries them.
+
+pub mod client;
+pub mod key_set;
+pub mod new_users;
+pub mod oauth;
+pub mod scram;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::metadata::MetadataImage;
+use chronik_core::security::users::{ScramMechanism, messages};
+use ring::hmac;
+
+pub const PLAIN: &str = "PLAIN";
+pub const OAUTHBEARER: &str = "OAUTHBEARER";
+
+const MALFORMED: &str = "the message is malformed, or asks to act as another user";
+/// Without the name, which may be a password in the wrong place.
+const UNKNOWN_USER: &str = "an unknown user";
+
+/// The SASL of one listener.
+#[derive(Debug)]
+pub struct Sasl {
+    pub mechanisms: Vec<Mechanism>,
+    /// From a wrong message to its answer.
+    pub failure_delay: Duration,
+    /// Of a client that has not authenticated.
+    pub frame_bytes_max: usize,
+}
+
+/// A mechanism that a listener offers.
+pub struct Mechanism {
+    pub name: String,
+    pub verifier: Verifier,
+    /// After this, a client must authenticate again (KIP-368).
+    pub session_max: Option<Duration>,
+}
+
+/// Without the passwords.
+impl fmt::Debug for Mechanism {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+/// What a client's messages are checked against.
+pub enum Verifier {
+    /// Passwords by user.
+    Plain(HashMap<String, String>),
+    Scram(ScramMechanism),
+    OAuth(Arc<oauth::OAuth>),
+}
+
+/// Who a client is.
+pub struct Proved {
+    pub user: String,
+    /// How long its token is still valid.
+    pub valid_for: Option<Duration>,
+}
+
+/// The server's side of one authentication.
+pub struct Exchange<'a> {
+    pub mechanism: &'a Mechanism,
+    challenge: Option<Box<scram::Challenge>>,
+}
+
+impl Exchange<'_> {
+    pub fn new(mechanism: &Mechanism) -> Exchange<'_> {
+        Exchange { mechanism, challenge: None }
+    }
+
+    /// The answer to a message, and after the last one, the user.
+    ///
+    /// # Errors
+    /// The cause, for the log only: it tells whether the user exists.
+    pub async fn step(
+        &mut self,
+        message: &[u8],
+        image: &MetadataImage,
+    ) -> Result<(String, Option<Proved>), String> {
+        let message = str::from_utf8(message).map_err(|_| MALFORMED)?;
+        let (answer, user) = match (&self.mechanism.verifier, self.challenge.take()) {
+            (Verifier::Plain(passwords), _) => {
+                let (user, password) = messages::plain(message).ok_or(MALFORMED)?;
+                let known = passwords.get(user).map(String::as_bytes);
+                verdict(user, known.is_some(), is_equal(password.as_bytes(), known.unwrap_or_default()))?;
+                (String::new(), user.to_owned())
+            }
+            (Verifier::Scram(mechanism), None) => {
+                let (challenge, answer) = scram::Challenge::new(*mechanism, message, image)?;
+                self.challenge = Some(Box::new(challenge));
+                return Ok((answer, None));
+            }
+            (Verifier::Scram(_), Some(challenge)) => (challenge.verify(message, image)?, challenge.user),
+            (Verifier::OAuth(oauth), _) => return Ok((String::new(), Some(oauth.verify(message).await?))),
+        };
+        Ok((answer, Some(Proved { user, valid_for: None })))
+    }
+}
+
+/// Callers do the same work for an unknown user as for a wrong password, and decide only here.
+fn verdict(user: &str, exists: bool, is_right: bool) -> Result<(), String> {
+    match (exists, is_right) {
+        (true, true) => Ok(()),
+        (true, false) => Err(format!("a wrong password for {user:?}")),
+        (false, _) => Err(UNKNOWN_USER.to_owned()),
+    }
+}
+
+/// Compares in a time that does not tell where secrets differ.
+fn is_equal(given: &[u8], secret: &[u8]) -> bool {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
+    hmac::verify(&key, given, hmac::sign(&key, secret).as_ref()).is_ok()
+}

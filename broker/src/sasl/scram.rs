@@ -1,0 +1,142 @@
+//! SCRAM (RFC 5802): its keys, and the server's side. As in Kafka, names and passwords are not normalized.
+
+use std::num::NonZeroU32;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use chronik_core::metadata::MetadataImage;
+use chronik_core::security::users::messages::{ClientFinal, ClientFirst};
+use chronik_core::security::users::{Credential, ITERATIONS, ScramMechanism};
+use ring::{digest, hmac, pbkdf2};
+use uuid::Uuid;
+
+use super::{MALFORMED, is_equal, verdict};
+
+pub(super) const CLIENT_KEY: &str = "Client Key";
+
+fn algorithms(mechanism: ScramMechanism) -> (&'static digest::Algorithm, hmac::Algorithm, pbkdf2::Algorithm) {
+    match mechanism {
+        ScramMechanism::Sha256 => (&digest::SHA256, hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
+        ScramMechanism::Sha512 => (&digest::SHA512, hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
+    }
+}
+
+fn hash(mechanism: ScramMechanism, data: &[u8]) -> Vec<u8> {
+    digest::digest(algorithms(mechanism).0, data).as_ref().to_vec()
+}
+
+pub(super) fn sign(mechanism: ScramMechanism, key: &[u8], text: &str) -> Vec<u8> {
+    hmac::sign(&hmac::Key::new(algorithms(mechanism).1, key), text.as_bytes()).as_ref().to_vec()
+}
+
+pub(super) fn xor(a: &[u8], b: &[u8]) -> Vec<u8> {
+    a.iter().zip(b).map(|(a, b)| a ^ b).collect()
+}
+
+/// 122 random bits from the operating system.
+pub(super) fn nonce() -> String {
+    Uuid::new_v4().simple().to_string()
+}
+
+pub fn new_salt() -> Vec<u8> {
+    salt_from(&hash(ScramMechanism::Sha256, nonce().as_bytes()))
+}
+
+/// 130 bits in base 36, which is how the salts of Kafka's tools look. An invented one must not stand out among them.
+fn salt_from(random: &[u8]) -> Vec<u8> {
+    let mut number: Vec<u32> = random.iter().take(26).map(|byte| u32::from(byte % 32)).collect();
+    let mut digits = Vec::new();
+    while number.iter().any(|place| *place != 0) {
+        let mut rest = 0;
+        for place in &mut number {
+            let value = rest * 32 + *place;
+            (*place, rest) = (value / 36, value % 36);
+        }
+        digits.extend(char::from_digit(rest, 36));
+    }
+    digits.iter().rev().collect::<String>().into_bytes()
+}
+
+/// What a client needs to authenticate. It is as secret as the password.
+pub fn salted_password(mechanism: ScramMechanism, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
+    let (digest, _, algorithm) = algorithms(mechanism);
+    let mut salted = vec![0; digest.output_len()];
+    let iterations = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
+    pbkdf2::derive(algorithm, iterations, salt, password.as_bytes(), &mut salted);
+    salted
+}
+
+/// What a server keeps. An empty salted password gives no keys, and is thus refused by the controller.
+pub fn credential(mechanism: ScramMechanism, salted: &[u8], salt: &[u8], iterations: u32) -> Credential {
+    let (stored_key, server_key) = match salted {
+        [] => Default::default(),
+        _ => (hash(mechanism, &sign(mechanism, salted, CLIENT_KEY)), sign(mechanism, salted, "Server Key")),
+    };
+    Credential { salt: salt.to_vec(), iterations, stored_key, server_key }
+}
+
+/// The last message, by which the server proves that it has the credential.
+pub(super) fn server_final(mechanism: ScramMechanism, credential: &Credential, transcript: &str) -> String {
+    format!("v={}", BASE64_STANDARD.encode(sign(mechanism, &credential.server_key, transcript)))
+}
+
+/// The credential of a user, and whether it exists. If not, one is invented, the same on all brokers and at all times.
+fn look_up(mechanism: ScramMechanism, user: &str, image: &MetadataImage) -> (Credential, bool) {
+    let key = sign(mechanism, image.cluster_id().as_bytes(), user);
+    let iterations = image.users().iter().next().map_or(*ITERATIONS.start(), |(.., first)| first.iterations);
+    let invented = Credential { salt: salt_from(&key), iterations, stored_key: key.clone(), server_key: key };
+    let known = image.users().get(user, mechanism);
+    (known.unwrap_or(&invented).clone(), known.is_some())
+}
+
+/// What the server remembers between the client's two messages.
+pub(super) struct Challenge {
+    mechanism: ScramMechanism,
+    pub user: String,
+    header: String,
+    client_nonce: String,
+    nonce: String,
+    transcript: String,
+}
+
+impl Challenge {
+    /// Answers the first message.
+    pub fn new(
+        mechanism: ScramMechanism,
+        message: &str,
+        image: &MetadataImage,
+    ) -> Result<(Challenge, String), String> {
+        let first = ClientFirst::parse(message).ok_or(MALFORMED)?;
+        let (Credential { salt, iterations, .. }, _) = look_up(mechanism, &first.user, image);
+        let nonce = format!("{}{}", first.nonce, nonce());
+        let answer = format!("r={nonce},s={},i={iterations}", BASE64_STANDARD.encode(salt));
+        let challenge = Challenge {
+            mechanism,
+            user: first.user,
+            header: BASE64_STANDARD.encode(first.header),
+            client_nonce: first.nonce.to_owned(),
+            nonce,
+            transcript: format!("{},{answer}", first.bare),
+        };
+        Ok((challenge, answer))
+    }
+
+    /// Answers the second one. The user is looked up again, so that a client cannot keep an old password by waiting.
+    pub fn verify(&self, message: &str, image: &MetadataImage) -> Result<String, String> {
+        let last = ClientFinal::parse(message).filter(|last| last.header == self.header).ok_or(MALFORMED)?;
+        // Older versions of librdkafka repeat their own nonce in front.
+        if !last
+            .nonce
+            .strip_suffix(&self.nonce)
+            .is_some_and(|front| ["", &self.client_nonce].contains(&front))
+        {
+            return Err("the nonce is that of another exchange".to_owned());
+        }
+        let (credential, exists) = look_up(self.mechanism, &self.user, image);
+        let transcript = format!("{},{}", self.transcript, last.without_proof);
+        let signature = sign(self.mechanism, &credential.stored_key, &transcript);
+        let proof = BASE64_STANDARD.decode(last.proof).ok().filter(|proof| proof.len() == signature.len());
+        let client_key = xor(&proof.ok_or(MALFORMED)?, &signature);
+        verdict(&self.user, exists, is_equal(&hash(self.mechanism, &client_key), &credential.stored_key))?;
+        Ok(server_final(self.mechanism, &credential, &transcript))
+    }
+}
