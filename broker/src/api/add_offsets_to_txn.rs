@@ -6,6 +6,7 @@ use chronik_core::txn::{Producer, TransactionVersion};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, TopicName};
 
+use super::access::{Access, Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, fenced_before, text};
 
 pub const API: Api = Api { key: ApiKey::AddOffsetsToTxn, min: 0, max: 4, serve: super::Serve::Call(serve) };
@@ -14,18 +15,20 @@ pub const API: Api = Api { key: ApiKey::AddOffsetsToTxn, min: 0, max: 4, serve: 
 const FENCED_FROM: i16 = 2;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: AddOffsetsToTxnRequest = request.decode()?;
+    let (body, access) = request.open::<AddOffsetsToTxnRequest>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
     request.later(async move {
-        let added = add(&broker, &body).await;
+        let added = add(&broker, &access, &body).await;
         let code = added.err().map_or(0, |error| fenced_before(FENCED_FROM, version, error).code());
         broker.metrics.error(API.key as i16, code);
         AddOffsetsToTxnResponse::default().with_error_code(code)
     })
 }
 
-async fn add(broker: &Broker, body: &AddOffsetsToTxnRequest) -> Result<(), ResponseError> {
+async fn add(broker: &Broker, access: &Access, body: &AddOffsetsToTxnRequest) -> Result<(), ResponseError> {
+    access.check(Operation::Write, Resource::TransactionalId(&body.transactional_id))?;
+    access.check(Operation::Read, Resource::Group(&body.group_id))?;
     // The partition of a group depends on the number of partitions of the offsets topic.
     let topic = broker.groups.ensure_topic().await?;
     let index = partition_of_id(&topic, &body.group_id).ok_or(ResponseError::CoordinatorNotAvailable)?;

@@ -14,6 +14,7 @@ use kafka_protocol::messages::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, ApiKey, TopicName, TransactionalId,
 };
 
+use super::access::{Access, Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, fenced_before};
 
 pub const API: Api =
@@ -33,7 +34,7 @@ struct Transaction {
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: AddPartitionsToTxnRequest = request.decode()?;
+    let (body, access) = request.open::<AddPartitionsToTxnRequest>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
     request.later(async move {
@@ -44,8 +45,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 verify_only: false,
                 topics: body.v3_and_below_topics,
             };
-            let results = add(&broker, transaction, version).await;
+            let results = add(&broker, &access, transaction, version).await;
             return AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results);
+        }
+        if let Err(e) = access.check(Operation::ClusterAction, Resource::Cluster) {
+            broker.metrics.error(API.key as i16, e.code());
+            return AddPartitionsToTxnResponse::default().with_error_code(e.code());
         }
         let mut results = Vec::with_capacity(body.transactions.len());
         for transaction in body.transactions {
@@ -56,7 +61,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 verify_only: transaction.verify_only,
                 topics: transaction.topics,
             };
-            let topics = add(&broker, transaction, version).await;
+            let topics = add(&broker, &access, transaction, version).await;
             let result = AddPartitionsToTxnResult::default().with_transactional_id(id);
             results.push(result.with_topic_results(topics));
         }
@@ -64,17 +69,34 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-async fn add(broker: &Broker, transaction: Transaction, version: i16) -> Vec<AddPartitionsToTxnTopicResult> {
+async fn add(
+    broker: &Broker,
+    access: &Access,
+    transaction: Transaction,
+    version: i16,
+) -> Vec<AddPartitionsToTxnTopicResult> {
     let Transaction { id, producer, verify_only, topics } = transaction;
     let image = broker.metadata.image();
-    let rejected = partitions_of(&topics).any(|at| check(&image, &at, version).is_err());
+    // A broker has judged the producers that it asks for.
+    let ask =
+        |resource| if version < BROKERS_FROM { access.check(Operation::Write, resource) } else { Ok(()) };
+    let admitted = ask(Resource::TransactionalId(&id));
+    let denied: BTreeMap<TopicName, ResponseError> = topics
+        .iter()
+        .filter_map(|topic| {
+            Some((topic.name.clone(), admitted.and_then(|()| ask(Resource::Topic(&topic.name))).err()?))
+        })
+        .collect();
+    let refusal =
+        |at: &(TopicName, i32)| denied.get(&at.0).copied().or_else(|| check(&image, at, version).err());
+    let rejected = admitted.is_err() || partitions_of(&topics).any(|at| refusal(&at).is_some());
     // As in Kafka, the response to a successful addition contains duplicates of the request.
     let topics = if rejected || verify_only { deduplicate(&topics) } else { topics };
     let partitions: Vec<(TopicName, i32)> = partitions_of(&topics).collect();
     let count = partitions.len();
     let errors: Vec<Option<ResponseError>> = if rejected {
         // Either all partitions are added or none.
-        let error = |at| check(&image, at, version).err().unwrap_or(ResponseError::OperationNotAttempted);
+        let error = |at| refusal(at).unwrap_or(ResponseError::OperationNotAttempted);
         partitions.iter().map(|at| Some(error(at))).collect()
     } else if verify_only {
         let missing = |included: bool| (!included).then_some(ResponseError::TransactionAbortable);

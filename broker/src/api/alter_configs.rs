@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core::controller::resource_type::{GROUP, TOPIC};
 use chronik_core::controller::{ControllerError, alter_configs, check_topic_name, config_resource};
 use chronik_core::ids::BrokerId;
 use chronik_core::metadata::ConfigResource;
@@ -12,6 +13,7 @@ use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceRespon
 use kafka_protocol::messages::{AlterConfigsRequest, AlterConfigsResponse, ApiKey};
 use kafka_protocol::protocol::StrBytes;
 
+use super::access::{Access, Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, text};
 
 pub const API: Api =
@@ -42,6 +44,7 @@ impl<'a> Names<'a> {
     /// The checks that are made before the controller's.
     pub fn check(
         &self,
+        access: &Access,
         resource_type: i8,
         name: &str,
         this_broker: BrokerId,
@@ -49,6 +52,7 @@ impl<'a> Names<'a> {
         let invalid_request = |why: String| Err(ControllerError::new(ResponseError::InvalidRequest, why));
         self.check_unique(resource_type, name)?;
         let resource = config_resource(resource_type, name)?;
+        access.require(Operation::AlterConfigs, protected_as(resource_type, name))?;
         match &resource {
             ConfigResource::Topic(name) if name.is_empty() => {
                 return invalid_request("Default topic resources are not allowed.".to_string());
@@ -62,6 +66,15 @@ impl<'a> Names<'a> {
             _ => {}
         }
         Ok(resource)
+    }
+}
+
+/// The resource whose ACLs apply to these settings.
+pub(super) fn protected_as(resource_type: i8, name: &str) -> Resource<'_> {
+    match resource_type {
+        TOPIC => Resource::Topic(name),
+        GROUP => Resource::Group(name),
+        _ => Resource::Cluster,
     }
 }
 
@@ -103,12 +116,12 @@ pub(super) fn outcome(broker: &Broker, api: ApiKey, result: Result<(), Controlle
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: AlterConfigsRequest = request.decode()?;
+    let (body, access) = request.open::<AlterConfigsRequest>()?;
     let broker = request.broker.clone();
     let this_broker = request.addressee();
     request.later(async move {
         let names = Names::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)));
-        let parsed: Vec<_> = body.resources.iter().map(|r| parse(r, &names, this_broker)).collect();
+        let parsed: Vec<_> = body.resources.iter().map(|r| parse(&access, r, &names, this_broker)).collect();
         let changes: Vec<NewSettings> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;
         let decided =
@@ -129,11 +142,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 type NewSettings = (ConfigResource, Vec<(String, Option<String>)>);
 
 fn parse(
+    access: &Access,
     resource: &AlterConfigsResource,
     names: &Names<'_>,
     this_broker: BrokerId,
 ) -> Result<NewSettings, ControllerError> {
-    let known = names.check(resource.resource_type, &resource.resource_name, this_broker)?;
+    let known = names.check(access, resource.resource_type, &resource.resource_name, this_broker)?;
     let settings =
         resource.configs.iter().map(|c| (c.name.to_string(), c.value.as_ref().map(|v| v.to_string())));
     Ok((known, settings.collect()))

@@ -8,7 +8,9 @@ use kafka_protocol::messages::alter_partition_reassignments_response::{
 use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ApiKey,
 };
+use kafka_protocol::protocol::StrBytes;
 
+use super::access::{Operation, Resource};
 use super::alter_configs::CHANGE_MS;
 use super::{Api, Close, Reply, Request, text};
 
@@ -16,7 +18,13 @@ pub const API: Api =
     Api { key: ApiKey::AlterPartitionReassignments, min: 0, max: 1, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: AlterPartitionReassignmentsRequest = request.decode()?;
+    let (body, access) = request.open::<AlterPartitionReassignmentsRequest>()?;
+    if let Err(e) = access.require(Operation::Alter, Resource::Cluster) {
+        let (code, message) = request.broker.error_fields(API.key, Err(e));
+        let topics = topics(body, std::iter::repeat((code, message.clone())));
+        let response = AlterPartitionReassignmentsResponse::default().with_responses(topics);
+        return request.reply(&response.with_error_code(code).with_error_message(message));
+    }
     if body.topics.is_empty() {
         // Kafka's response to an empty request has an empty message instead of null.
         let nothing = AlterPartitionReassignmentsResponse::default();
@@ -38,24 +46,32 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             .with_allow_replication_factor_change(factor_may_change);
         let outcome = |result: Result<(), ControllerError>| broker.error_fields(API.key, result);
         let decided = broker.change(CHANGE_MS, move |image| reassign(image, &requested, factor_may_change));
-        let mut results = match decided.await {
+        let results = match decided.await {
             Ok(results) => results.into_iter().map(outcome),
             Err(e) => {
                 let (code, message) = outcome(Err(e));
                 return response.with_error_code(code).with_error_message(message);
             }
         };
-        let topics = body.topics.into_iter().map(|topic| {
-            let partitions = topic.partitions.iter().zip(&mut results).map(|(partition, (code, message))| {
-                ReassignablePartitionResponse::default()
-                    .with_partition_index(partition.partition_index)
-                    .with_error_code(code)
-                    .with_error_message(message)
-            });
-            ReassignableTopicResponse::default().with_partitions(partitions.collect()).with_name(topic.name)
-        });
-        response.with_error_message(None).with_responses(topics.collect())
+        response.with_error_message(None).with_responses(topics(body, results))
     })
+}
+
+/// `results` has an error code and a message for each partition of the request.
+fn topics(
+    body: AlterPartitionReassignmentsRequest,
+    mut results: impl Iterator<Item = (i16, Option<StrBytes>)>,
+) -> Vec<ReassignableTopicResponse> {
+    let topics = body.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().zip(&mut results).map(|(partition, (code, message))| {
+            ReassignablePartitionResponse::default()
+                .with_partition_index(partition.partition_index)
+                .with_error_code(code)
+                .with_error_message(message)
+        });
+        ReassignableTopicResponse::default().with_partitions(partitions.collect()).with_name(topic.name)
+    });
+    topics.collect()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use kafka_protocol::messages::alter_replica_log_dirs_response::{
 };
 use kafka_protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, ApiKey, TopicName};
 
+use super::access::{Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request};
 
 pub const API: Api =
@@ -22,7 +23,7 @@ const FUTURE_SUFFIX: usize = ".-future".len() + 32;
 const NAME_MAX: usize = 255;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: AlterReplicaLogDirsRequest = request.decode()?;
+    let (body, access) = request.open::<AlterReplicaLogDirsRequest>()?;
     let image = request.broker.metadata.image();
     // If a replica is listed twice, the last directory counts.
     let mut wanted: BTreeMap<(TopicName, i32), String> = BTreeMap::new();
@@ -33,9 +34,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
         }
     }
+    let admitted = access.check(Operation::Alter, Resource::Cluster);
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
     for ((topic, partition), dir) in wanted {
-        let code = match check(&request.broker, &image, &topic, partition, &dir) {
+        let code = match admitted.and_then(|()| check(&request.broker, &image, &topic, partition, &dir)) {
             Ok(()) => 0,
             Err(e) => e.code(),
         };

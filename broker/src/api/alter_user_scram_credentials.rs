@@ -4,6 +4,7 @@ use chronik_core::security::users::{Change, ScramMechanism, alter};
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka_protocol::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ApiKey};
 
+use super::access::{Operation, Resource};
 use super::alter_configs::CHANGE_MS;
 use super::{Api, Close, Reply, Request, text};
 use crate::sasl::scram;
@@ -12,12 +13,15 @@ pub const API: Api =
     Api { key: ApiKey::AlterUserScramCredentials, min: 0, max: 0, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: AlterUserScramCredentialsRequest = request.decode()?;
+    let (body, access) = request.open::<AlterUserScramCredentialsRequest>()?;
     let broker = request.broker.clone();
     request.later(async move {
         let changes = changes(&body);
         let users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
-        let decided = broker.change(CHANGE_MS, move |image| alter(image, &changes)).await;
+        let decided = match access.require(Operation::Alter, Resource::Cluster) {
+            Ok(()) => broker.change(CHANGE_MS, move |image| alter(image, &changes)).await,
+            Err(e) => Err(e),
+        };
         let results =
             decided.unwrap_or_else(|e| users.into_iter().map(|user| (user, Err(e.clone()))).collect());
         let results = results.into_iter().map(|(user, result)| {

@@ -9,14 +9,15 @@ use kafka_protocol::messages::{
     ApiKey, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId,
 };
 
-use super::{Api, Close, GROUP_OPERATIONS, NOT_REQUESTED, Reply, Request, text};
+use super::access::{Operation, Resource};
+use super::{Api, Close, NOT_REQUESTED, Reply, Request, text};
 use crate::coordinator;
 
 pub const API: Api =
     Api { key: ApiKey::ConsumerGroupDescribe, min: 0, max: 1, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: ConsumerGroupDescribeRequest = request.decode()?;
+    let (body, access) = request.open::<ConsumerGroupDescribeRequest>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
     let response = ConsumerGroupDescribeResponse::default();
@@ -29,7 +30,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         return request.reply(&response.with_groups(body.group_ids.into_iter().map(reject).collect()));
     }
     let call = |id: GroupId| {
-        let pending = broker.groups.call(&id, Call::ConsumerGroupDescribe(id.clone(), version));
+        let pending =
+            access.check(Operation::Describe, Resource::Group(&id)).map_or_else(coordinator::refused, |()| {
+                broker.groups.call(&id, Call::ConsumerGroupDescribe(id.clone(), version))
+            });
         (id, pending)
     };
     let pending: Vec<_> = body.group_ids.into_iter().map(call).collect();
@@ -44,9 +48,19 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let mut group = answered
                 .await
                 .unwrap_or_else(|e| rejected(id, e).with_error_message(Some(text(e.to_string()))));
+            let assignments =
+                group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+            let visible =
+                assignments.flat_map(|assignment| &assignment.topic_partitions).try_for_each(|topic| {
+                    access.require(Operation::Describe, Resource::Topic(&topic.topic_name))
+                });
+            if let Err(e) = visible {
+                group = rejected(group.group_id, e.code).with_error_message(Some(text(e.message)));
+            }
             broker.metrics.error(API.key as i16, group.error_code);
             let include = with_operations && group.error_code == 0;
-            group.authorized_operations = if include { GROUP_OPERATIONS } else { NOT_REQUESTED };
+            group.authorized_operations =
+                if include { access.operations(Resource::Group(&group.group_id)) } else { NOT_REQUESTED };
             groups.push(group);
         }
         response.with_groups(groups)

@@ -8,6 +8,7 @@ use chronik_core::metadata::config::groups::consumer_protocol;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request, text};
 use crate::{coordinator, group};
 
@@ -15,7 +16,7 @@ pub const API: Api =
     Api { key: ApiKey::ConsumerGroupHeartbeat, min: 0, max: 1, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: ConsumerGroupHeartbeatRequest = request.decode()?;
+    let (body, access) = request.open::<ConsumerGroupHeartbeatRequest>()?;
     let version = request.head.version;
     let rejected = |e: ResponseError| ConsumerGroupHeartbeatResponse::default().with_error_code(e.code());
     if !consumer_protocol(&request.broker.metadata.image()) {
@@ -23,9 +24,17 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         request.broker.metrics.error(API.key as i16, e.code());
         return request.reply(&rejected(e));
     }
-    let caller = group::caller_of(&request);
+    let admitted = access.check(Operation::Read, Resource::Group(&body.group_id)).and_then(|()| {
+        body.subscribed_topic_names
+            .iter()
+            .flatten()
+            .try_for_each(|topic| access.check(Operation::Describe, Resource::Topic(topic)))
+    });
+    let caller = group::caller_of(&request, &access);
     let group_id = body.group_id.clone();
-    let pending = request.broker.groups.call(&group_id, Call::ConsumerGroupHeartbeat(body, version, caller));
+    let pending = admitted.map_or_else(coordinator::refused, |()| {
+        request.broker.groups.call(&group_id, Call::ConsumerGroupHeartbeat(body, version, caller))
+    });
     let broker = request.broker.clone();
     request.later(async move {
         let answered = coordinator::answer(pending, |answer| match answer {

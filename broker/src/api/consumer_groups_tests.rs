@@ -11,7 +11,8 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
 use super::testing::Fixture;
-use super::{GROUP_OPERATIONS, NOT_REQUESTED, text};
+use super::testing::GROUP_OPERATIONS;
+use super::{NOT_REQUESTED, text};
 
 const GROUP_RESOURCE: i8 = 32;
 

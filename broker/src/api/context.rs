@@ -11,6 +11,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
 
+use super::access::Denials;
 use super::fetch::FetchSessions;
 use crate::config::Config;
 use crate::group;
@@ -43,6 +44,7 @@ pub struct Broker {
     pub logs: Arc<dyn Logs>,
     pub metrics: Arc<Metrics>,
     pub fetch_sessions: FetchSessions,
+    pub denials: Denials,
     pub groups: Arc<group::Coordinator>,
     pub txn: Arc<Transactions>,
     /// The same as `txn`, except in tests.
@@ -71,7 +73,8 @@ impl Broker {
             txn.connect(Arc::new(peers.clone()));
         }
         let verifier = txn.clone();
-        Broker { config, identity, metadata, logs, metrics, fetch_sessions, groups, txn, verifier }
+        let denials = Denials::default();
+        Broker { config, identity, metadata, logs, metrics, fetch_sessions, denials, groups, txn, verifier }
     }
 
     /// A partition that this broker leads, for the handler of a client's request.

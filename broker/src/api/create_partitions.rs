@@ -6,23 +6,30 @@ use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::{ApiKey, CreatePartitionsRequest, CreatePartitionsResponse, TopicName};
 
-use super::create_topics::deduplicate;
+use super::access::{Operation, Resource};
+use super::create_topics::{deduplicate, take_denied};
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::CreatePartitions, min: 0, max: 3, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: CreatePartitionsRequest = request.decode()?;
+    let (body, access) = request.open::<CreatePartitionsRequest>()?;
     let broker = request.broker.clone();
     request.later(async move {
-        let topics: Vec<NewPartitions> = body.topics.iter().map(new_partitions).collect();
+        let mut topics: Vec<NewPartitions> = body.topics.iter().map(new_partitions).collect();
+        let denied = take_denied(
+            &mut topics,
+            |topic| &topic.name,
+            |name| access.require(Operation::Alter, Resource::Topic(name)),
+        );
         let names: Vec<String> = topics.iter().map(|t| t.name.clone()).collect();
         let validate_only = body.validate_only;
         let decided = broker
             .change(body.timeout_ms, move |image| create_partitions(image, &topics, validate_only))
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());
+        let outcomes = outcomes.into_iter().chain(denied).collect();
         let results = deduplicate(outcomes).map(|(name, outcome)| {
             let result = CreatePartitionsTopicResult::default()
                 .with_name(TopicName(text(name)))

@@ -4,21 +4,24 @@ use std::collections::BTreeSet;
 
 use chronik_core::controller::{ControllerError, CreatedTopic, NewTopic, create_topics};
 use chronik_core::ids::{BrokerId, TopicId, Uuid};
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse, TopicName};
 
+use super::access::{Access, Operation, Resource};
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::CreateTopics, min: 2, max: 7, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: CreateTopicsRequest = request.decode()?;
+    let (body, access) = request.open::<CreateTopicsRequest>()?;
     let broker = request.broker.clone();
     let version = request.head.version;
     request.later(async move {
-        let topics: Vec<NewTopic> = body.topics.iter().map(new_topic).collect();
+        let mut topics: Vec<NewTopic> = body.topics.iter().map(new_topic).collect();
+        let denied = take_denied(&mut topics, |topic| &topic.name, |name| access.require_creation(name));
         let names: Vec<String> = topics.iter().map(|t| t.name.clone()).collect();
         let validate_only = body.validate_only;
         let mut fresh = || TopicId(Uuid::new_v4());
@@ -26,14 +29,30 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             .change(body.timeout_ms, move |image| create_topics(image, &topics, validate_only, &mut fresh))
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());
+        let outcomes = outcomes.into_iter().chain(denied).collect();
         let results = deduplicate(outcomes).map(|(name, outcome)| {
             if let Err(e) = &outcome {
                 broker.metrics.error(API.key as i16, e.code.code());
             }
-            result(name, outcome, version)
+            result(&access, name, outcome, version)
         });
         CreateTopicsResponse::default().with_topics(results.collect())
     })
+}
+
+/// Removes the topics for which `ask` fails, and returns their results.
+pub(super) fn take_denied<T, R>(
+    topics: &mut Vec<T>,
+    name_of: fn(&T) -> &String,
+    ask: impl Fn(&str) -> Result<(), ControllerError>,
+) -> Vec<(String, Result<R, ControllerError>)> {
+    let mut denied = Vec::new();
+    topics.retain(|topic| {
+        let Err(e) = ask(name_of(topic)) else { return true };
+        denied.push((name_of(topic).clone(), Err(e)));
+        false
+    });
+    denied
 }
 
 /// Removes the results of duplicate names.
@@ -58,6 +77,7 @@ fn new_topic(topic: &CreatableTopic) -> NewTopic {
 }
 
 fn result(
+    access: &Access,
     name: String,
     outcome: Result<CreatedTopic, ControllerError>,
     version: i16,
@@ -66,6 +86,9 @@ fn result(
     match outcome {
         Err(e) => result.with_error_code(e.code.code()).with_error_message(Some(text(e.message))),
         Ok(_) if version < 5 => result,
+        Ok(created) if !access.allows(Operation::DescribeConfigs, Resource::Topic(&result.name)) => result
+            .with_topic_id(if version >= 7 { created.topic_id.0 } else { Uuid::nil() })
+            .with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code()),
         Ok(created) => {
             let configs = created.configs.into_iter().map(|entry| {
                 CreatableTopicConfigs::default()

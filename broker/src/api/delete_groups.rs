@@ -6,20 +6,30 @@ use chronik_core::group::{Answer, Call};
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{ApiKey, DeleteGroupsRequest, DeleteGroupsResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 2, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DeleteGroupsRequest = request.decode()?;
+    let (body, access) = request.open::<DeleteGroupsRequest>()?;
     let coordinator = &request.broker.groups;
     let mut seen = BTreeSet::new();
     let pending: Vec<_> = body
         .groups_names
         .into_iter()
         .filter(|id| seen.insert(id.clone()))
-        .map(|id| (id.clone(), coordinator.call(&id.clone(), Call::DeleteGroup(id))))
+        .map(|id| {
+            (
+                id.clone(),
+                access
+                    .check(Operation::Delete, Resource::Group(&id))
+                    .map_or_else(coordinator::refused, |()| {
+                        coordinator.call(&id.clone(), Call::DeleteGroup(id))
+                    }),
+            )
+        })
         .collect();
     let broker = request.broker.clone();
     request.later(async move {

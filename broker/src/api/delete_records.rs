@@ -12,6 +12,7 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{ApiKey, DeleteRecordsRequest, DeleteRecordsResponse};
 use tokio::time::Instant;
 
+use super::access::{Operation, Resource};
 use super::by_topic::group_by_topic;
 use super::{Api, Broker, Close, Reply, Request};
 use crate::storage::partition::{DeleteRefused, Partition};
@@ -25,7 +26,7 @@ const FLUSH_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const HIGH_WATERMARK: Offset = -1;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DeleteRecordsRequest = request.decode()?;
+    let (body, access) = request.open::<DeleteRecordsRequest>()?;
     let broker = request.broker.clone();
     request.later(async move {
         let image = broker.metadata.image();
@@ -39,7 +40,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             topic.partitions.iter().map(|p| (topic.name.clone(), p.partition_index, p.offset))
         });
         let deletions = group_by_topic(entries).into_iter().map(|(topic, partitions)| {
-            let start = |(index, offset)| (index, start(&broker, &image, &topic, index, offset));
+            let admitted = access.check(Operation::Delete, Resource::Topic(&topic));
+            let start = |(index, offset)| {
+                (index, admitted.and_then(|()| start(&broker, &image, &topic, index, offset)))
+            };
             let started: Vec<_> = partitions.into_iter().map(start).collect();
             (topic, started)
         });

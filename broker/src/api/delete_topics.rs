@@ -1,18 +1,22 @@
 //! DeleteTopics (20): deletes topics by name or id (KIP-516).
 
-use chronik_core::controller::{DeletedTopic, TopicRef, delete_topics};
+use std::collections::BTreeSet;
+
+use chronik_core::controller::{ControllerError, DeletedTopic, TopicRef, delete_topics};
 use chronik_core::ids::{TopicId, Uuid};
+use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{ApiKey, DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 
+use super::access::{Access, Operation, Resource};
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::DeleteTopics, min: 1, max: 6, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DeleteTopicsRequest = request.decode()?;
+    let (body, access) = request.open::<DeleteTopicsRequest>()?;
     let broker = request.broker.clone();
     let version = request.head.version;
     request.later(async move {
@@ -35,6 +39,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         } else {
             wanted.extend(body.topic_names.iter().map(|name| TopicRef::Name(name.to_string())));
         }
+        if !access.allows(Operation::Delete, Resource::Cluster) {
+            let image = broker.metadata.image();
+            let mut answered = BTreeSet::new();
+            wanted.retain(|topic| {
+                let Some(refused) = refusal(&access, &image, topic) else { return true };
+                results.extend(answered.insert(topic.clone()).then(|| result(refused, version)));
+                false
+            });
+        }
         let topics = wanted.clone();
         match broker.change(body.timeout_ms, move |image| delete_topics(image, &topics)).await {
             Ok(deleted) => results.extend(deleted.into_iter().map(|d| result(d, version))),
@@ -54,6 +67,35 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         }
         DeleteTopicsResponse::default().with_responses(results)
     })
+}
+
+/// The result for a topic that the client may not delete. Only who may describe it learns its name, or that it is missing.
+fn refusal(access: &Access, image: &MetadataImage, topic: &TopicRef) -> Option<DeletedTopic> {
+    let unknown = |code| Err(ControllerError::new(code, "The topic does not exist."));
+    let (name, id, result) = match topic {
+        TopicRef::Name(name) => {
+            let result =
+                access.require(Operation::Describe, Resource::Topic(name)).and_then(|()| {
+                    match image.topic(name) {
+                        None if !access.allows(Operation::Delete, Resource::Topic(name)) => {
+                            unknown(ResponseError::UnknownTopicOrPartition)
+                        }
+                        _ => access.require(Operation::Delete, Resource::Topic(name)),
+                    }
+                });
+            (Some(name.clone()), None, result)
+        }
+        TopicRef::Id(id) => match image.topic_by_id(*id) {
+            // Not left to the controller, whose metadata may be newer and have the topic.
+            None => (None, Some(*id), unknown(ResponseError::UnknownTopicId)),
+            Some(found) => {
+                let topic = Resource::Topic(&found.name);
+                let name = access.allows(Operation::Describe, topic).then(|| found.name.to_string());
+                (name, Some(*id), access.require(Operation::Delete, topic))
+            }
+        },
+    };
+    result.is_err().then_some(DeletedTopic { name, id, result })
 }
 
 fn rejected(name: Option<TopicName>, id: Uuid, code: i16, why: &str) -> DeletableTopicResult {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use chronik_core::controller::ControllerError;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::{ApiKey, DescribeClientQuotasRequest, DescribeClientQuotasResponse};
 
-use super::{Api, Close, Reply, Request, text};
+use super::access::{Operation, Resource};
+use super::{Api, Close, Reply, Request};
 
 pub const API: Api =
     Api { key: ApiKey::DescribeClientQuotas, min: 0, max: 1, serve: super::Serve::Call(serve) };
@@ -19,15 +21,17 @@ const DEFAULT: i8 = 1;
 const SPECIFIED: i8 = 2;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeClientQuotasRequest = request.decode()?;
-    let response = match check(&body.components) {
+    let (body, access) = request.open::<DescribeClientQuotasRequest>()?;
+    let checked = access.require(Operation::DescribeConfigs, Resource::Cluster).and_then(|()| {
+        check(&body.components).map_err(|why| ControllerError::new(ResponseError::InvalidRequest, why))
+    });
+    let response = match checked {
         Ok(()) => DescribeClientQuotasResponse::default(),
-        Err(why) => {
-            let code = ResponseError::InvalidRequest.code();
-            request.broker.metrics.error(API.key as i16, code);
+        Err(e) => {
+            let (code, why) = request.broker.error_fields(API.key, Err(e));
             DescribeClientQuotasResponse::default()
                 .with_error_code(code)
-                .with_error_message(Some(text(why)))
+                .with_error_message(why)
                 .with_entries(None)
         }
     };
@@ -66,6 +70,7 @@ fn check(components: &[ComponentData]) -> Result<(), String> {
 mod tests {
     use super::*;
     use crate::api::testing::Fixture;
+    use crate::api::text;
 
     #[tokio::test]
     async fn there_are_no_quotas_in_any_version() {

@@ -4,7 +4,8 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{ApiKey, BrokerId, DescribeClusterRequest, DescribeClusterResponse};
 
-use super::{Api, CLUSTER_OPERATIONS, Close, Reply, Request, text};
+use super::access::Resource;
+use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api = Api { key: ApiKey::DescribeCluster, min: 0, max: 2, serve: super::Serve::Call(serve) };
 
@@ -13,7 +14,7 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeClusterRequest = request.decode()?;
+    let (body, access) = request.open::<DescribeClusterRequest>()?;
     let version = request.head.version;
     let image = request.broker.metadata.image();
     let mut response = DescribeClusterResponse::default().with_error_message(None);
@@ -49,7 +50,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     response.controller_id = BrokerId(if known { controller } else { -1 });
     response.cluster_id = text(image.cluster_id());
     if body.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = CLUSTER_OPERATIONS;
+        response.cluster_authorized_operations = access.operations(Resource::Cluster);
     }
     request.reply(&response)
 }
@@ -57,7 +58,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::testing::Fixture;
+    use crate::api::testing::{CLUSTER_OPERATIONS, Fixture};
 
     #[tokio::test]
     async fn the_cluster_in_every_version() {

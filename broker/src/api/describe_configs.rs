@@ -15,12 +15,14 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::messages::{ApiKey, DescribeConfigsRequest, DescribeConfigsResponse};
 
+use super::access::Operation;
+use super::alter_configs::protected_as;
 use super::{Api, Close, Reply, Request, broker_logger, text};
 
 pub const API: Api = Api { key: ApiKey::DescribeConfigs, min: 1, max: 4, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeConfigsRequest = request.decode()?;
+    let (body, access) = request.open::<DescribeConfigsRequest>()?;
     let image = request.broker.metadata.image();
     let this_broker = request.broker.config.broker_id;
     let version = request.head.version;
@@ -29,10 +31,14 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
         let show = |e| setting(e, body.include_synonyms, body.include_documentation, version);
-        let described = match resource.resource_type {
-            BROKER_LOGGER => broker_logger::describe(&resource.resource_name, this_broker)
-                .map_err(|e| (ResponseError::InvalidRequest, e.message)),
-            _ => describe(&image, this_broker, resource)
+        let protected = protected_as(resource.resource_type, &resource.resource_name);
+        let described = match access.require(Operation::DescribeConfigs, protected) {
+            Err(e) => Err((e.code, e.message)),
+            Ok(()) if resource.resource_type == BROKER_LOGGER => {
+                broker_logger::describe(&resource.resource_name, this_broker)
+                    .map_err(|e| (ResponseError::InvalidRequest, e.message))
+            }
+            Ok(()) => describe(&image, this_broker, resource)
                 .map(|entries| entries.into_iter().map(show).collect::<Vec<_>>()),
         };
         match described {

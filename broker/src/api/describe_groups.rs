@@ -4,19 +4,29 @@ use chronik_core::group::{Answer, Call};
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{ApiKey, DescribeGroupsRequest, DescribeGroupsResponse};
 
-use super::{Api, Close, GROUP_OPERATIONS, NOT_REQUESTED, Reply, Request};
+use super::access::{Operation, Resource};
+use super::{Api, Close, NOT_REQUESTED, Reply, Request};
 use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::DescribeGroups, min: 0, max: 6, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeGroupsRequest = request.decode()?;
+    let (body, access) = request.open::<DescribeGroupsRequest>()?;
     let version = request.head.version;
     let coordinator = &request.broker.groups;
     let pending: Vec<_> = body
         .groups
         .into_iter()
-        .map(|id| (id.clone(), coordinator.call(&id.clone(), Call::DescribeGroup(id, version))))
+        .map(|id| {
+            (
+                id.clone(),
+                access
+                    .check(Operation::Describe, Resource::Group(&id))
+                    .map_or_else(coordinator::refused, |()| {
+                        coordinator.call(&id.clone(), Call::DescribeGroup(id, version))
+                    }),
+            )
+        })
         .collect();
     let broker = request.broker.clone();
     let with_operations = body.include_authorized_operations;
@@ -32,7 +42,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             });
             broker.metrics.error(API.key as i16, group.error_code);
             let include = with_operations && group.error_code == 0;
-            group.authorized_operations = if include { GROUP_OPERATIONS } else { NOT_REQUESTED };
+            group.authorized_operations =
+                if include { access.operations(Resource::Group(&group.group_id)) } else { NOT_REQUESTED };
             groups.push(group);
         }
         DescribeGroupsResponse::default().with_groups(groups)

@@ -7,6 +7,7 @@ use kafka_protocol::messages::describe_log_dirs_response::{
 };
 use kafka_protocol::messages::{ApiKey, DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName};
 
+use super::access::{Operation, Resource};
 use super::by_topic::group_by_topic;
 use super::newest::{LogDir, Unchanged};
 use super::{Api, Broker, Close, Reply, Request, text};
@@ -14,7 +15,11 @@ use super::{Api, Broker, Close, Reply, Request, text};
 pub const API: Api = Api { key: ApiKey::DescribeLogDirs, min: 1, max: 5, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let Unchanged::<DescribeLogDirsRequest>(body) = request.decode()?;
+    let (Unchanged(body), access) = request.open::<Unchanged<DescribeLogDirsRequest>>()?;
+    if let Err(e) = access.check(Operation::Describe, Resource::Cluster) {
+        request.broker.metrics.error(API.key as i16, e.code());
+        return request.reply(&Unchanged(DescribeLogDirsResponse::default().with_error_code(e.code())));
+    }
     let broker = request.broker.clone();
     request.later(async move {
         let dir = broker.config.data_dir.clone();

@@ -10,18 +10,19 @@ use kafka_protocol::messages::describe_producers_response::{
 };
 use kafka_protocol::messages::{ApiKey, DescribeProducersRequest, DescribeProducersResponse};
 
+use super::access::{Access, Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, text};
 
 pub const API: Api = Api { key: ApiKey::DescribeProducers, min: 0, max: 0, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeProducersRequest = request.decode()?;
+    let (body, access) = request.open::<DescribeProducersRequest>()?;
     let broker = &request.broker;
     let image = broker.metadata.image();
     let topics = body.topics.into_iter().map(|topic| {
         let partitions = topic.partition_indexes.iter().map(|partition| {
             let answer = PartitionResponse::default().with_partition_index(*partition);
-            match producers(broker, &image, &topic.name, *partition) {
+            match producers(broker, &access, &image, &topic.name, *partition) {
                 Ok(known) => answer.with_active_producers(known.iter().map(state).collect()),
                 Err((error, why)) => {
                     broker.metrics.error(API.key as i16, error.code());
@@ -38,11 +39,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 
 fn producers(
     broker: &Broker,
+    access: &Access,
     image: &MetadataImage,
     topic: &str,
     partition: i32,
 ) -> Result<Vec<ActiveProducer>, (ResponseError, Option<String>)> {
     check_topic_name(topic).map_err(|e| (ResponseError::InvalidTopicException, Some(e.message)))?;
+    access.require(Operation::Read, Resource::Topic(topic)).map_err(|e| (e.code, Some(e.message)))?;
     let topic = image.topic(topic).ok_or_else(|| {
         let why = "This server does not host this topic-partition.".to_string();
         (ResponseError::UnknownTopicOrPartition, Some(why))

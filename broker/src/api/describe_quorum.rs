@@ -8,6 +8,7 @@ use kafka_protocol::messages::describe_quorum_response::{
 };
 use kafka_protocol::messages::{ApiKey, BrokerId, DescribeQuorumRequest, DescribeQuorumResponse, TopicName};
 
+use super::access::{Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, text};
 use crate::peer::PEER_LISTENER;
 use crate::quorum::{QuorumState, ReplicaLog};
@@ -22,7 +23,12 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 const IDENTITIES_FROM: i16 = 2;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeQuorumRequest = request.decode()?;
+    let (body, access) = request.open::<DescribeQuorumRequest>()?;
+    if let Err(e) = access.require(Operation::Describe, Resource::Cluster) {
+        let (code, message) = request.broker.error_fields(API.key, Err(e));
+        return request
+            .reply(&DescribeQuorumResponse::default().with_error_code(code).with_error_message(message));
+    }
     let version = request.head.version;
     let broker = &request.broker;
     let topics = if is_metadata_log(&body.topics) {

@@ -15,7 +15,8 @@ use kafka_protocol::messages::{
     ApiKey, BrokerId, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, TopicName,
 };
 
-use super::{Api, Close, Reply, Request, TOPIC_OPERATIONS, text};
+use super::access::{Operation, Resource};
+use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::DescribeTopicPartitions, min: 0, max: 0, serve: super::Serve::Call(serve) };
@@ -24,9 +25,9 @@ pub const API: Api =
 const PARTITIONS_MAX: i32 = 2_000;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeTopicPartitionsRequest = request.decode()?;
+    let (body, access) = request.open::<DescribeTopicPartitionsRequest>()?;
     let image = request.broker.metadata.image();
-    let Some(names) = names(&image, &body) else {
+    let Some(mut names) = names(&image, &body) else {
         let code = ResponseError::InvalidRequest.code();
         request.broker.metrics.error(API.key as i16, code);
         let rejected = body.topics.into_iter().map(|topic| {
@@ -35,7 +36,22 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let response = DescribeTopicPartitionsResponse::default().with_topics(rejected.collect());
         return request.reply(&response);
     };
-    let response = page(&image, &request.conn.listener, &body, names);
+    let mut denied = Vec::new();
+    names.retain(|name| {
+        if body.topics.is_empty() {
+            return access.allows(Operation::Describe, Resource::Topic(name));
+        }
+        let Err(e) = access.check(Operation::Describe, Resource::Topic(name)) else { return true };
+        let topic = DescribeTopicPartitionsResponseTopic::default().with_error_code(e.code());
+        denied.push(topic.with_name(Some(TopicName(text(name)))));
+        false
+    });
+    let mut response = page(&image, &request.conn.listener, &body, names);
+    for topic in &mut response.topics {
+        topic.topic_authorized_operations =
+            topic.name.as_ref().map_or(0, |name| access.operations(Resource::Topic(name)));
+    }
+    response.topics.extend(denied);
     for topic in &response.topics {
         request.broker.metrics.error(API.key as i16, topic.error_code);
     }
@@ -107,7 +123,6 @@ fn unknown(name: &str) -> DescribeTopicPartitionsResponseTopic {
         .with_error_code(error.code())
         .with_name(Some(TopicName(text(name))))
         .with_is_internal(INTERNAL_TOPICS.contains(&name))
-        .with_topic_authorized_operations(TOPIC_OPERATIONS)
 }
 
 fn topic(
@@ -119,7 +134,6 @@ fn topic(
         .with_topic_id(topic.id.0)
         .with_is_internal(topic.is_internal)
         .with_partitions(partitions)
-        .with_topic_authorized_operations(TOPIC_OPERATIONS)
 }
 
 fn partition(
@@ -146,7 +160,7 @@ fn partition(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::testing::Fixture;
+    use crate::api::testing::{Fixture, TOPIC_OPERATIONS};
     use kafka_protocol::messages::describe_topic_partitions_request::{self, TopicRequest};
 
     fn ask(topics: &[&str], limit: i32, cursor: Option<(&str, i32)>) -> DescribeTopicPartitionsRequest {

@@ -4,6 +4,7 @@ use chronik_core::txn::{Answer, Call};
 use kafka_protocol::messages::describe_transactions_response::TransactionState;
 use kafka_protocol::messages::{ApiKey, DescribeTransactionsRequest, DescribeTransactionsResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
@@ -11,12 +12,21 @@ pub const API: Api =
     Api { key: ApiKey::DescribeTransactions, min: 0, max: 0, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeTransactionsRequest = request.decode()?;
+    let (body, access) = request.open::<DescribeTransactionsRequest>()?;
     let coordinator = request.broker.txn.coordinator();
     let pending: Vec<_> = body
         .transactional_ids
         .into_iter()
-        .map(|id| (id.clone(), coordinator.call(&id.clone(), Call::Describe(id.0))))
+        .map(|id| {
+            (
+                id.clone(),
+                access
+                    .check(Operation::Describe, Resource::TransactionalId(&id))
+                    .map_or_else(coordinator::refused, |()| {
+                        coordinator.call(&id.clone(), Call::Describe(id.0))
+                    }),
+            )
+        })
         .collect();
     let broker = request.broker.clone();
     request.later(async move {
@@ -26,9 +36,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 Answer::Describe(described) => Some(described),
                 _ => None,
             });
-            let state = described.await.unwrap_or_else(|e| {
+            let mut state = described.await.unwrap_or_else(|e| {
                 TransactionState::default().with_transactional_id(id).with_error_code(e.code())
             });
+            state.topics.retain(|topic| access.allows(Operation::Describe, Resource::Topic(&topic.topic)));
             broker.metrics.error(API.key as i16, state.error_code);
             states.push(state);
         }

@@ -12,13 +12,23 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::DescribeUserScramCredentials, min: 0, max: 0, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: DescribeUserScramCredentialsRequest = request.decode()?;
+    let (body, access) = request.open::<DescribeUserScramCredentialsRequest>()?;
+    if let Err(e) = access.require(Operation::Describe, Resource::Cluster) {
+        let (code, message) = request.broker.error_fields(API.key, Err(e));
+        let result = DescribeUserScramCredentialsResult::default()
+            .with_error_code(code)
+            .with_error_message(message.clone());
+        let results = vec![result; body.users.map_or(0, |users| users.len())];
+        let response = DescribeUserScramCredentialsResponse::default().with_results(results);
+        return request.reply(&response.with_error_code(code).with_error_message(message));
+    }
     let mut times: BTreeMap<StrBytes, usize> = BTreeMap::new();
     body.users.into_iter().flatten().for_each(|user| *times.entry(user.name).or_default() += 1);
     let image = request.broker.metadata.image();

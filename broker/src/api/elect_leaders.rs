@@ -5,27 +5,32 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use kafka_protocol::messages::{ApiKey, ElectLeadersRequest, ElectLeadersResponse, TopicName};
 
+use super::access::{Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::ElectLeaders, min: 0, max: 2, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: ElectLeadersRequest = request.decode()?;
+    let (body, access) = request.open::<ElectLeadersRequest>()?;
     let broker = request.broker.clone();
     let version = request.head.version;
     request.later(async move {
         let requested: Option<Vec<(String, Vec<i32>)>> = body.topic_partitions.map(|topics| {
             topics.into_iter().map(|topic| (topic.topic.to_string(), topic.partitions)).collect()
         });
-        let elected = match ElectionType::from_wire(body.election_type) {
-            Some(election) => {
+        let elected = match access
+            .require(Operation::Alter, Resource::Cluster)
+            .map(|()| ElectionType::from_wire(body.election_type))
+        {
+            Err(e) => Err(e),
+            Ok(Some(election)) => {
                 let requested = requested.clone();
                 broker
                     .change(body.timeout_ms, move |i| elect_leaders(i, election, requested.as_deref()))
                     .await
             }
-            None => {
+            Ok(None) => {
                 let why = format!("Unknown election type {}", body.election_type);
                 Err(ControllerError::new(ResponseError::InvalidRequest, why))
             }

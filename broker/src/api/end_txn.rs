@@ -4,6 +4,7 @@
 use chronik_core::txn::{Producer, TransactionVersion};
 use kafka_protocol::messages::{ApiKey, EndTxnRequest, EndTxnResponse, ProducerId};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request, fenced_before};
 
 pub const API: Api = Api { key: ApiKey::EndTxn, min: 0, max: 5, serve: super::Serve::Call(serve) };
@@ -14,13 +15,16 @@ const FENCED_FROM: i16 = 2;
 const RAISED_FROM: i16 = 5;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: EndTxnRequest = request.decode()?;
+    let (body, access) = request.open::<EndTxnRequest>()?;
     let version = request.head.version;
     let client = if version < RAISED_FROM { TransactionVersion::V0 } else { TransactionVersion::V2 };
     let broker = request.broker.clone();
     request.later(async move {
         let producer = Producer::new(body.producer_id.0, body.producer_epoch);
-        let ended = broker.txn.end(&body.transactional_id, producer, body.committed, client).await;
+        let ended = match access.check(Operation::Write, Resource::TransactionalId(&body.transactional_id)) {
+            Ok(()) => broker.txn.end(&body.transactional_id, producer, body.committed, client).await,
+            Err(e) => Err(e),
+        };
         let code = ended.err().map_or(0, |error| fenced_before(FENCED_FROM, version, error).code());
         broker.metrics.error(API.key as i16, code);
         let response = EndTxnResponse::default().with_error_code(code);

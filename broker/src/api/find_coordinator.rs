@@ -8,6 +8,7 @@ use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{ApiKey, BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
 
+use super::access::{Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, text};
 
 pub const API: Api = Api { key: ApiKey::FindCoordinator, min: 0, max: 6, serve: super::Serve::Call(serve) };
@@ -23,20 +24,30 @@ const TRANSACTION: i8 = 1;
 type Found = Result<(i32, StrBytes, i32), ResponseError>;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: FindCoordinatorRequest = request.decode()?;
+    let (body, access) = request.open::<FindCoordinatorRequest>()?;
     let version = request.head.version;
     let (broker, conn) = (request.broker.clone(), request.conn.clone());
     request.later(async move {
+        let keys = if version < MANY { std::slice::from_ref(&body.key) } else { &body.coordinator_keys[..] };
+        let resource =
+            |key| if body.key_type == GROUP { Resource::Group(key) } else { Resource::TransactionalId(key) };
+        let all_denied = !keys.iter().any(|key| access.allows(Operation::Describe, resource(key)));
         let topic = match body.key_type {
+            // A client without rights must not cause the topic to be created.
+            GROUP | TRANSACTION if all_denied => Err(ResponseError::CoordinatorNotAvailable),
             GROUP => broker.groups.ensure_topic().await,
             TRANSACTION => broker.txn.coordinator().ensure_topic().await,
             // Share groups, which Kafka can also disable, and unknown types.
             _ => Err(ResponseError::InvalidRequest),
         };
         let image = broker.metadata.image();
-        let find = |key: &str| match &topic {
-            Ok(topic) => find(&image, topic, key, &conn.listener),
-            Err(e) => Err(*e),
+        let find = |key: &str| {
+            match body.key_type {
+                GROUP => access.check(Operation::Describe, Resource::Group(key))?,
+                TRANSACTION => access.check(Operation::Describe, Resource::TransactionalId(key))?,
+                _ => {}
+            }
+            find(&image, topic.as_ref().map_err(|e| *e)?, key, &conn.listener)
         };
         let fields = |found: Found| {
             count(&broker, found.as_ref().err());

@@ -4,15 +4,19 @@ use chronik_core::group::{Answer, Call};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, HeartbeatRequest, HeartbeatResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::Heartbeat, min: 0, max: 4, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: HeartbeatRequest = request.decode()?;
+    let (body, access) = request.open::<HeartbeatRequest>()?;
     let group_id = body.group_id.clone();
-    let pending = request.broker.groups.call(&group_id, Call::Heartbeat(body, request.head.version));
+    let pending =
+        access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {
+            request.broker.groups.call(&group_id, Call::Heartbeat(body, request.head.version))
+        });
     let broker = request.broker.clone();
     request.later_without_permit(async move {
         let answered = coordinator::answer(pending, |answer| match answer {

@@ -10,6 +10,7 @@ use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsRe
 use kafka_protocol::messages::{ApiKey, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use kafka_protocol::protocol::Decodable;
 
+use super::access::{Access, Operation, Resource};
 use super::alter_configs::{CHANGE_MS, Names, outcome, outcomes};
 use super::{Api, Close, Reply, Request, broker_logger};
 
@@ -17,13 +18,13 @@ pub const API: Api =
     Api { key: ApiKey::IncrementalAlterConfigs, min: 0, max: 1, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: IncrementalAlterConfigsRequest = request.decode()?;
+    let (body, access) = request.open::<IncrementalAlterConfigsRequest>()?;
     let broker = request.broker.clone();
     let this_broker = request.addressee();
     request.later(async move {
         let names = Names::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)));
         let stored = body.resources.iter().filter(|r| r.resource_type != BROKER_LOGGER);
-        let parsed: Vec<_> = stored.map(|r| parse(r, &names, this_broker)).collect();
+        let parsed: Vec<_> = stored.map(|r| parse(&access, r, &names, this_broker)).collect();
         let changes: Vec<(ConfigResource, Vec<ConfigOp>)> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;
         let decided = broker
@@ -39,6 +40,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             // Log levels belong to this process, and are not stored in the metadata.
             let altered = names
                 .check_unique(BROKER_LOGGER, &resource.resource_name)
+                .and_then(|()| access.require(Operation::AlterConfigs, Resource::Cluster))
                 .and_then(|()| broker_logger::alter(resource, this_broker, validate_only));
             results.push(outcome(&broker, API.key, altered));
         }
@@ -60,11 +62,12 @@ pub(super) fn has_loggers(request: &Request) -> bool {
 }
 
 fn parse(
+    access: &Access,
     resource: &AlterConfigsResource,
     names: &Names<'_>,
     this_broker: BrokerId,
 ) -> Result<(ConfigResource, Vec<ConfigOp>), ControllerError> {
-    let known = names.check(resource.resource_type, &resource.resource_name, this_broker)?;
+    let known = names.check(access, resource.resource_type, &resource.resource_name, this_broker)?;
     Ok((known, ops(resource)?))
 }
 

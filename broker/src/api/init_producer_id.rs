@@ -5,6 +5,7 @@ use chronik_core::txn::Producer;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
+use super::access::{Access, Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, fenced_before};
 
 pub const API: Api = Api { key: ApiKey::InitProducerId, min: 0, max: 5, serve: super::Serve::Call(serve) };
@@ -13,11 +14,11 @@ pub const API: Api = Api { key: ApiKey::InitProducerId, min: 0, max: 5, serve: s
 const FENCED_FROM: i16 = 4;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: InitProducerIdRequest = request.decode()?;
+    let (body, access) = request.open::<InitProducerIdRequest>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
     request.later(async move {
-        match init(&broker, &body).await {
+        match init(&broker, &access, &body).await {
             Ok(producer) => InitProducerIdResponse::default()
                 .with_producer_id(ProducerId(producer.id.0))
                 .with_producer_epoch(producer.epoch.0),
@@ -33,7 +34,16 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-async fn init(broker: &Broker, body: &InitProducerIdRequest) -> Result<Producer, ResponseError> {
+async fn init(
+    broker: &Broker,
+    access: &Access,
+    body: &InitProducerIdRequest,
+) -> Result<Producer, ResponseError> {
+    match &body.transactional_id {
+        Some(id) => access.check(Operation::Write, Resource::TransactionalId(id))?,
+        None if access.allows_writing_somewhere() => {}
+        None => access.check(Operation::IdempotentWrite, Resource::Cluster)?,
+    }
     let current = Producer::new(body.producer_id.0, body.producer_epoch);
     if (current.id.0 == -1) != (current.epoch.0 == -1) {
         return Err(ResponseError::InvalidRequest);

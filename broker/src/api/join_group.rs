@@ -6,6 +6,7 @@
 use chronik_core::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, JoinGroupRequest, JoinGroupResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request};
 use crate::{coordinator, group};
 
@@ -15,11 +16,14 @@ pub const API: Api = Api { key: ApiKey::JoinGroup, min: 0, max: 9, serve: super:
 const NULL_PROTOCOL: i16 = 7;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: JoinGroupRequest = request.decode()?;
+    let (body, access) = request.open::<JoinGroupRequest>()?;
     let version = request.head.version;
-    let caller = group::caller_of(&request);
+    let caller = group::caller_of(&request, &access);
     let group_id = body.group_id.clone();
-    let pending = request.broker.groups.call(&group_id, Call::JoinGroup(body, version, caller));
+    let pending =
+        access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {
+            request.broker.groups.call(&group_id, Call::JoinGroup(body, version, caller))
+        });
     let broker = request.broker.clone();
     request.later_without_permit(async move {
         let answered = coordinator::answer(pending, |answer| match answer {

@@ -3,16 +3,20 @@
 use chronik_core::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, LeaveGroupRequest, LeaveGroupResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::LeaveGroup, min: 0, max: 5, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: LeaveGroupRequest = request.decode()?;
+    let (body, access) = request.open::<LeaveGroupRequest>()?;
     let version = request.head.version;
     let group_id = body.group_id.clone();
-    let pending = request.broker.groups.call(&group_id, Call::LeaveGroup(body, version));
+    let pending =
+        access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {
+            request.broker.groups.call(&group_id, Call::LeaveGroup(body, version))
+        });
     let broker = request.broker.clone();
     request.later(async move {
         let answered = coordinator::answer(pending, |answer| match answer {

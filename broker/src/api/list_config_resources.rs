@@ -1,11 +1,12 @@
 //! ListConfigResources (74): lists the resources that have settings (KIP-1142).
 
 use chronik_core::controller::resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
-use chronik_core::metadata::ConfigResource as Resource;
+use chronik_core::metadata::ConfigResource as Configured;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ApiKey, ListConfigResourcesRequest, ListConfigResourcesResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
@@ -17,9 +18,13 @@ fn known(version: i16) -> &'static [i8] {
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: ListConfigResourcesRequest = request.decode()?;
+    let (body, access) = request.open::<ListConfigResourcesRequest>()?;
     let known = known(request.head.version);
     let response = ListConfigResourcesResponse::default();
+    if let Err(e) = access.check(Operation::DescribeConfigs, Resource::Cluster) {
+        request.broker.metrics.error(API.key as i16, e.code());
+        return request.reply(&response.with_error_code(e.code()));
+    }
     if body.resource_types.iter().any(|wanted| !known.contains(wanted)) {
         let code = ResponseError::UnsupportedVersion.code();
         request.broker.metrics.error(API.key as i16, code);
@@ -37,7 +42,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     if wanted(GROUP) {
         // Only groups with settings of their own are listed, even if they do not exist.
         resources.extend(image.configs().filter_map(|(of, _)| match of {
-            Resource::Group(id) => Some(resource(GROUP, id)),
+            Configured::Group(id) => Some(resource(GROUP, id)),
             _ => None,
         }));
     }

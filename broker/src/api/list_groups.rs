@@ -4,13 +4,14 @@
 use chronik_core::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, ListGroupsRequest, ListGroupsResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::ListGroups, min: 0, max: 5, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: ListGroupsRequest = request.decode()?;
+    let (body, access) = request.open::<ListGroupsRequest>()?;
     let strings =
         |filter: Vec<kafka_protocol::protocol::StrBytes>| filter.iter().map(ToString::to_string).collect();
     let call = Call::ListGroups { states: strings(body.states_filter), types: strings(body.types_filter) };
@@ -22,7 +23,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             _ => None,
         });
         match listed.await {
-            Ok(groups) => ListGroupsResponse::default().with_groups(groups),
+            Ok(mut groups) => {
+                if !access.allows(Operation::Describe, Resource::Cluster) {
+                    groups
+                        .retain(|group| access.allows(Operation::Describe, Resource::Group(&group.group_id)));
+                }
+                ListGroupsResponse::default().with_groups(groups)
+            }
             Err(e) => {
                 broker.metrics.error(API.key as i16, e.code());
                 ListGroupsResponse::default().with_error_code(e.code())

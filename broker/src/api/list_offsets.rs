@@ -12,6 +12,7 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use kafka_protocol::messages::{ApiKey, ListOffsetsRequest, ListOffsetsResponse};
 
+use super::access::{Operation, Resource};
 use super::by_topic::group_by_topic;
 use super::newest::Unchanged;
 use super::{Api, Broker, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request};
@@ -53,7 +54,7 @@ enum VisibleEnd {
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let Unchanged::<ListOffsetsRequest>(body) = request.decode()?;
+    let (Unchanged(body), access) = request.open::<Unchanged<ListOffsetsRequest>>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
     let visible_end = match (body.replica_id.0, body.isolation_level) {
@@ -75,9 +76,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let entries = group_by_topic(entries);
         let mut topics = Vec::with_capacity(entries.len());
         for (topic, entries) in entries {
+            let admitted = access.check(Operation::Describe, Resource::Topic(&topic));
             let mut partitions = Vec::with_capacity(entries.len());
             for (index, p) in entries {
-                let answer = if unknown_level || twice.contains(&(topic.clone(), index)) {
+                let answer = if let Err(e) = admitted {
+                    Err(e)
+                } else if unknown_level || twice.contains(&(topic.clone(), index)) {
                     Err(ResponseError::InvalidRequest)
                 } else {
                     look_up(&broker, &image, &topic, &p, version, visible_end).await

@@ -12,13 +12,24 @@ use kafka_protocol::messages::{
     TopicName,
 };
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::ListPartitionReassignments, min: 0, max: 0, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: ListPartitionReassignmentsRequest = request.decode()?;
+    let (body, access) = request.open::<ListPartitionReassignmentsRequest>()?;
+    if let Err(e) = access.require(Operation::Describe, Resource::Cluster) {
+        let (code, message) = request.broker.error_fields(API.key, Err(e));
+        let topics = body.topics.into_iter().flatten().map(|topic| {
+            let partition = |index| OngoingPartitionReassignment::default().with_partition_index(index);
+            let partitions = topic.partition_indexes.into_iter().map(partition).collect();
+            OngoingTopicReassignment::default().with_name(topic.name).with_partitions(partitions)
+        });
+        let response = ListPartitionReassignmentsResponse::default().with_topics(topics.collect());
+        return request.reply(&response.with_error_code(code).with_error_message(message));
+    }
     let image = request.broker.metadata.image();
     let topics = match body.topics {
         None => {

@@ -6,6 +6,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ListTransactionsRequest, ListTransactionsResponse};
 use regex::{Regex, RegexBuilder};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
@@ -15,7 +16,7 @@ pub const API: Api = Api { key: ApiKey::ListTransactions, min: 0, max: 2, serve:
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: ListTransactionsRequest = request.decode()?;
+    let (body, access) = request.open::<ListTransactionsRequest>()?;
     let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     let Ok(pattern) = pattern.map(|pattern| compile(&pattern)).transpose() else {
         let code = ResponseError::InvalidRegularExpression.code();
@@ -39,6 +40,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             Ok(mut states) => {
                 let passes = |id: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id));
                 states.retain(|state| passes(&state.transactional_id));
+                states.retain(|state| {
+                    access.allows(Operation::Describe, Resource::TransactionalId(&state.transactional_id))
+                });
                 ListTransactionsResponse::default()
                     .with_unknown_state_filters(unknown)
                     .with_transaction_states(states)

@@ -15,7 +15,8 @@ use kafka_protocol::messages::metadata_response::{
 };
 use kafka_protocol::messages::{ApiKey, BrokerId, MetadataRequest, MetadataResponse, TopicName};
 
-use super::{Api, CLUSTER_OPERATIONS, Close, NOT_REQUESTED, Reply, Request, TOPIC_OPERATIONS, text};
+use super::access::{Access, Operation, Resource};
+use super::{Api, Close, NOT_REQUESTED, Reply, Request, text};
 
 pub const API: Api = Api { key: ApiKey::Metadata, min: 0, max: 13, serve: super::Serve::Call(serve) };
 
@@ -32,13 +33,16 @@ enum Wanted {
 /// The parts of the request that affect the response.
 #[derive(Clone)]
 struct View {
+    access: Access,
     listener: Arc<str>,
     version: i16,
     topic_operations: bool,
+    /// Whether missing topics are created.
+    creates: bool,
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: MetadataRequest = request.decode()?;
+    let (body, access) = request.open::<MetadataRequest>()?;
     let version = request.head.version;
     let mut response = MetadataResponse::default();
     let wanted = match wanted(&body, version) {
@@ -52,19 +56,25 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             return request.reply(&response);
         }
     };
+    let image = request.broker.metadata.image();
+    let allowed = version < 4 || body.allow_auto_topic_creation;
     let view = View {
+        access,
+        creates: allowed && auto_create(&image),
         listener: request.conn.listener.clone(),
         version,
         topic_operations: body.include_topic_authorized_operations,
     };
     if (8..=10).contains(&version) && body.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = CLUSTER_OPERATIONS;
+        response.cluster_authorized_operations = view.access.operations(Resource::Cluster);
     }
-    let image = request.broker.metadata.image();
-    let allowed = version < 4 || body.allow_auto_topic_creation;
     let missing: Vec<String> = match &wanted {
-        Wanted::Names(names) if allowed && auto_create(&image) => {
-            names.iter().filter(|n| image.topic(n).is_none()).cloned().collect()
+        Wanted::Names(names) if view.creates => {
+            let may_create = |name: &str| {
+                view.access.allows(Operation::Describe, Resource::Topic(name))
+                    && view.access.allows_creation(name)
+            };
+            names.iter().filter(|n| image.topic(n).is_none() && may_create(n)).cloned().collect()
         }
         _ => Vec::new(),
     };
@@ -165,18 +175,29 @@ fn topics(
     failed: &[(String, i16)],
     view: &View,
 ) -> Vec<MetadataResponseTopic> {
+    let access = &view.access;
+    let denied = |e: ResponseError| MetadataResponseTopic::default().with_error_code(e.code());
     match wanted {
-        Wanted::All => image.topics().map(|t| topic(image, t, view)).collect(),
+        Wanted::All => image
+            .topics()
+            .filter(|t| access.allows(Operation::Describe, Resource::Topic(&t.name)))
+            .map(|t| topic(image, t, view))
+            .collect(),
         Wanted::Names(names) => names
             .iter()
-            .map(|name| {
-                image.topic(name).map_or_else(|| missing(name, failed, view), |t| topic(image, t, view))
+            .map(|name| match (access.check(Operation::Describe, Resource::Topic(name)), image.topic(name)) {
+                (Err(e), _) => denied(e).with_name(Some(TopicName(text(name)))),
+                (Ok(()), Some(t)) => topic(image, t, view),
+                (Ok(()), None) => missing(name, failed, view),
             })
             .collect(),
         Wanted::Ids(ids) => ids
             .iter()
             .map(|id| match image.topic_by_id(*id) {
-                Some(t) => topic(image, t, view),
+                Some(t) => match access.check(Operation::Describe, Resource::Topic(&t.name)) {
+                    Ok(()) => topic(image, t, view),
+                    Err(e) => denied(e).with_topic_id(id.0).with_name(None),
+                },
                 None => MetadataResponseTopic::default()
                     .with_error_code(ResponseError::UnknownTopicId.code())
                     .with_topic_id(id.0)
@@ -186,8 +207,10 @@ fn topics(
     }
 }
 
-fn missing(name: &str, failed: &[(String, i16)], _view: &View) -> MetadataResponseTopic {
-    let rejected = failed.iter().find(|(n, _)| n == name).map(|(_, code)| *code);
+fn missing(name: &str, failed: &[(String, i16)], view: &View) -> MetadataResponseTopic {
+    let denied = view.creates.then(|| view.access.require_creation(name)).and_then(Result::err);
+    let rejected =
+        failed.iter().find(|(n, _)| n == name).map(|(_, code)| *code).or(denied.map(|e| e.code.code()));
     let code = rejected.unwrap_or_else(|| match check_topic_name(name) {
         Ok(()) => ResponseError::UnknownTopicOrPartition.code(),
         Err(e) => e.code.code(),
@@ -206,7 +229,7 @@ fn topic(image: &MetadataImage, topic: &TopicImage, view: &View) -> MetadataResp
         .with_is_internal(topic.is_internal)
         .with_partitions(partitions.collect())
         .with_topic_authorized_operations(if view.topic_operations {
-            TOPIC_OPERATIONS
+            view.access.operations(Resource::Topic(&topic.name))
         } else {
             NOT_REQUESTED
         })
@@ -253,7 +276,7 @@ fn partition(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::testing::Fixture;
+    use crate::api::testing::{CLUSTER_OPERATIONS, Fixture, TOPIC_OPERATIONS};
     use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 
     fn named(name: &str) -> MetadataRequestTopic {

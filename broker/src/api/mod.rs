@@ -3,6 +3,7 @@
 //! [`TABLE`] lists all of them: an API that is not in it is neither served nor advertised to clients. A
 //! handler decodes the body, reads the metadata image without a lock, and returns a [`Reply`].
 
+mod access;
 mod acls;
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
@@ -81,6 +82,7 @@ use kafka_protocol::messages::{ApiKey, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
 use crate::partition::BoxFuture;
+pub use access::Access;
 pub use context::{Broker, Identity};
 pub use request::{
     Close, ConnectionInfo, Frame, FrameError, Reply, Request, RequestHead, RequestPermit, Responder,
@@ -272,25 +274,8 @@ pub async fn dispatch(request: Request) -> Result<Reply, Close> {
     }
 }
 
-/// Kafka's operations (`AclOperation`) on the cluster, as a bit field. All are allowed, as there is no
-/// authorizer.
-const CLUSTER_OPERATIONS: i32 = bits(&[5, 7, 8, 9, 10, 11, 12]);
-/// The operations on a topic.
-const TOPIC_OPERATIONS: i32 = bits(&[3, 4, 5, 6, 7, 8, 10, 11]);
-/// The operations on a group.
-const GROUP_OPERATIONS: i32 = bits(&[3, 6, 8, 10, 11]);
-/// The value of the field if the client did not request the operations.
+/// The authorized operations if the client did not request them.
 const NOT_REQUESTED: i32 = i32::MIN;
-
-const fn bits(operations: &[i32]) -> i32 {
-    let mut bits = 0;
-    let mut rest = operations;
-    while let [first, others @ ..] = rest {
-        bits |= 1 << *first;
-        rest = others;
-    }
-    bits
-}
 
 fn text(s: impl Into<String>) -> StrBytes {
     StrBytes::from_string(s.into())

@@ -3,7 +3,7 @@
 //! The request keeps its permit until then, which limits the number of commits that wait for the disk.
 
 use chronik_core::group::{Answer, Call};
-use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::{MetadataImage, TopicImage};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
 use kafka_protocol::messages::offset_commit_response::{
@@ -11,6 +11,7 @@ use kafka_protocol::messages::offset_commit_response::{
 };
 use kafka_protocol::messages::{ApiKey, OffsetCommitRequest, OffsetCommitResponse};
 
+use super::access::{Access, Operation, Resource};
 use super::newest::{TOPIC_IDS, WithTopicIds};
 use super::{Api, Close, Reply, Request, name_of};
 use crate::coordinator;
@@ -18,7 +19,12 @@ use crate::coordinator;
 pub const API: Api = Api { key: ApiKey::OffsetCommit, min: 2, max: 10, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let WithTopicIds::<OffsetCommitRequest>(mut body) = request.decode()?;
+    let (WithTopicIds(mut body), access) = request.open::<WithTopicIds<OffsetCommitRequest>>()?;
+    if let Err(e) = access.check(Operation::Read, Resource::Group(&body.group_id)) {
+        request.broker.metrics.error(API.key as i16, e.code());
+        let topics = body.topics.iter().map(|topic| failed(topic, e.code())).collect();
+        return request.reply(&OffsetCommitResponse::default().with_topics(topics));
+    }
     let image = request.broker.metadata.image();
     let by_id = request.head.version >= TOPIC_IDS;
     if by_id {
@@ -26,7 +32,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             topic.name = name_of(&image, topic.topic_id);
         }
     }
-    let unknown = take_unknown(&image, &mut body.topics, by_id);
+    let unknown = take_unknown(&access, &image, &mut body.topics, by_id);
     let requested: Vec<OffsetCommitResponseTopic> = body.topics.iter().map(|t| failed(t, 0)).collect();
     let nothing_left = body.topics.is_empty() && !unknown.is_empty();
     let pending = (!nothing_left).then(|| {
@@ -66,18 +72,18 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-/// Removes partitions that do not exist from the request, and returns their results.
+/// Removes partitions that do not exist, or that the client may not read, from the request, and returns their results.
 fn take_unknown(
+    access: &Access,
     image: &MetadataImage,
     topics: &mut Vec<OffsetCommitRequestTopic>,
     by_id: bool,
 ) -> Vec<OffsetCommitResponseTopic> {
     let mut unknown = Vec::new();
     for topic in topics.iter_mut() {
-        let known = image.topic(&topic.name);
-        let error = match known {
-            None if by_id => ResponseError::UnknownTopicId,
-            _ => ResponseError::UnknownTopicOrPartition,
+        let (known, error) = match image.topic(&topic.name) {
+            None if by_id => (None, ResponseError::UnknownTopicId),
+            _ => readable(access, image, &topic.name),
         };
         let there = |index: i32| known.is_some_and(|t| t.partition(index).is_some());
         let (kept, gone) = std::mem::take(&mut topic.partitions)
@@ -90,6 +96,18 @@ fn take_unknown(
     }
     topics.retain(|topic| !topic.partitions.is_empty());
     unknown
+}
+
+/// The topic, if it exists and the client may read it, and the error for the partitions that are not found in that.
+pub(super) fn readable<'a>(
+    access: &Access,
+    image: &'a MetadataImage,
+    name: &str,
+) -> (Option<&'a TopicImage>, ResponseError) {
+    match access.check(Operation::Read, Resource::Topic(name)) {
+        Ok(()) => (image.topic(name).map(|topic| &**topic), ResponseError::UnknownTopicOrPartition),
+        Err(e) => (None, e),
+    }
 }
 
 fn failed(topic: &OffsetCommitRequestTopic, code: i16) -> OffsetCommitResponseTopic {

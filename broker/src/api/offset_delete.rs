@@ -9,23 +9,29 @@ use kafka_protocol::messages::offset_delete_response::{
 };
 use kafka_protocol::messages::{ApiKey, OffsetDeleteRequest, OffsetDeleteResponse, TopicName};
 
+use super::access::{Operation, Resource};
+use super::offset_commit::readable;
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::OffsetDelete, min: 0, max: 0, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let mut body: OffsetDeleteRequest = request.decode()?;
+    let (mut body, access) = request.open::<OffsetDeleteRequest>()?;
+    if let Err(e) = access.check(Operation::Delete, Resource::Group(&body.group_id)) {
+        request.broker.metrics.error(API.key as i16, e.code());
+        return request.reply(&OffsetDeleteResponse::default().with_error_code(e.code()));
+    }
     let image = request.broker.metadata.image();
-    // Partitions that do not exist. They come first in the response.
+    // Partitions that do not exist, or that the client may not read. They come first in the response.
     let mut topics = Topics::default();
     for topic in &mut body.topics {
-        let known = image.topic(&topic.name);
+        let (known, error) = readable(&access, &image, &topic.name);
         let mut missing = Vec::new();
         topic.partitions.retain(|p| {
             let there = known.is_some_and(|t| t.partition(p.partition_index).is_some());
             if !there {
-                missing.push(no_such_partition(p.partition_index));
+                missing.push(failed(p.partition_index, error));
             }
             there
         });
@@ -61,10 +67,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-fn no_such_partition(index: i32) -> OffsetDeleteResponsePartition {
-    OffsetDeleteResponsePartition::default()
-        .with_partition_index(index)
-        .with_error_code(ResponseError::UnknownTopicOrPartition.code())
+fn failed(index: i32, error: ResponseError) -> OffsetDeleteResponsePartition {
+    OffsetDeleteResponsePartition::default().with_partition_index(index).with_error_code(error.code())
 }
 
 /// The topics of the response, without duplicates.

@@ -10,6 +10,7 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{ApiKey, OffsetFetchRequest, OffsetFetchResponse};
 
+use super::access::{Access, Operation, Resource};
 use super::newest::{TOPIC_IDS, WithTopicIds};
 use super::{Api, Close, Reply, Request, name_of, text};
 use crate::coordinator;
@@ -22,22 +23,22 @@ const TOP_LEVEL_ERROR: i16 = 2;
 const MANY: i16 = 8;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let WithTopicIds::<OffsetFetchRequest>(body) = request.decode()?;
+    let (WithTopicIds(body), access) = request.open::<WithTopicIds<OffsetFetchRequest>>()?;
     let version = request.head.version;
     let stable = body.require_stable;
-    let mut groups = if version < MANY { vec![only_group(body)] } else { body.groups };
+    let groups = if version < MANY { vec![only_group(body)] } else { body.groups };
     let image = request.broker.metadata.image();
-    let unknown: Vec<_> = groups
-        .iter_mut()
-        .map(|group| if version >= TOPIC_IDS { take_unknown(&image, group) } else { Vec::new() })
-        .collect();
     let coordinator = &request.broker.groups;
     let pending: Vec<_> = groups
         .into_iter()
-        .zip(unknown)
-        .map(|(group, unknown)| {
-            let id = group.group_id.clone();
-            (group.clone(), unknown, coordinator.call(&id, Call::OffsetFetch(group, stable, version)))
+        .map(|mut group| {
+            let requested = group.clone();
+            if let Err(e) = access.check(Operation::Describe, Resource::Group(&group.group_id)) {
+                return (requested, Vec::new(), coordinator::refused(e));
+            }
+            let unknown = take_unknown(&access, &image, &mut group, version >= TOPIC_IDS);
+            let pending = coordinator.call(&requested.group_id, Call::OffsetFetch(group, stable, version));
+            (requested, unknown, pending)
         })
         .collect();
     let broker = request.broker.clone();
@@ -59,8 +60,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                     .with_group_id(requested.group_id.clone())
                     .with_error_code(e.code())
             });
-            if version >= TOPIC_IDS && answer.error_code == 0 {
-                add_ids(&broker.metadata.image(), &mut answer);
+            if requested.topics.is_none() {
+                answer
+                    .topics
+                    .retain(|topic| access.allows(Operation::Describe, Resource::Topic(&topic.name)));
+            }
+            if answer.error_code == 0 {
+                if version >= TOPIC_IDS {
+                    add_ids(&broker.metadata.image(), &mut answer);
+                }
                 answer.topics.extend(unknown);
             }
             broker.metrics.error(API.key as i16, answer.error_code);
@@ -76,26 +84,37 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-/// Names the topics that are requested by their ids. Those without a topic are removed, and their results
-/// returned.
+/// Names the topics that are requested by their ids. Unknown ids, and topics that the client may not describe, are
+/// removed, and their results returned.
 fn take_unknown(
+    access: &Access,
     image: &MetadataImage,
     group: &mut OffsetFetchRequestGroup,
+    by_id: bool,
 ) -> Vec<OffsetFetchResponseTopics> {
     let Some(topics) = &mut group.topics else { return Vec::new() };
-    topics.iter_mut().for_each(|topic| topic.name = name_of(image, topic.topic_id));
-    let failed = |index: &i32| {
-        OffsetFetchResponsePartitions::default()
-            .with_partition_index(*index)
-            .with_committed_offset(-1)
-            .with_error_code(ResponseError::UnknownTopicId.code())
-    };
-    let unknown = topics.extract_if(.., |topic| topic.name.is_empty()).map(|topic| {
-        OffsetFetchResponseTopics::default()
-            .with_topic_id(topic.topic_id)
-            .with_partitions(topic.partition_indexes.iter().map(failed).collect())
+    let mut unknown = Vec::new();
+    topics.retain_mut(|topic| {
+        if by_id {
+            topic.name = name_of(image, topic.topic_id);
+        }
+        let checked = match by_id && topic.name.is_empty() {
+            true => Err(ResponseError::UnknownTopicId),
+            false => access.check(Operation::Describe, Resource::Topic(&topic.name)),
+        };
+        let Err(e) = checked else { return true };
+        let failed = |index: &i32| {
+            OffsetFetchResponsePartitions::default()
+                .with_partition_index(*index)
+                .with_committed_offset(-1)
+                .with_error_code(e.code())
+        };
+        let result =
+            OffsetFetchResponseTopics::default().with_name(topic.name.clone()).with_topic_id(topic.topic_id);
+        unknown.push(result.with_partitions(topic.partition_indexes.iter().map(failed).collect()));
+        false
     });
-    unknown.collect()
+    unknown
 }
 
 /// If all offsets of a group were requested, their topics have only names so far.

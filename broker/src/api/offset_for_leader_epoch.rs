@@ -12,19 +12,26 @@ use kafka_protocol::messages::{
     ApiKey, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
 };
 
+use super::access::{Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request};
 
 pub const API: Api =
     Api { key: ApiKey::OffsetForLeaderEpoch, min: 2, max: 4, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: OffsetForLeaderEpochRequest = request.decode()?;
+    let (body, access) = request.open::<OffsetForLeaderEpochRequest>()?;
     let broker = &request.broker;
     let image = broker.metadata.image();
+    let is_broker = access.allows(Operation::ClusterAction, Resource::Cluster);
     let topics = body.topics.into_iter().map(|requested| {
+        let admitted = if is_broker {
+            Ok(())
+        } else {
+            access.check(Operation::Describe, Resource::Topic(&requested.topic))
+        };
         let partitions = requested.partitions.iter().map(|partition| {
             let answer = EpochEndOffset::default().with_partition(partition.partition);
-            match end_of(broker, &image, &requested.topic, partition) {
+            match admitted.and_then(|()| end_of(broker, &image, &requested.topic, partition)) {
                 // An unknown epoch: Kafka returns -1 and -1, which are the defaults of the fields.
                 Ok(None) => answer,
                 Ok(Some((epoch, end))) => answer.with_leader_epoch(epoch.0).with_end_offset(end),

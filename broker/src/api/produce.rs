@@ -29,6 +29,7 @@ use kafka_protocol::messages::produce_response::{
 };
 use tokio::sync::SemaphorePermit;
 
+use super::access::{Access, Operation, Resource};
 use super::by_topic::group_by_topic;
 use super::leader_hint::{current_leader, endpoints};
 use super::{Api, Broker, Close, ConnectionInfo, Reply, Request, RequestHead, Responder, Serve};
@@ -53,30 +54,31 @@ const ZSTD_FROM: i16 = 7;
 type Outcome = Result<Accepted, Rejection>;
 
 async fn serve(mut request: Request) -> Result<Reply, Close> {
-    let mut produce: ProduceRequest = request.decode()?;
+    let (mut produce, access) = request.open::<ProduceRequest>()?;
     produce.topic_data = deduplicate(produce.topic_data);
     let decoded = Instant::now();
     let broker = request.broker.clone();
     let now_ms = now_ms();
     let acks = produce.acks;
-    let without_id = produce.transactional_id.is_none() && is_transactional(&produce);
+    let refused = check_transactional_id(&access, &produce).err();
     let (verifications, append_start) = match &produce.transactional_id {
-        None => (Verifications::default(), decoded),
-        Some(id) => (transaction::verify(&broker, id, &produce, request.head.version).await, Instant::now()),
+        Some(id) if refused.is_none() => {
+            (transaction::verify(&broker, &access, id, &produce, request.head.version).await, Instant::now())
+        }
+        _ => (Verifications::default(), decoded),
     };
     let mut outcomes: Vec<Vec<Outcome>> = Vec::with_capacity(produce.topic_data.len());
     let mut settings: Option<Arc<Settings>> = None;
     let mut waited = None;
     for (topic_index, topic_data) in produce.topic_data.iter().enumerate() {
-        let topic = topic_of(&broker, topic_data, request.head.version);
+        let topic = match &refused {
+            // As in Kafka, the whole request is rejected.
+            Some(refused) => Err(refused.clone()),
+            None => writable_topic(&broker, &access, topic_data, request.head.version),
+        };
         let mut partitions = Vec::with_capacity(topic_data.partition_data.len());
         for (partition_index, data) in topic_data.partition_data.iter().enumerate() {
             let checked = match &topic {
-                // As in Kafka, the whole request is rejected.
-                _ if without_id => Err(Rejection::of_request(
-                    ResponseError::TransactionalIdAuthorizationFailed,
-                    "a transactional batch in a request without a transactional id",
-                )),
                 Ok(topic) => check(&broker, topic, data, &request.head, acks, now_ms),
                 Err(unknown) => Err(unknown.clone()),
             };
@@ -236,6 +238,37 @@ fn add_leader_hints(response: &mut ProduceResponse, image: &MetadataImage, liste
             .with_rack(endpoint.rack)
     });
     response.node_endpoints = endpoints.collect();
+}
+
+/// Transactional batches need a transactional id, and the right to use it.
+fn check_transactional_id(access: &Access, produce: &ProduceRequest) -> Result<(), Rejection> {
+    match &produce.transactional_id {
+        _ if !is_transactional(produce) => Ok(()),
+        Some(id) => may_write(access, Resource::TransactionalId(id)),
+        None => Err(Rejection::of_request(
+            ResponseError::TransactionalIdAuthorizationFailed,
+            "a transactional batch in a request without a transactional id",
+        )),
+    }
+}
+
+fn may_write(access: &Access, resource: Resource<'_>) -> Result<(), Rejection> {
+    access.require(Operation::Write, resource).map_err(|e| Rejection::of_request(e.code, e.message))
+}
+
+fn writable_topic(
+    broker: &Broker,
+    access: &Access,
+    data: &TopicProduceData,
+    version: i16,
+) -> Result<Arc<TopicImage>, Rejection> {
+    let topic = topic_of(broker, data, version);
+    match &topic {
+        Ok(topic) => may_write(access, Resource::Topic(&topic.name))?,
+        Err(_) if version < BY_ID => may_write(access, Resource::Topic(&data.name))?,
+        Err(_) => {}
+    }
+    topic
 }
 
 fn topic_of(broker: &Broker, data: &TopicProduceData, version: i16) -> Result<Arc<TopicImage>, Rejection> {

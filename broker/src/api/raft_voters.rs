@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
+use super::access::{Access, Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, Serve};
 
 /// Version 1 is for Kafka's controllers, which add themselves.
@@ -23,22 +24,23 @@ pub const REMOVE: Api =
 const LIMIT: Duration = Duration::from_secs(15);
 
 fn add(mut request: Request) -> Result<Reply, Close> {
-    let body: AddRaftVoterRequest = request.decode()?;
+    let (body, access) = request.open::<AddRaftVoterRequest>()?;
     let broker = request.broker.clone();
     request.later(async move {
         let limit = Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(LIMIT);
-        let changed = change(&broker, body.cluster_id, (body.voter_id, body.voter_directory_id), true, limit);
+        let changed =
+            change(&broker, &access, body.cluster_id, (body.voter_id, body.voter_directory_id), true, limit);
         let (code, message) = broker.error_fields(ADD.key, changed.await);
         AddRaftVoterResponse::default().with_error_code(code).with_error_message(message)
     })
 }
 
 fn remove(mut request: Request) -> Result<Reply, Close> {
-    let body: RemoveRaftVoterRequest = request.decode()?;
+    let (body, access) = request.open::<RemoveRaftVoterRequest>()?;
     let broker = request.broker.clone();
     request.later(async move {
         let changed =
-            change(&broker, body.cluster_id, (body.voter_id, body.voter_directory_id), false, LIMIT);
+            change(&broker, &access, body.cluster_id, (body.voter_id, body.voter_directory_id), false, LIMIT);
         let (code, message) = broker.error_fields(REMOVE.key, changed.await);
         RemoveRaftVoterResponse::default().with_error_code(code).with_error_message(message)
     })
@@ -46,11 +48,13 @@ fn remove(mut request: Request) -> Result<Reply, Close> {
 
 async fn change(
     broker: &Broker,
+    access: &Access,
     cluster_id: Option<StrBytes>,
     (id, directory): (i32, Uuid),
     votes: bool,
     limit: Duration,
 ) -> Result<(), ControllerError> {
+    access.require(Operation::Alter, Resource::Cluster)?;
     let image = broker.metadata.image();
     if let Some(other) = cluster_id.filter(|id| id.as_str() != image.cluster_id()) {
         let why = format!("This is cluster {}, not {other}.", image.cluster_id());

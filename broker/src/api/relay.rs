@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::ids::BrokerId;
+use chronik_core::metadata::record::SECURITY_LEVEL;
+use chronik_core::security::acl::Standing;
 use chronik_core::wire::guard;
 use kafka_protocol::messages::{
     ApiKey, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, ElectLeadersRequest,
@@ -14,8 +16,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, StrBytes};
 use serde::{Deserialize, Serialize};
 
+use super::access::standing;
 use super::{
-    Broker, Close, ConnectionInfo, Frame, Reply, Request, RequestHead, RequestPermit, Serve, find,
+    Broker, Close, ConnectionInfo, Frame, Reply, Request, RequestHead, RequestPermit, Serve, acls, find,
     incremental_alter_configs, is_served,
 };
 use crate::peer::{Blob, PeerError, PeerRequest, PeerResponse};
@@ -39,6 +42,9 @@ pub struct Relayed {
     /// The address of the client, and the listener that it is connected to.
     client: SocketAddr,
     listener: String,
+    /// Who the client is, and how its broker's authorizer judges it. Older versions neither send nor read these.
+    user: Option<String>,
+    standing: Option<Standing>,
     body: Blob,
 }
 
@@ -59,8 +65,17 @@ fn time_limit(request: &Relayed) -> Option<Duration> {
 
 /// Whether a request must be served by the broker that gets it, although its API is one of the controller.
 pub fn is_local(request: &Request) -> bool {
-    request.head.api_key == ApiKey::IncrementalAlterConfigs as i16
-        && incremental_alter_configs::has_loggers(request)
+    match (ApiKey::try_from(request.head.api_key), standing(request)) {
+        // The controller may be a version without an authorizer. There are no rules yet, so this broker denies everything.
+        (_, Some(Standing::OnlyByRules))
+            if request.broker.metadata.image().feature_level() < SECURITY_LEVEL =>
+        {
+            true
+        }
+        (Ok(ApiKey::CreateAcls | ApiKey::DeleteAcls), _) => acls::is_refused(request),
+        (Ok(ApiKey::IncrementalAlterConfigs), _) => incremental_alter_configs::has_loggers(request),
+        _ => false,
+    }
 }
 
 /// Sends a request to the active controller. If there is none, `serve` gives the client the error that says so.
@@ -73,6 +88,8 @@ pub fn send(request: Request, serve: fn(Request) -> Result<Reply, Close>) -> Res
         client_id: head.client_id.as_ref().map(|id| id.to_string()),
         client: request.conn.peer,
         listener: request.conn.listener.to_string(),
+        user: request.conn.authenticated.get().cloned(),
+        standing: standing(&request),
         body: Blob(request.body.clone()),
     };
     let metadata = request.broker.metadata.clone();
@@ -130,7 +147,17 @@ async fn ask_controller(metadata: &MetadataStore, relayed: Relayed) -> Option<Fr
 /// # Errors
 /// When this broker is not the active controller, or the request is invalid.
 pub async fn answer(broker: Arc<Broker>, via: BrokerId, relayed: Relayed) -> Result<PeerResponse, String> {
-    let Relayed { api_key, version, correlation_id, client_id, client, listener, body: Blob(body) } = relayed;
+    let Relayed {
+        api_key,
+        version,
+        correlation_id,
+        client_id,
+        client,
+        listener,
+        user,
+        standing,
+        body: Blob(body),
+    } = relayed;
     let serve = match find(api_key).map(|api| &api.serve) {
         Some(Serve::Controller(serve)) if is_served(api_key, version) => serve,
         _ => return Err(format!("API key {api_key} version {version} is not one for the controller")),
@@ -142,7 +169,12 @@ pub async fn answer(broker: Arc<Broker>, via: BrokerId, relayed: Relayed) -> Res
     let metadata = broker.metadata.clone();
     let request = Request {
         broker,
-        conn: Arc::new(ConnectionInfo { via: Some(via), ..ConnectionInfo::new(client, listener.into()) }),
+        conn: Arc::new(ConnectionInfo {
+            via: Some(via),
+            standing_via: standing,
+            authenticated: user.map(Into::into).unwrap_or_default(),
+            ..ConnectionInfo::new(client, listener.into())
+        }),
         head: RequestHead {
             api_key,
             version,

@@ -10,11 +10,13 @@ use std::time::Instant;
 use bytes::{BufMut, Bytes, BytesMut};
 use chronik_core::ids::BrokerId;
 use chronik_core::security::ANONYMOUS;
+use chronik_core::security::acl::Standing;
 use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 use thiserror::Error;
 
 use super::Broker;
+use super::access::{Access, FOR_EVERYBODY, standing};
 use crate::partition::BoxFuture;
 
 /// The connection on which a request was received.
@@ -27,6 +29,8 @@ pub struct ConnectionInfo {
     pub software: OnceLock<(StrBytes, StrBytes)>,
     /// The broker that the client is connected to, if it is another one, which has sent the request on.
     pub via: Option<BrokerId>,
+    /// How that broker's authorizer judges the client, if it has one.
+    pub standing_via: Option<Standing>,
     /// The name that the client has proved, by its certificate or by SASL. It never changes.
     pub authenticated: OnceLock<String>,
 }
@@ -38,6 +42,7 @@ impl ConnectionInfo {
             listener,
             software: OnceLock::new(),
             via: None,
+            standing_via: None,
             authenticated: OnceLock::new(),
         }
     }
@@ -199,8 +204,21 @@ impl Request {
         self.conn.via.unwrap_or(self.broker.config.broker_id)
     }
 
-    /// Decodes the body.
+    /// Decodes the body, and returns it with the rights of the client.
+    pub fn open<T: Decodable>(&mut self) -> Result<(T, Access), Close> {
+        Ok((self.decode_body()?, Access::of(self)))
+    }
+
+    /// Decodes the body of an API that needs no right. With an authorizer, it fails for all others.
     pub fn decode<T: Decodable>(&mut self) -> Result<T, Close> {
+        let api_key = self.head.api_key;
+        if standing(self).is_some() && !FOR_EVERYBODY.iter().any(|key| *key as i16 == api_key) {
+            return Err(Close(format!("the handler of API key {api_key} does not ask the authorizer")));
+        }
+        self.decode_body()
+    }
+
+    fn decode_body<T: Decodable>(&mut self) -> Result<T, Close> {
         T::decode(&mut self.body, self.head.version).map_err(|e| Close(format!("malformed request: {e}")))
     }
 

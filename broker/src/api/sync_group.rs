@@ -3,16 +3,20 @@
 use chronik_core::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, SyncGroupRequest, SyncGroupResponse};
 
+use super::access::{Operation, Resource};
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::SyncGroup, min: 0, max: 5, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: SyncGroupRequest = request.decode()?;
+    let (body, access) = request.open::<SyncGroupRequest>()?;
     let version = request.head.version;
     let group_id = body.group_id.clone();
-    let pending = request.broker.groups.call(&group_id, Call::SyncGroup(body, version));
+    let pending =
+        access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {
+            request.broker.groups.call(&group_id, Call::SyncGroup(body, version))
+        });
     let broker = request.broker.clone();
     request.later_without_permit(async move {
         let answered = coordinator::answer(pending, |answer| match answer {

@@ -40,6 +40,11 @@ use crate::txn::batches::{Answers, Batch};
 use crate::txn::remote::OtherBrokers;
 use crate::txn::verifier::TransactionVerifier;
 
+/// All operations on the cluster, a topic and a group, with Kafka's codes as the numbers of the bits.
+pub const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
+pub const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
+pub const GROUP_OPERATIONS: i32 = 0b1101_0100_1000;
+
 /// A broker, a connection to it, and its fake logs.
 pub struct Fixture {
     pub broker: Arc<Broker>,
@@ -166,6 +171,14 @@ impl Fixture {
     pub fn on_listener(self, name: &str) -> Fixture {
         let conn = Arc::new(ConnectionInfo::new(self.conn.peer, name.into()));
         Fixture { conn, ..self }
+    }
+
+    /// The same broker, with a connection of this user.
+    pub fn as_user(&self, name: &str) -> Fixture {
+        let conn = ConnectionInfo::new(self.conn.peer, self.conn.listener.clone());
+        conn.authenticated.set(name.to_string()).unwrap();
+        let (broker, logs, link) = (self.broker.clone(), self.logs.clone(), self.link.clone());
+        Fixture { broker, conn: Arc::new(conn), logs, link, verifier: self.verifier.clone() }
     }
 
     pub async fn register_broker(&self, id: i32, fenced: bool) -> BrokerEpoch {

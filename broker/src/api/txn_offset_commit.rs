@@ -18,6 +18,8 @@ use kafka_protocol::messages::txn_offset_commit_response::{
 };
 use kafka_protocol::messages::{ApiKey, TopicName, TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 
+use super::access::{Access, Operation, Resource};
+use super::offset_commit::readable;
 use super::{Api, Broker, Close, Reply, Request, text};
 use crate::coordinator;
 use crate::txn::patience::{PATIENCE, until_complete};
@@ -33,9 +35,17 @@ const KNOWS_ABORTABLE: i16 = 4;
 const ADDS: i16 = 5;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let mut body: TxnOffsetCommitRequest = request.decode()?;
+    let (mut body, access) = request.open::<TxnOffsetCommitRequest>()?;
+    let admitted = access
+        .check(Operation::Write, Resource::TransactionalId(&body.transactional_id))
+        .and_then(|()| access.check(Operation::Read, Resource::Group(&body.group_id)));
+    if let Err(e) = admitted {
+        request.broker.metrics.error(API.key as i16, e.code());
+        let topics = body.topics.iter().map(|topic| failed(topic, e.code())).collect();
+        return request.reply(&TxnOffsetCommitResponse::default().with_topics(topics));
+    }
     let version = request.head.version;
-    let unknown = take_unknown(&request.broker.metadata.image(), &mut body.topics);
+    let unknown = take_unknown(&access, &request.broker.metadata.image(), &mut body.topics);
     let broker = request.broker.clone();
     request.later(async move {
         let requested: Vec<_> = body.topics.iter().map(|topic| failed(topic, 0)).collect();
@@ -123,19 +133,20 @@ async fn commit(
     .await
 }
 
-/// Removes partitions that do not exist from the request, and returns their results.
+/// Removes partitions that do not exist, or that the client may not read, from the request, and returns their results.
 fn take_unknown(
+    access: &Access,
     image: &MetadataImage,
     topics: &mut Vec<TxnOffsetCommitRequestTopic>,
 ) -> Vec<TxnOffsetCommitResponseTopic> {
     let mut unknown = Vec::new();
     for topic in topics.iter_mut() {
-        let known = image.topic(&topic.name);
+        let (known, error) = readable(access, image, &topic.name);
         let mut gone = topic.clone();
         gone.partitions.retain(|p| known.is_none_or(|t| t.partition(p.partition_index).is_none()));
         topic.partitions.retain(|p| known.is_some_and(|t| t.partition(p.partition_index).is_some()));
         if !gone.partitions.is_empty() || known.is_none() {
-            unknown.push(failed(&gone, ResponseError::UnknownTopicOrPartition.code()));
+            unknown.push(failed(&gone, error.code()));
         }
     }
     topics.retain(|topic| !topic.partitions.is_empty());

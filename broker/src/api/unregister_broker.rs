@@ -4,6 +4,7 @@ use chronik_core::controller::unregister_broker;
 use chronik_core::ids::BrokerId;
 use kafka_protocol::messages::{ApiKey, UnregisterBrokerRequest, UnregisterBrokerResponse};
 
+use super::access::{Operation, Resource};
 use super::alter_configs::CHANGE_MS;
 use super::{Api, Close, Reply, Request};
 
@@ -11,7 +12,12 @@ pub const API: Api =
     Api { key: ApiKey::UnregisterBroker, min: 0, max: 0, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: UnregisterBrokerRequest = request.decode()?;
+    let (body, access) = request.open::<UnregisterBrokerRequest>()?;
+    if let Err(e) = access.require(Operation::Alter, Resource::Cluster) {
+        let (code, message) = request.broker.error_fields(API.key, Err(e));
+        return request
+            .reply(&UnregisterBrokerResponse::default().with_error_code(code).with_error_message(message));
+    }
     let id = BrokerId(body.broker_id.0);
     let broker = request.broker.clone();
     request.later(async move {

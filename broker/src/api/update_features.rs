@@ -10,6 +10,7 @@ use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::update_features_response::UpdatableFeatureResult;
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, UpdateFeaturesRequest, UpdateFeaturesResponse};
 
+use super::access::{Operation, Resource};
 use super::alter_configs::CHANGE_MS;
 use super::{Api, Close, Reply, Request, api_versions, text};
 use crate::controller::Controller;
@@ -24,7 +25,12 @@ const UPGRADE_TYPES: std::ops::RangeInclusive<i8> = 1..=3;
 const WITHOUT_RESULTS_FROM: i16 = 2;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: UpdateFeaturesRequest = request.decode()?;
+    let (body, access) = request.open::<UpdateFeaturesRequest>()?;
+    if let Err(e) = access.require(Operation::Alter, Resource::Cluster) {
+        let (code, message) = request.broker.error_fields(API.key, Err(e));
+        return request
+            .reply(&UpdateFeaturesResponse::default().with_error_code(code).with_error_message(message));
+    }
     let version = request.head.version;
     // Version 0 has a field that allows downgrades, but Kafka ignores it.
     let mut updates = body.feature_updates;

@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use chronik_core::ids::{ProducerEpoch, ProducerId};
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::MetadataImage;
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::write_txn_markers_request::WritableTxnMarker;
 use kafka_protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use kafka_protocol::messages::{ApiKey, TopicName, WriteTxnMarkersResponse};
 
+use super::access::{Operation, Resource};
 use super::by_topic::group_by_topic;
 use super::newest::{Markers, Unchanged};
 use super::{Api, Broker, Close, Reply, Request};
@@ -26,7 +28,12 @@ const OWN_EPOCHS: i8 = 2;
 type Written = (TopicName, i32, Appended);
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let Markers(requested) = request.decode()?;
+    let (Markers(requested), access) = request.open()?;
+    // Administrators abort hanging transactions with it (KIP-1037).
+    let admitted = match access.allows(Operation::Alter, Resource::Cluster) {
+        true => Ok(()),
+        false => access.check(Operation::ClusterAction, Resource::Cluster),
+    };
     let broker = request.broker.clone();
     request.later(async move {
         let image = broker.metadata.image();
@@ -35,7 +42,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         for (marker, transaction_version) in requested {
             // The markers of a producer share one result.
             let producer_id = ProducerId(marker.producer_id.0);
-            let write = write(&broker, &image, marker, transaction_version);
+            let write = write(&broker, admitted, &image, marker, transaction_version);
             written.entry(producer_id).or_default().extend(write);
         }
         let mut markers = Vec::with_capacity(written.len());
@@ -63,6 +70,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 
 fn write(
     broker: &Broker,
+    admitted: Result<(), ResponseError>,
     image: &MetadataImage,
     requested: WritableTxnMarker,
     transaction_version: i8,
@@ -81,7 +89,10 @@ fn write(
     });
     let written = partitions.map(|(topic, partition)| {
         let own_epoch = transaction_version >= OWN_EPOCHS;
-        let appended = broker.txn.markers().append(image, (&topic, partition), marker, own_epoch);
+        let appended: Appended = match admitted {
+            Ok(()) => broker.txn.markers().append(image, (&topic, partition), marker, own_epoch),
+            Err(e) => Box::pin(std::future::ready(Err(e))),
+        };
         (topic, partition, appended)
     });
     written.collect()

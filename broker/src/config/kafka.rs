@@ -113,13 +113,6 @@ const TABLE: &[(&str, Meaning)] = &[
         },
     ),
     (
-        "authorizer.class.name",
-        Asks {
-            nothing: &[],
-            instead: "there are no ACLs, so every client may do everything; remove the key, and let only trusted clients reach the listeners",
-        },
-    ),
-    (
         "alter.config.policy.class.name create.topic.policy.class.name",
         Asks { nothing: &[], instead: "there are no policies for topics and settings; remove the key" },
     ),
@@ -273,7 +266,7 @@ const TABLE: &[(&str, Meaning)] = &[
     (
         "
         add.partitions.to.txn.retry.backoff.max.ms add.partitions.to.txn.retry.backoff.ms
-        allow.everyone.if.no.acl.found alter.log.dirs.replication.quota.window.num
+        alter.log.dirs.replication.quota.window.num
         alter.log.dirs.replication.quota.window.size.seconds auto.include.jmx.reporter
         background.threads broker.heartbeat.interval.ms
         broker.id.generation.enable config.providers
@@ -318,7 +311,7 @@ const TABLE: &[(&str, Meaning)] = &[
         replication.quota.window.size.seconds request.timeout.ms reserved.broker.max.id
         security.inter.broker.protocol security.providers server.max.startup.time.ms
         socket.connection.setup.timeout.max.ms socket.connection.setup.timeout.ms socket.listen.backlog.size
-        socket.receive.buffer.bytes socket.send.buffer.bytes super.users
+        socket.receive.buffer.bytes socket.send.buffer.bytes
         transaction.partition.verification.enable transaction.state.log.load.buffer.size
         transaction.state.log.min.isr unclean.leader.election.interval.ms unstable.api.versions.enable
         unstable.feature.versions.enable unstable.metadata.versions.enable

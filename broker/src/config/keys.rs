@@ -9,7 +9,7 @@ use chronik_core::ids::BrokerId;
 use chronik_core::metadata::config::table::broker_setting;
 use chronik_core::metadata::config::{BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting};
 
-use super::{Config, EngineChoice, kafka, listeners::HostPort};
+use super::{Config, EngineChoice, authorizer, kafka, listeners::HostPort};
 use crate::peer::TlsMode;
 use crate::storage::wal::FlushMode;
 
@@ -317,6 +317,24 @@ static OWN: &[Key] = &[
         "10000",
         int(0, i64::MAX, |c, n| c.replica_lag_max_ms = n),
         "How long a replica may lack records that the leader of its partition has, until it is no longer in sync, in milliseconds. Until then, producers with acks=all wait for it.",
+    ),
+    key(
+        "authorizer.class.name",
+        "",
+        text(authorizer::CLASS_RULE, authorizer::set_class),
+        "If set, clients may do only what ACLs allow them. If not set, every client may do everything.",
+    ),
+    key(
+        "super.users",
+        "",
+        text(authorizer::USERS_RULE, authorizer::set_super_users),
+        "Users that may do everything, whatever the ACLs say.",
+    ),
+    key(
+        "allow.everyone.if.no.acl.found",
+        "false",
+        text(authorizer::OPEN_RULE, authorizer::set_open),
+        "Whether everybody may use a resource to which no ACL applies. If false, only super users may.",
     ),
     key(
         "replica.selector.class",

@@ -7,6 +7,7 @@
 
 mod args;
 mod authentication;
+mod authorizer;
 mod check;
 mod file;
 mod kafka;
@@ -23,6 +24,7 @@ use chronik_core::ids::BrokerId;
 use chronik_core::metadata::LocalConfig;
 use chronik_core::metadata::config::table::broker_setting;
 use chronik_core::metadata::config::{CORDONED, ConfigError as SettingError, check_cordoned, groups};
+use chronik_core::security::acl::Policy;
 use chronik_core::wal::profile::{self, WalProfile};
 use thiserror::Error;
 
@@ -68,6 +70,8 @@ pub struct Config {
     pub seeds: Vec<HostPort>,
     pub tls: TlsPorts,
     pub authentication: Authentication,
+    /// `None`: every client may do everything.
+    pub authorizer: Option<Policy>,
     pub request_bytes_max: usize,
     /// `None`: connections may stay open without a request.
     pub connection_idle_ms: Option<u64>,

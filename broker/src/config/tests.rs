@@ -198,7 +198,7 @@ fn what_chronik_does_not_do_is_refused_with_a_way_out() {
         ("log.dirs", "/a,/b", "names 2 directories"),
         ("log.roll.hours", "0", "log.roll.ms must be a whole number from 1"),
         ("process.roles", "controller", "start brokers only"),
-        ("authorizer.class.name", "org.example.Acls", "there are no ACLs"),
+        ("authorizer.class.name", "org.example.Acls", "StandardAuthorizer, or empty"),
         ("max.connections.per.ip.overrides", "h:1", "remove the key"),
         ("listener.name.in.max.connections", "7", "for all listeners"),
         ("delete.topic.enable", "false", "every client may delete topics"),

@@ -308,7 +308,8 @@ fn name_of(name: &str) -> TopicName {
     TopicName(StrBytes::from_string(name.to_string()))
 }
 
-fn refused<A>(error: ResponseError) -> oneshot::Receiver<Answered<A>> {
+/// In place of a call that is not made.
+pub fn refused<A>(error: ResponseError) -> oneshot::Receiver<Answered<A>> {
     let (sender, receiver) = oneshot::channel();
     // Cannot fail, since the receiver exists.
     let _ = sender.send(Err(error));

@@ -24,7 +24,7 @@ use chronik_core::record_batch::EndMarker;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 
-use crate::api::Request;
+use crate::api::{Access, Request};
 use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup, Transactional};
 use crate::metrics::GroupMetrics;
 use crate::partition::Logs;
@@ -166,10 +166,11 @@ impl Coordinator {
 }
 
 /// The sender of a request, for the description of a group member.
-pub fn caller_of(request: &Request) -> Caller {
+pub fn caller_of(request: &Request, access: &Access) -> Caller {
     Caller {
         client_id: request.head.client_id.as_deref().unwrap_or_default().to_string(),
         client_host: host_of(request.conn.peer.ip()),
+        subject: access.subject(),
     }
 }
 

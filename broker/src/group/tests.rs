@@ -257,7 +257,7 @@ async fn join(groups: &Coordinator, session_timeout_ms: i32) -> StrBytes {
         .with_rebalance_timeout_ms(1000)
         .with_protocol_type(StrBytes::from_static_str("consumer"))
         .with_protocols(vec![protocol]);
-    let caller = Caller { client_id: "c".to_string(), client_host: "/127.0.0.1".to_string() };
+    let caller = Caller { client_id: "c".to_string(), client_host: "/127.0.0.1".to_string(), subject: None };
     let Ok(Answer::JoinGroup(joined)) = ask(groups, "g", Call::JoinGroup(join, 3, caller)).await else {
         panic!("not joined")
     };

@@ -52,6 +52,7 @@ pub struct Metrics {
     pub fetch_session_evictions: Counter,
     /// Record bytes sent to consumers.
     pub fetched_bytes: Counter,
+    pub authorization_denials: Counter,
     pub topics: Gauge,
     pub partitions: Gauge,
     pub partitions_under_replicated: Gauge,
@@ -202,6 +203,7 @@ impl Metrics {
             fetch_sessions: Gauge::default(),
             fetch_session_evictions: Counter::default(),
             fetched_bytes: Counter::default(),
+            authorization_denials: Counter::default(),
             topics: Gauge::default(),
             partitions: Gauge::default(),
             partitions_under_replicated: Gauge::default(),
@@ -270,6 +272,7 @@ impl Metrics {
                 &self.fetch_session_evictions,
             ),
             ("fetched_bytes", "Bytes of records sent in Fetch responses", &self.fetched_bytes),
+            ("authorization_denials", "Operations that the authorizer denied", &self.authorization_denials),
             ("cleaner_passes", "Completed compaction passes over a partition", &self.cleaner.passes),
             ("cleaner_failures", "Compaction passes that failed", &self.cleaner.failures),
             (

@@ -51,6 +51,7 @@ use crate::expired::Expired;
 use crate::ids::{ProducerEpoch, ProducerId};
 use crate::metadata::{LocalConfig, MetadataImage};
 use crate::record_batch::{EndMarker, Verified};
+use crate::security::acl::Subject;
 
 /// The client that sent a JoinGroup or ConsumerGroupHeartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +59,8 @@ pub struct Caller {
     pub client_id: String,
     /// In Kafka's format: `/127.0.0.1`.
     pub client_host: String,
+    /// Regular expressions match only the topics that it may describe. `None`: all topics.
+    pub subject: Option<Subject>,
 }
 
 /// A decoded request, with its version where behaviour depends on it.

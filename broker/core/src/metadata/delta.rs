@@ -29,6 +29,7 @@ pub struct Changes {
     pub configs_changed: BTreeSet<ConfigResource>,
     pub wal_profiles_changed: BTreeSet<String>,
     pub brokers_changed: BTreeSet<BrokerId>,
+    pub acls_changed: bool,
 }
 
 impl Changes {
@@ -59,6 +60,7 @@ impl Changes {
         let brokers = base.brokers().keys().chain(next.brokers().keys());
         changes.brokers_changed =
             brokers.filter(|id| base.broker(**id) != next.broker(**id)).copied().collect();
+        changes.acls_changed = base.acls() != next.acls();
         changes
     }
 
@@ -196,7 +198,10 @@ impl<'a> MetadataDelta<'a> {
                     broker.maintenance = *state
                 })?;
             }
-            MetadataRecord::Acl { acl, exists } => self.next.acls.set(acl, *exists),
+            MetadataRecord::Acl { acl, exists } => {
+                self.next.acls.set(acl, *exists);
+                self.changes.acls_changed = true;
+            }
             MetadataRecord::ScramCredential { user, mechanism, credential } => {
                 self.next.users.set(user, *mechanism, credential.as_ref())
             }

@@ -351,6 +351,7 @@ impl Consumer {
 }
 
 fn as_call(request: ConsumerGroupHeartbeatRequest) -> group::Call {
-    let caller = Caller { client_id: "sim".to_string(), client_host: "/127.0.0.1".to_string() };
+    let caller =
+        Caller { client_id: "sim".to_string(), client_host: "/127.0.0.1".to_string(), subject: None };
     group::Call::ConsumerGroupHeartbeat(request, 1, caller)
 }

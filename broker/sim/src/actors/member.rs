@@ -100,7 +100,8 @@ impl Member {
             .with_member_id(self.member_id.clone())
             .with_protocol_type(StrBytes::from_static_str(CONSUMER))
             .with_protocols(vec![protocol]);
-        let caller = Caller { client_id: "sim".to_string(), client_host: "/127.0.0.1".to_string() };
+        let caller =
+            Caller { client_id: "sim".to_string(), client_host: "/127.0.0.1".to_string(), subject: None };
         group::Call::JoinGroup(request, 9, caller)
     }
 

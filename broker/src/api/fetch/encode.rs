@@ -49,9 +49,13 @@ impl PartitionResponse {
         PartitionResponse { aborted: response.is_unknown().then(Vec::new), ..response }
     }
 
-    /// Whether the partition or topic does not exist.
+    /// Whether the partition or topic does not exist, or is hidden from the client.
     pub fn is_unknown(&self) -> bool {
-        let unknown = [ResponseError::UnknownTopicOrPartition, ResponseError::UnknownTopicId];
+        let unknown = [
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::UnknownTopicId,
+            ResponseError::TopicAuthorizationFailed,
+        ];
         unknown.iter().any(|error| error.code() == self.error_code)
     }
 }

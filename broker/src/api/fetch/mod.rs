@@ -44,19 +44,24 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     if request.body.len() <= SMALL {
         request.permit = RequestPermit::none();
     }
-    let body: FetchRequest = request.decode()?;
+    let (body, access) = request.open::<FetchRequest>()?;
     let version = request.head.version;
     if !ISOLATION_LEVELS.contains(&body.isolation_level) {
         return rejected(request, invalid_request(&body, version, ResponseError::InvalidRequest));
     }
+    let user = request.conn.user();
     let fields = match version {
-        ..7 => SessionFields { session_id: 0, epoch: -1, by_id: false },
-        _ => {
-            SessionFields { session_id: body.session_id, epoch: body.session_epoch, by_id: version >= BY_ID }
-        }
+        ..7 => SessionFields { user, session_id: 0, epoch: -1, by_id: false },
+        _ => SessionFields {
+            user,
+            session_id: body.session_id,
+            epoch: body.session_epoch,
+            by_id: version >= BY_ID,
+        },
     };
     let replica = if version >= 15 { body.replica_state.replica_id.0 } else { body.replica_id.0 };
     let reader = Reader {
+        access,
         replica: (replica >= 0).then_some(BrokerId(replica)),
         rack: (replica < 0 && version >= FROM_FOLLOWERS).then(|| body.rack_id.clone()),
         listener: request.conn.listener.clone(),
@@ -113,7 +118,7 @@ async fn fetch(
     conn: &ConnectionInfo,
     mut permit: RequestPermit,
     context: Context,
-    reader: Reader,
+    mut reader: Reader,
     min_bytes: usize,
     deadline: Instant,
 ) -> FetchResponseBody {
@@ -126,6 +131,8 @@ async fn fetch(
     };
     let (pass, image) = loop {
         let image = broker.metadata.image();
+        // A right may have been revoked while the request waited.
+        reader.access.renew(&image);
         let mut pass = read_all(broker, &image, wanted, &reader).await;
         let enough = pass.bytes >= min_bytes || pass.urgent || wanted.is_empty();
         if enough || deadline <= Instant::now() {
@@ -141,7 +148,7 @@ async fn fetch(
     for result in &pass.results {
         broker.metrics.error(API.key as i16, result.response.error_code);
     }
-    let mut response = compose(broker, context, pass);
+    let mut response = compose(broker, conn.user(), context, pass);
     if head.version >= 16 {
         // Brokers do not need each other's addresses.
         if reader.replica.is_none() {
@@ -156,14 +163,14 @@ async fn fetch(
 }
 
 /// Omits partitions without news in an incremental response, and groups the rest by topic.
-fn compose(broker: &Arc<Broker>, context: Context, pass: Pass) -> FetchResponseBody {
+fn compose(broker: &Arc<Broker>, user: &str, context: Context, pass: Pass) -> FetchResponseBody {
     let statuses: Vec<_> = pass.results.iter().map(|r| r.status()).collect();
     let (session_id, wanted, included) = match context {
         Context::Rejected(_) => (0, Vec::new(), Vec::new()),
         Context::Sessionless(wanted) => (0, wanted, vec![true; statuses.len()]),
         Context::Full { wanted, by_id } => {
             let partitions = wanted.iter().cloned().zip(statuses).collect();
-            let id = broker.fetch_sessions.create(by_id, partitions, Instant::now());
+            let id = broker.fetch_sessions.create(user, by_id, partitions, Instant::now());
             let included = vec![true; wanted.len()];
             (id, wanted, included)
         }

@@ -11,12 +11,13 @@ use kafka_protocol::protocol::StrBytes;
 use super::encode::PartitionResponse;
 use super::session::{PartitionKey, PartitionStatus, TopicKey, Wanted};
 use crate::api::Broker;
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::leader_hint::current_leader;
 use crate::partition::{PartitionReader, ReadError};
 
 /// The client, and its limits.
-#[derive(Clone, Debug)]
 pub struct Reader {
+    pub access: Access,
     /// The id of the broker that fetches, if it is not a consumer.
     pub replica: Option<BrokerId>,
     /// The rack of a consumer that can read from followers (KIP-392); empty if it has not said which.
@@ -93,12 +94,23 @@ async fn read_one(
     first: bool,
 ) -> Result<PartitionResult, ResponseError> {
     let PartitionKey { topic, partition } = &wanted.key;
-    let topic = match topic {
-        TopicKey::Name(name) => image.topic(name).ok_or(ResponseError::UnknownTopicOrPartition)?,
+    if reader.replica.is_some() {
+        // Kafka's brokers need no rights on topics, but get their error.
+        let admitted = reader.access.check(Operation::ClusterAction, Resource::Cluster);
+        admitted.map_err(|_| ResponseError::TopicAuthorizationFailed)?;
+    }
+    let (name, topic) = match topic {
+        TopicKey::Name(name) => (name.as_str(), image.topic(name)),
         TopicKey::Id(id) => {
-            image.topic_by_id(chronik_core::ids::TopicId(*id)).ok_or(ResponseError::UnknownTopicId)?
+            let topic =
+                image.topic_by_id(chronik_core::ids::TopicId(*id)).ok_or(ResponseError::UnknownTopicId)?;
+            (&*topic.name, Some(topic))
         }
     };
+    if reader.replica.is_none() {
+        reader.access.check(Operation::Read, Resource::Topic(name))?;
+    }
+    let topic = topic.ok_or(ResponseError::UnknownTopicOrPartition)?;
     let replica = broker.local_replica(topic, *partition)?;
     // In Fetch, any negative epoch means that the client knows none.
     replica.check_leader_epoch(wanted.current_leader_epoch.max(-1))?;

@@ -71,6 +71,8 @@ struct Cached {
 #[derive(Debug)]
 pub struct Session {
     id: i32,
+    /// For all other users, the session does not exist.
+    user: String,
     /// The epoch that the next request must have.
     epoch: i32,
     by_id: bool,
@@ -141,7 +143,8 @@ pub enum Context {
 
 /// The session fields of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct SessionFields {
+pub struct SessionFields<'a> {
+    pub user: &'a str,
     pub session_id: i32,
     pub epoch: i32,
     pub by_id: bool,
@@ -173,13 +176,13 @@ impl FetchSessions {
     /// without duplicates.
     pub fn begin(
         &self,
-        fields: SessionFields,
+        fields: SessionFields<'_>,
         wanted: Vec<Wanted>,
         forgotten: &[PartitionKey],
         now: Instant,
     ) -> Context {
         if fields.epoch == INITIAL || fields.epoch == FINAL {
-            if fields.session_id != 0 {
+            if fields.session_id != 0 && self.find(fields).is_some() {
                 self.remove(fields.session_id);
             }
             return match fields.epoch {
@@ -187,7 +190,7 @@ impl FetchSessions {
                 _ => Context::Full { wanted, by_id: fields.by_id },
             };
         }
-        let Some(session) = lock(&self.sessions).get(&fields.session_id).cloned() else {
+        let Some(session) = self.find(fields) else {
             return Context::Rejected(ResponseError::FetchSessionIdNotFound);
         };
         let mut state = lock(&session);
@@ -216,8 +219,19 @@ impl FetchSessions {
         Context::Incremental { session, epoch, wanted }
     }
 
+    fn find(&self, fields: SessionFields<'_>) -> Option<Arc<Mutex<Session>>> {
+        let session = lock(&self.sessions).get(&fields.session_id).cloned();
+        session.filter(|session| lock(session).user == fields.user)
+    }
+
     /// Starts a session with the partitions of a full response, and returns its id, or 0 if there is no room.
-    pub fn create(&self, by_id: bool, partitions: Vec<(Wanted, PartitionStatus)>, now: Instant) -> i32 {
+    pub fn create(
+        &self,
+        user: &str,
+        by_id: bool,
+        partitions: Vec<(Wanted, PartitionStatus)>,
+        now: Instant,
+    ) -> i32 {
         let mut sessions = lock(&self.sessions);
         if sessions.len() >= self.max && !self.make_room(&mut sessions, partitions.len(), now) {
             return 0;
@@ -230,6 +244,7 @@ impl FetchSessions {
         };
         let mut session = Session {
             id,
+            user: user.to_string(),
             epoch: next(INITIAL),
             by_id,
             created: now,
@@ -326,12 +341,12 @@ mod tests {
         FetchSessions::new(max, &Metrics::new([]))
     }
 
-    fn fields(session_id: i32, epoch: i32) -> SessionFields {
-        SessionFields { session_id, epoch, by_id: false }
+    fn fields(session_id: i32, epoch: i32) -> SessionFields<'static> {
+        SessionFields { user: "user", session_id, epoch, by_id: false }
     }
 
     fn make(sessions: &FetchSessions, partitions: i32, now: Instant) -> i32 {
-        sessions.create(false, (0..partitions).map(|p| (want(p), status(0))).collect(), now)
+        sessions.create("user", false, (0..partitions).map(|p| (want(p), status(0))).collect(), now)
     }
 
     fn rejection(context: Context) -> Option<ResponseError> {
@@ -445,7 +460,7 @@ mod tests {
         assert!(rejection(all.begin(fields(new, 1), vec![], &[], last)).is_none());
         assert!(make(&all, 1, last) != 0 && all.len() == 2);
         assert!(rejection(all.begin(fields(large, 2), vec![], &[], last)).is_some());
-        assert_eq!(sessions(0).create(false, vec![], start), 0);
+        assert_eq!(sessions(0).create("user", false, vec![], start), 0);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use kafka_protocol::messages::produce_request::ProduceRequest;
 use kafka_protocol::messages::{TopicName, TransactionalId};
 
 use super::{Rejection, topic_of};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Broker, text};
 use crate::txn::patience::{PATIENCE, until_complete};
 
@@ -45,16 +46,17 @@ struct FirstBatch {
 
 pub async fn verify(
     broker: &Broker,
+    access: &Access,
     id: &TransactionalId,
     produce: &ProduceRequest,
     version: i16,
 ) -> Verifications {
     let patience = if version >= ADDS_FROM { PATIENCE } else { Duration::ZERO };
-    match until_complete(patience, || try_verify(broker, id, produce, version)).await {
+    match until_complete(patience, || try_verify(broker, access, id, produce, version)).await {
         Ok(verifications) => verifications,
         Err(error) => {
             let rejected = rejection(error, version);
-            let (batches, elsewhere) = first_batches(broker, produce, version);
+            let (batches, elsewhere) = first_batches(broker, access, produce, version);
             let rejected = batches.into_iter().map(|batch| (batch.position, rejected.clone()));
             Verifications(rejected.chain(elsewhere).map(|(at, rejected)| (at, Err(rejected))).collect())
         }
@@ -63,11 +65,12 @@ pub async fn verify(
 
 async fn try_verify(
     broker: &Broker,
+    access: &Access,
     id: &TransactionalId,
     produce: &ProduceRequest,
     version: i16,
 ) -> Result<Verifications, ResponseError> {
-    let (batches, elsewhere) = first_batches(broker, produce, version);
+    let (batches, elsewhere) = first_batches(broker, access, produce, version);
     let elsewhere = elsewhere.into_iter().map(|(position, rejected)| (position, Err(rejected)));
     let Some(producer) = batches.first().map(|first| first.producer) else {
         return Ok(Verifications(elsewhere.collect()));
@@ -79,7 +82,7 @@ async fn try_verify(
     let included = broker.txn.include(id, producer, partitions, version >= ADDS_FROM).await?;
     // If a marker was written in the meantime, probably that of the previous transaction, the verification
     // may be older than the marker, and the log would reject it.
-    let (now, _) = first_batches(broker, produce, version);
+    let (now, _) = first_batches(broker, access, produce, version);
     let differs = |a: &FirstBatch| now.iter().any(|b| b.position == a.position && b.verified != a.verified);
     if batches.iter().any(differs) {
         return Err(ResponseError::ConcurrentTransactions);
@@ -95,13 +98,14 @@ async fn try_verify(
 /// before the batch is appended, and still must not take it unverified.
 fn first_batches(
     broker: &Broker,
+    access: &Access,
     produce: &ProduceRequest,
     version: i16,
 ) -> (Vec<FirstBatch>, Vec<(Position, Rejection)>) {
     let (mut batches, mut elsewhere) = (Vec::new(), Vec::new());
     for (topic_index, data) in produce.topic_data.iter().enumerate() {
         let Ok(topic) = topic_of(broker, data, version) else { continue };
-        if topic.is_internal {
+        if topic.is_internal || !access.allows(Operation::Write, Resource::Topic(&topic.name)) {
             continue;
         }
         for (partition_index, data) in data.partition_data.iter().enumerate() {

@@ -69,7 +69,7 @@ pub(in super::super) fn join(
     let timeout_ms = if version == 0 { request.session_timeout_ms } else { request.rebalance_timeout_ms };
     let metadata = updated_metadata(&member.metadata, request, (&subscription, timeout_ms), caller);
     let owned = embedded::by_id(&subscription.owned, ctx.image);
-    let update = GroupUpdate { ctx, group, member_id: &member_id, owned: Some(&owned), records };
+    let update = GroupUpdate { ctx, caller, group, member_id: &member_id, owned: Some(&owned), records };
     let result = update.run(MemberUpdate { member, replaced, metadata }, mode).map_err(error_of)?;
     let resubscribed = result.resubscribed;
     let member = commit_update(ctx, groups, (id, &member_id), None, result).map_err(error_of)?;

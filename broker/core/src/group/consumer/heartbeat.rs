@@ -53,7 +53,7 @@ fn update_member(
     let (member, replaced) = requesting_member(group, &member_id, request, &mut records)?;
     let metadata = updated_metadata(&member.metadata, request, caller);
     let owned = request.topic_partitions.as_deref().map(owned);
-    let update = GroupUpdate { ctx, group, member_id: &member_id, owned: owned.as_ref(), records };
+    let update = GroupUpdate { ctx, caller, group, member_id: &member_id, owned: owned.as_ref(), records };
     let result = update.run(MemberUpdate { member, replaced, metadata }, TargetMode::Refresh)?;
     let sends_assignment = request.member_epoch == 0 || request::is_full(request) || result.reassigned;
     let member = commit_update(ctx, groups, (id, &member_id), created, result)?;

@@ -6,10 +6,19 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::metadata::MetadataImage;
 use crate::pattern;
+use crate::security::acl::{Operation, Resource, Subject};
 
-/// The topics that match. Invalid expressions match nothing, but are never accepted in the first place.
-pub(super) fn matching(expression: &str, image: &MetadataImage) -> BTreeSet<StrBytes> {
+/// The topics that match, and that the client may describe. Invalid expressions match nothing, but are
+/// never accepted in the first place.
+pub(super) fn matching(
+    expression: &str,
+    image: &MetadataImage,
+    subject: Option<&Subject>,
+) -> BTreeSet<StrBytes> {
     let Ok(regex) = pattern::compile(expression) else { return BTreeSet::new() };
     let names = image.topics().map(|topic| &topic.name).filter(|name| regex.is_match(name));
-    names.map(|name| StrBytes::from_string(name.to_string())).collect()
+    let is_visible = |name: &str| {
+        subject.is_none_or(|s| image.acls().allows(s, Operation::Describe, Resource::Topic(name)))
+    };
+    names.filter(|name| is_visible(name)).map(|name| StrBytes::from_string(name.to_string())).collect()
 }

@@ -7,7 +7,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, own};
 use super::super::record::{ConsumerMemberValue, ConsumerRecord, CurrentValue, Partitions, RegexValue};
-use super::super::{Group, GroupConfig, GroupRecord, Groups, configs};
+use super::super::{Caller, Group, GroupConfig, GroupRecord, Groups, configs};
 use super::heartbeat::not_found;
 use super::reconcile::Reconciling;
 use super::target::{self, Target};
@@ -27,6 +27,7 @@ pub(super) struct NewGroup {
 /// Collects the changes of a request.
 pub(super) struct GroupUpdate<'a, 'b> {
     pub ctx: &'a Context<'b>,
+    pub caller: &'a Caller,
     pub group: &'a ConsumerGroup,
     pub member_id: &'a StrBytes,
     /// The partitions that the member reports as owned; `None` if it did not send them.
@@ -171,7 +172,7 @@ impl<'a> GroupUpdate<'a, '_> {
             if known.is_some() && !is_due {
                 continue;
             }
-            let topics = regex::matching(regex, self.ctx.image);
+            let topics = regex::matching(regex, self.ctx.image, self.caller.subject.as_ref());
             if known.is_some_and(|known| known.topics == topics) {
                 continue;
             }

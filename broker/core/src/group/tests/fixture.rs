@@ -207,7 +207,8 @@ impl Fixture {
     }
 
     pub fn join(&mut self, join: Join) -> Ticket {
-        let caller = Caller { client_id: "client".to_string(), client_host: "/127.0.0.1".to_string() };
+        let caller =
+            Caller { client_id: "client".to_string(), client_host: "/127.0.0.1".to_string(), subject: None };
         self.call(Call::JoinGroup(join.request, join.version, caller))
     }
 

@@ -69,7 +69,8 @@ impl Fixture {
     }
 
     pub fn beat(&mut self, beat: Beat) -> ConsumerGroupHeartbeatResponse {
-        let caller = Caller { client_id: "client".to_string(), client_host: "/127.0.0.1".to_string() };
+        let caller =
+            Caller { client_id: "client".to_string(), client_host: "/127.0.0.1".to_string(), subject: None };
         let ticket = self.call(Call::ConsumerGroupHeartbeat(beat.request, beat.version, caller));
         match self.answer(ticket) {
             Answer::ConsumerGroupHeartbeat(response) => response,
