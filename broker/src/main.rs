@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use chronik_broker::bench::{self, BenchArgs};
+use chronik_broker::cli::acls::{self, AclsArgs};
 use chronik_broker::cli::cluster::{self, ClusterArgs};
 use chronik_broker::cli::configs::{self, ConfigsArgs};
 use chronik_broker::cli::consume::{self, ConsumeArgs};
@@ -63,6 +64,8 @@ enum Command {
     Topics(TopicsArgs),
     /// List, describe and delete consumer groups, and reset their offsets
     Groups(GroupsArgs),
+    /// List, add and remove access rules
+    Acls(AclsArgs),
     /// List and describe transactional ids
     Transactions(TransactionsArgs),
     /// Show the state of a cluster, move replicas, and take brokers out of service
@@ -118,6 +121,7 @@ fn main() {
         Some(Command::Segment(args)) => segment::run(args),
         Some(Command::Topics(args)) => topics::run(args),
         Some(Command::Groups(args)) => groups::run(args),
+        Some(Command::Acls(args)) => acls::run(args),
         Some(Command::Transactions(args)) => transactions::run(args),
         Some(Command::Cluster(args)) => cluster::run(args),
         Some(Command::Quorum(args)) => quorum::run(args),

@@ -1,5 +1,6 @@
 //! Tests of the real program. They are one binary, so that it is linked once and they run at the same time.
 
+mod acls;
 #[cfg(feature = "test-switches")]
 mod clocks;
 mod cluster;

@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
     OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RemoveRaftVoterRequest, RequestHeader,
     SaslAuthenticateRequest, SaslHandshakeRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
+use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
 use kafka_protocol::protocol::{Decodable, HeaderVersion, Request, StrBytes, VersionRange};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -82,6 +83,9 @@ supported! {
     AlterPartitionReassignmentsRequest => 0..=0,
     ListPartitionReassignmentsRequest => 0..=0,
     ElectLeadersRequest => 2..=2,
+    DescribeAclsRequest => 2..=3,
+    CreateAclsRequest => 2..=3,
+    DeleteAclsRequest => 2..=3,
     UnregisterBrokerRequest => 0..=0,
     UpdateFeaturesRequest => 2..=2,
     AddRaftVoterRequest => 0..=0,

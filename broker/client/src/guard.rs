@@ -60,6 +60,17 @@ const PARTITION_RESULTS: Shape = List(&[Text, List(&[Fixed(4), Fixed(2), Text])]
 const ALTER_REASSIGNMENTS: &[Shape] = &[Fixed(4), Fixed(2), Text, PARTITION_RESULTS];
 const LIST_REASSIGNMENTS: &[Shape] =
     &[Fixed(4), Fixed(2), Text, List(&[Text, List(&[Fixed(4), Ints, Ints, Ints])])];
+const DESCRIBE_ACLS: &[Shape] =
+    &[Fixed(4), Fixed(2), Text, List(&[Fixed(1), Text, Fixed(1), List(&[Text, Text, Fixed(1), Fixed(1)])])];
+const CREATE_ACLS: &[Shape] = &[Fixed(4), List(&[Fixed(2), Text])];
+const DELETE_ACLS: &[Shape] = &[
+    Fixed(4),
+    List(&[
+        Fixed(2),
+        Text,
+        List(&[Fixed(2), Text, Fixed(1), Text, Fixed(1), Text, Text, Fixed(1), Fixed(1)]),
+    ]),
+];
 const ELECT_LEADERS: &[Shape] = &[Fixed(4), Fixed(2), PARTITION_RESULTS];
 const ERROR_ONLY: &[Shape] = &[Fixed(4), Fixed(2), Text];
 const PRODUCE: &[Shape] = &[
@@ -240,6 +251,9 @@ fn check(api: ApiKey, body: &Bytes) -> Result<(), &'static str> {
         ApiKey::DescribeTransactions => DESCRIBE_TRANSACTIONS,
         ApiKey::DescribeCluster => DESCRIBE_CLUSTER,
         ApiKey::DescribeQuorum => DESCRIBE_QUORUM,
+        ApiKey::DescribeAcls => DESCRIBE_ACLS,
+        ApiKey::CreateAcls => CREATE_ACLS,
+        ApiKey::DeleteAcls => DELETE_ACLS,
         ApiKey::AlterPartitionReassignments => ALTER_REASSIGNMENTS,
         ApiKey::ListPartitionReassignments => LIST_REASSIGNMENTS,
         ApiKey::ElectLeaders => ELECT_LEADERS,

@@ -6,6 +6,7 @@
 //! before memory is allocated, and record batches are decoded by this crate's own reader, which keeps duplicate
 //! header keys.
 
+mod acls;
 mod admin;
 mod batch;
 mod cluster;

@@ -4,6 +4,7 @@
 //! Each consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
 //! They return the error of a closed pipe like any other; `main` ends the program quietly then.
 
+pub mod acls;
 mod client_config;
 pub mod cluster;
 pub mod configs;
