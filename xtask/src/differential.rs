@@ -1,13 +1,14 @@
 //! `cargo xtask differential`: a real Kafka and Chronik get the same requests, and must answer the same.
 //! `chronik-differential` sends, reads and judges.
 
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
 use crate::bench::place::Place;
-use crate::bench::servers;
+use crate::bench::servers::{self, Server};
 
 /// Options of `cargo xtask differential`.
 #[derive(clap::Args)]
@@ -15,6 +16,9 @@ pub struct Args {
     /// Only the cases of this API
     #[arg(long, value_name = "API")]
     only: Option<String>,
+    /// Compare authorization: both servers get the same users and ACLs
+    #[arg(long)]
+    acls: bool,
     /// Print every request with both answers
     #[arg(long)]
     verbose: bool,
@@ -66,8 +70,72 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     if args.verbose {
         judge.arg("--verbose");
     }
+    if args.acls {
+        return compare_acls(&dir, (&jars, of_kafka), (&program, of_chronik), judge);
+    }
     let complaint = "Chronik does not answer as Kafka does";
     servers::compare(&dir, (&jars, &of_kafka), (&program, &of_chronik), judge, complaint)
+}
+
+/// Starts both servers with users and an authorizer, and runs the comparison.
+fn compare_acls(
+    dir: &Path,
+    (jars, mut of_kafka): (&Path, Vec<String>),
+    (program, mut of_chronik): (&Path, Vec<String>),
+    mut judge: Command,
+) -> Result<()> {
+    // All are bound at the same time, so that they differ.
+    let sockets = [(); 5].map(|()| TcpListener::bind("127.0.0.1:0"));
+    let [a, b, c, d, e] = sockets.map(|socket| anyhow::Ok(socket?.local_addr()?.to_string()));
+    let (at_kafka, at_chronik, controller) = ([a?, b?], [c?, d?], e?);
+    of_kafka.extend(secured(&at_kafka, &format!(",CONTROLLER://{controller}")));
+    of_kafka.extend(KAFKA_AS_ADMIN.map(str::to_owned));
+    of_kafka.push(format!("controller.quorum.voters=1@{controller}"));
+    of_kafka.push(format!("listener.name.controller.plain.sasl.jaas.config={}", users()));
+    of_chronik.extend(secured(&at_chronik, ""));
+    let mut kafka = Server::kafka(jars, &dir.join("kafka"), &of_kafka)?;
+    let mut chronik = Server::chronik(program, &dir.join("chronik"), &of_chronik)?;
+    chronik.wait().context("Chronik")?;
+    for address in &at_kafka {
+        kafka.bootstrap.clone_from(address);
+        kafka.wait().context("Kafka")?;
+    }
+    judge.args(["--reference", &at_kafka[0], "--bootstrap", &at_chronik[0]]);
+    let status = judge.args(["--acls", &at_kafka[1], &at_chronik[1]]).status()?;
+    ensure!(status.success(), "Chronik does not authorize as Kafka does; kept: {}", dir.display());
+    drop((kafka, chronik));
+    Ok(std::fs::remove_dir_all(dir)?)
+}
+
+/// Kafka's broker and controller are clients of each other, and need rights.
+const KAFKA_AS_ADMIN: [&str; 4] = [
+    "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT",
+    "inter.broker.listener.name=SASL_PLAINTEXT",
+    "sasl.mechanism.inter.broker.protocol=PLAIN",
+    "sasl.mechanism.controller.protocol=PLAIN",
+];
+
+/// An authorizer, and a listener with SASL beside the one for anonymous clients.
+fn secured([anonymous, sasl]: &[String; 2], more_listeners: &str) -> [String; 7] {
+    [
+        format!("listeners=PLAINTEXT://{anonymous},SASL_PLAINTEXT://{sasl}{more_listeners}"),
+        format!("listener.name.sasl_plaintext.plain.sasl.jaas.config={}", users()),
+        "sasl.enabled.mechanisms=PLAIN".to_owned(),
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer".to_owned(),
+        "super.users=User:admin".to_owned(),
+        // Members must not expire at different moments.
+        "group.consumer.session.timeout.ms=3600000".to_owned(),
+        "group.consumer.max.session.timeout.ms=3600000".to_owned(),
+    ]
+}
+
+/// The users of `broker/differential/src/cases/acls.rs`, with their names as passwords.
+fn users() -> String {
+    let single = (3..=12).flat_map(|operation| [format!("only{operation}"), format!("cluster{operation}")]);
+    let names = ["admin", "alice", "nobody"].map(str::to_owned).into_iter().chain(single);
+    let users: Vec<String> = names.map(|name| format!("user_{name}={name:?}")).collect();
+    let module = "org.apache.kafka.common.security.plain.PlainLoginModule";
+    format!(r#"{module} required username="admin" password="admin" {};"#, users.join(" "))
 }
 
 /// Kafka's plugin for the metrics of clients.

@@ -37,6 +37,9 @@ struct Args {
     /// Only the cases of this API, and what they depend on
     #[arg(long, value_name = "API")]
     only: Option<String>,
+    /// Compare authorization instead, with the SASL listeners of Kafka and of Chronik
+    #[arg(long, value_name = "HOST:PORT", num_args = 2)]
+    acls: Option<Vec<String>>,
     /// Print every request with both responses
     #[arg(long)]
     verbose: bool,
@@ -50,8 +53,11 @@ fn main() -> Result<()> {
     }
     let mut pair = pair::Pair::open(&schemas, &args.reference, &args.bootstrap)?;
     pair.results.verbose = args.verbose;
-    let ran = cases::run(&mut pair, args.only.as_deref());
-    let wrong = report::print(&pair, args.only.is_none());
+    let ran = match &args.acls {
+        Some(addresses) => cases::acls::run(&mut pair, addresses, args.only.as_deref()),
+        None => cases::run(&mut pair, args.only.as_deref()),
+    };
+    let wrong = report::print(&pair, args.only.is_none(), args.acls.is_some());
     ran.with_context(|| format!("in {}", pair.case))?;
     ensure!(wrong == 0, "{wrong} problems, see above");
     Ok(())

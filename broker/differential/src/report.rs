@@ -14,10 +14,10 @@ const SHOWN_CHARS: usize = 300;
 
 /// Prints the results. Returns the number of problems: differences that no rule allows and, if `complete` (all cases
 /// were run), rules that were not needed, and so on.
-pub fn print(pair: &Pair<'_>, complete: bool) -> usize {
+pub fn print(pair: &Pair<'_>, complete: bool, with_acls: bool) -> usize {
     let results = &pair.results;
     table(pair, results);
-    let unused = rules(results, complete);
+    let unused = rules(results, complete, with_acls);
     let only_kafka = only_kafka(pair);
     if !only_kafka.is_empty() {
         println!("\nSupported by Kafka only: {}", only_kafka.join(", "));
@@ -88,12 +88,13 @@ fn table(pair: &Pair<'_>, results: &Results) {
 }
 
 /// Prints the rules, and how often each was applied. Returns the number of those that were not.
-fn rules(results: &Results, complete: bool) -> usize {
+fn rules(results: &Results, complete: bool, with_acls: bool) -> usize {
     let mut unused = 0;
     println!("\nAllowed:");
     for (n, rule) in RULES.iter().enumerate() {
         let rule_uses = results.rule_uses.get(&n).copied().unwrap_or_default();
-        if rule_uses == 0 && !complete {
+        let is_for_this_run = rule.case.starts_with("authorized") == with_acls;
+        if rule_uses == 0 && !(complete && is_for_this_run) {
             continue;
         }
         unused += usize::from(rule_uses == 0);

@@ -36,6 +36,8 @@ pub struct Sent {
 pub struct Server {
     pub name: &'static str,
     address: String,
+    /// The address of the SASL listener and the user, if connections are to use them.
+    login: Option<(String, String)>,
     connections: BTreeMap<String, TcpStream>,
     next_correlation: i32,
     /// How long the next responses may take.
@@ -53,6 +55,7 @@ impl Server {
         let mut server = Server {
             name,
             address: address.to_owned(),
+            login: None,
             connections: BTreeMap::new(),
             next_correlation: 0,
             timeout: TIMEOUT,
@@ -90,9 +93,7 @@ impl Server {
         let stream = match self.connections.get_mut(connection) {
             Some(stream) => stream,
             None => {
-                let stream = TcpStream::connect(&self.address)
-                    .with_context(|| format!("connecting to {}", self.name))?;
-                stream.set_nodelay(true)?;
+                let stream = self.connect().with_context(|| format!("connecting to {}", self.name))?;
                 self.connections.entry(connection.to_owned()).or_insert(stream)
             }
         };
@@ -127,6 +128,30 @@ impl Server {
         let body = if flexible { wire::skip_tags(body) } else { Ok(body) };
         let response = body.and_then(|body| wire::decode(&api.response, sent.version, body));
         Ok(response.unwrap_or_else(|why| json!(format!("(unreadable: {why:#}: {})", wire::hex(&frame)))))
+    }
+
+    /// Closes all connections. The next ones go to this address as this user, or are anonymous again.
+    pub fn log_in(&mut self, login: Option<(String, String)>) {
+        self.connections.clear();
+        self.login = login;
+    }
+
+    fn connect(&self) -> Result<TcpStream> {
+        let mut stream =
+            TcpStream::connect(self.login.as_ref().map_or(&self.address, |(address, _)| address))?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        let Some((_, user)) = &self.login else { return Ok(stream) };
+        let sized = |bytes: &[u8]| [&(bytes.len() as u32).to_be_bytes(), bytes].concat();
+        // SaslHandshake and SaslAuthenticate in version 1, without a client id.
+        for (key, body) in
+            [(17, b"\0\x05PLAIN".to_vec()), (36, sized(format!("\0{user}\0{user}").as_bytes()))]
+        {
+            stream.write_all(&sized(&[&[0, key, 0, 1, 0, 0, 0, 0, 0, 0], &body[..]].concat()))?;
+            let response = read_frame(&mut stream).map_err(anyhow::Error::msg)?;
+            ensure!(response.get(4..6) == Some(&[0, 0]), "{user} cannot log in: {}", wire::hex(&response));
+        }
+        Ok(stream)
     }
 
     /// Closes a connection, if it is open.

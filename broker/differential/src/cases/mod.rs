@@ -2,6 +2,7 @@
 //! sequence of requests, run for every version of one API, with topic and group names of its own. Both servers get
 //! the requests in the same order, so that each request finds the changes of the earlier ones.
 
+pub mod acls;
 mod admin;
 mod configs;
 mod consumer_members;
@@ -60,16 +61,11 @@ pub fn run(pair: &mut Pair<'_>, only: Option<&str>) -> Result<()> {
     let is_selected = |api: &str| only.is_none_or(|only| only == api);
     pair.case = "fixture".to_owned();
     fixture::build(pair)?;
-    let cases = [
-        data::cases(),
-        admin::cases(),
-        configs::cases(),
-        groups::cases(),
-        transactions::cases(),
-        other_apis::cases(),
-    ];
-    for case in cases.into_iter().flatten().filter(|case| is_selected(case.api)) {
-        if let Err(why) = send(pair, &case) {
+    for case in all_cases().filter(|case| is_selected(case.api)) {
+        if case.api == "DescribeConfigs" {
+            fixture::wait_for_configs(pair)?;
+        }
+        if let Err(why) = send(pair, &case, case.name) {
             pair.results.failed_cases.push(format!("{} {}: {why:#}", case.api, pair.case));
         }
     }
@@ -97,16 +93,25 @@ pub fn run(pair: &mut Pair<'_>, only: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-fn send(pair: &mut Pair<'_>, case: &Case) -> Result<()> {
+fn all_cases() -> impl Iterator<Item = Case> {
+    let cases = [
+        data::cases(),
+        admin::cases(),
+        configs::cases(),
+        groups::cases(),
+        transactions::cases(),
+        other_apis::cases(),
+    ];
+    cases.into_iter().flatten()
+}
+
+fn send(pair: &mut Pair<'_>, case: &Case, name: &str) -> Result<()> {
     let api = pair.schemas.api(case.api)?;
-    if case.api == "DescribeConfigs" {
-        fixture::wait_for_configs(pair)?;
-    }
     for version in pair.common(api).all() {
         if !wire::fits(&api.request.fields, version, &case.body) {
             continue;
         }
-        pair.case = case.name.to_owned();
+        pair.case = name.to_owned();
         let body = with_number(&case.body, pair.unique_number());
         pair.ask_exactly(case.api, version, &body)?;
         if !case.mutated {
