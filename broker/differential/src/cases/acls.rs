@@ -83,8 +83,10 @@ pub fn run(pair: &mut Pair<'_>, addresses: &[String], only: Option<&str>) -> Res
         fixture::wait_for_configs(pair)?;
         init_producer(pair, 4, &format!("of-{user}"))?;
         log_in(pair, &user);
-        // The sample of DeleteAcls would delete all rules.
-        let samples = all_cases().filter(|case| case.mutated && case.api != "DeleteAcls");
+        // The sample of DeleteAcls would delete all rules, and a handshake would begin another login.
+        let samples = all_cases().filter(|case| {
+            case.mutated && case.api != "DeleteAcls" && (case.api != "SaslHandshake" || user == "ANONYMOUS")
+        });
         let cases = [
             lists(),
             of_topics(),
@@ -272,6 +274,8 @@ fn changes(user: &str) -> Vec<Case> {
         case("UnregisterBroker", "unknown", json!({"BrokerId": 99})),
         case("AddRaftVoter", "another cluster", json!({"ClusterId": "other", "TimeoutMs": 1000})),
         case("RemoveRaftVoter", "another cluster", json!({"ClusterId": "other"})),
+        case("AlterUserScramCredentials", "unknown", json!({"Deletions": [{"Name": "a", "Mechanism": 1}]})),
+        case("SaslAuthenticate", "again", json!({"AuthBytes": ""})),
         case("ApiVersions", "plain", json!({})),
     ]
 }

@@ -24,6 +24,12 @@ fn security() -> Vec<Case> {
         case("AlterUserScramCredentials", "too many iterations", json!({"Upsertions": [set(2, 16_385)]})),
         case("AlterUserScramCredentials", "twice", json!({"Upsertions": [set(1, 4096), set(2, 4096)]})),
         sample("DescribeUserScramCredentials", json!({"Users": [{"Name": "somebody"}]})),
+        case("SaslAuthenticate", "without SASL", json!({"AuthBytes": ""})),
+        case(
+            "AlterUserScramCredentials",
+            "an unknown user",
+            json!({"Deletions": [{"Name": "a", "Mechanism": 1}]}),
+        ),
         case("DescribeUserScramCredentials", "all", json!({"Users": null})),
         case("DescribeUserScramCredentials", "twice", json!({"Users": [{"Name": "a"}, {"Name": "a"}]})),
         sample("DescribeAcls", anything.clone()),
