@@ -21,7 +21,7 @@ pub enum Kind {
 }
 
 /// Fields by name; `API.Name` where the name has another meaning elsewhere.
-const KINDS: [(&str, Kind); 36] = [
+const KINDS: [(&str, Kind); 37] = [
     ("ClusterId", Kind::Bound("cluster")),
     ("TopicId", Kind::Bound("topic")),
     ("ProducerId", Kind::Bound("producer")),
@@ -29,6 +29,7 @@ const KINDS: [(&str, Kind); 36] = [
     ("Leader", Kind::Bound("member")),
     ("SessionId", Kind::Bound("session")),
     ("Port", Kind::Bound("port")),
+    ("DescribeQuorum.Port", Kind::Bound("controller port")),
     ("NodeId", Kind::Bound("broker")),
     ("BrokerId", Kind::Bound("broker")),
     ("LeaderId", Kind::Bound("broker")),
@@ -100,7 +101,7 @@ const UNORDERED: &[(&str, &[&str])] = &[
     ("ListTransactions.TransactionStates", &["TransactionalId"]),
     ("ListConfigResources.ConfigResources", &["ResourceType", "ResourceName"]),
     ("OffsetFetch.Topics", &["Name"]),
-    ("OffsetFetch.Groups.Topics", &["Name"]),
+    ("OffsetFetch.Groups.Topics", &["Name", "TopicId"]),
     ("OffsetFetch.Topics.Partitions", &["PartitionIndex"]),
     ("OffsetFetch.Groups.Topics.Partitions", &["PartitionIndex"]),
     ("DescribeTransactions.TransactionStates.Topics", &["Topic"]),

@@ -111,12 +111,7 @@ pub const RULES: &[Rule] = &[
         ["4", "5"],
         "Kafka is started with this setting, Chronik does not need it",
     ),
-    allowed(
-        "DescribeQuorum",
-        "Nodes.Listeners.*",
-        ["*", "*"],
-        "Kafka's controller has a listener of its own",
-    ),
+    allowed("DescribeQuorum", "Nodes.Listeners*", ["*", "*"], "Kafka's controller has a listener of its own"),
     allowed(
         "DescribeQuorum",
         "*.ReplicaDirectoryId",
@@ -260,6 +255,10 @@ pub const RULES: &[Rule] = &[
         "an epoch that no producer has: Kafka's server fails with an exception",
     ),
     allowed("WriteTxnMarkers", "Markers.Topics*.ErrorCode", ["0", "42"], "a marker without a transaction"),
+    in_case(
+        "authorized*sample",
+        allowed("SyncGroup", "ErrorCode", ["23", "30"], "both invalid and denied: Chronik authorizes first"),
+    ),
 ];
 
 /// The index of the first rule that allows a difference.

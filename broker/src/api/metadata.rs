@@ -219,6 +219,11 @@ fn missing(name: &str, failed: &[(String, i16)], view: &View) -> MetadataRespons
         .with_error_code(code)
         .with_name(Some(TopicName(text(name))))
         .with_is_internal(INTERNAL_TOPICS.contains(&name))
+        .with_topic_authorized_operations(operations(name, view))
+}
+
+fn operations(topic: &str, view: &View) -> i32 {
+    if view.topic_operations { view.access.operations(Resource::Topic(topic)) } else { NOT_REQUESTED }
 }
 
 fn topic(image: &MetadataImage, topic: &TopicImage, view: &View) -> MetadataResponseTopic {
@@ -228,11 +233,7 @@ fn topic(image: &MetadataImage, topic: &TopicImage, view: &View) -> MetadataResp
         .with_topic_id(topic.id.0)
         .with_is_internal(topic.is_internal)
         .with_partitions(partitions.collect())
-        .with_topic_authorized_operations(if view.topic_operations {
-            view.access.operations(Resource::Topic(&topic.name))
-        } else {
-            NOT_REQUESTED
-        })
+        .with_topic_authorized_operations(operations(&topic.name, view))
 }
 
 fn partition(

@@ -22,8 +22,9 @@ const DESCRIBE: i8 = 8;
 /// From Read to IdempotentWrite.
 const OPERATIONS: std::ops::RangeInclusive<i8> = 3..=12;
 
-/// Alice may do everything with the first, only describe the second, and nothing with the others. The last does not exist.
-const TOPICS: [&str; 4] = ["plain", "decided", "small", "nobody-knows"];
+/// The first does not exist. Alice may do nothing with the second, describe the third, and do everything with the last.
+/// Rejected topics come first, because the servers put them at different places of some responses.
+const TOPICS: [&str; 4] = ["nobody-knows", "small", "decided", "plain"];
 
 fn allow(user: &str, operation: i8, resource_type: i8, name: &str) -> Value {
     json!({"ResourceType": resource_type, "ResourceName": name, "ResourcePatternType": 3,
@@ -160,7 +161,8 @@ fn of_topics() -> Vec<Case> {
     let cases = [
         case("Metadata", "mixed", json!({"Topics": named})),
         case("Metadata", "operations", json!({"Topics": named, "IncludeTopicAuthorizedOperations": true})),
-        case("DescribeTopicPartitions", "mixed", json!({"Topics": named})),
+        case("DescribeTopicPartitions", "hidden", json!({"Topics": [named[1]]})),
+        case("DescribeTopicPartitions", "unknown", json!({"Topics": [named[0]]})),
         case("Fetch", "mixed", json!({"Topics": fetched})),
         case("Fetch", "as a broker", json!({"ReplicaId": 9, "Topics": fetched})),
         case("Fetch", "as a broker", json!({"ReplicaState": {"ReplicaId": 9}, "Topics": fetched})),
@@ -198,6 +200,11 @@ fn of_groups(user: &str) -> Vec<Case> {
         case("OffsetCommit", "mixed", json!({"GroupId": "committed", "Topics": offsets})),
         case("OffsetFetch", "mixed", json!({"GroupId": "committed", "Topics": older})),
         case("OffsetFetch", "mixed", json!({"Groups": [{"GroupId": "committed", "Topics": newer}]})),
+        case(
+            "SyncGroup",
+            "valid",
+            json!({"GroupId": "cold", "ProtocolType": "consumer", "ProtocolName": "range"}),
+        ),
         case("OffsetFetch", "all", json!({"GroupId": "committed", "Topics": null})),
         case("OffsetFetch", "all", json!({"Groups": [{"GroupId": "committed", "Topics": null}]})),
         case("OffsetDelete", "mixed", json!({"GroupId": "committed", "Topics": deleted})),
