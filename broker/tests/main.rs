@@ -17,6 +17,7 @@ mod quorum;
 mod reassignments;
 mod released;
 mod replication;
+mod sasl;
 mod scrub;
 mod tls;
 mod tools;

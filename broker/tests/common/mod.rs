@@ -52,7 +52,8 @@ pub fn free_ports(above: &[u16]) -> Result<u16> {
 }
 
 /// Starts a broker with its data in `dir` and with more lines of YAML. As in a container, it has no environment but
-/// its own variables, and can write only to its data directory. With an `ssl.*` key, its listener uses TLS.
+/// its own variables, and can write only to its data directory. With an `ssl.*` key, its listener uses TLS,
+/// and with a `sasl.*` key, SASL.
 pub fn start(dir: &Path, more: &str) -> Result<Broker> {
     start_program(Path::new(env!("CARGO_BIN_EXE_chronik")), dir, more)
 }
@@ -71,10 +72,11 @@ fn start_at(program: &Path, dir: &Path, (kafka, admin): (u16, u16), more: &str) 
     let config = dir.join("broker.yaml");
     let reserve =
         if more.contains("chronik.disk.reserve.bytes") { "" } else { "chronik.disk.reserve.bytes: 0\n" };
+    let sasl = if more.contains("\nsasl.") { "SASL_" } else { "" };
     let protocol = if more.contains("\nssl.") { "SSL" } else { "PLAINTEXT" };
     let text = format!(
         "listeners: INTERNAL://127.0.0.1:{kafka}\n\
-         listener.security.protocol.map: INTERNAL:{protocol}\n\
+         listener.security.protocol.map: INTERNAL:{sasl}{protocol}\n\
          chronik.admin.listen: 127.0.0.1:{admin}\n\
          chronik.data.dir: {data}\n\
          chronik.wal.file.bytes: 16777216\n\

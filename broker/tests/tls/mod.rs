@@ -1,6 +1,6 @@
 //! TLS for clients, between brokers, and on the admin port.
 
-mod authority;
+pub mod authority;
 mod settings;
 
 use std::io::{Read, Write};
@@ -15,12 +15,12 @@ use crate::common::{self, TIMEOUT, get};
 use crate::tools::Shell;
 use authority::Authority;
 
-async fn connect(server: &str, properties: &str) -> Result<Client> {
+pub async fn connect(server: &str, properties: &str) -> Result<Client> {
     let transport = ClientConfig::read(properties).unwrap().transport(true).unwrap();
     Ok(Client::connect_with(server, TIMEOUT, transport).await?)
 }
 
-async fn logs(cluster: &Cluster, words: &str) -> Result<()> {
+pub async fn logs(cluster: &Cluster, words: &str) -> Result<()> {
     let attempt = async || {
         ensure!(cluster.log(1).contains(words), "no {words:?} in\n{}", cluster.log(1));
         Ok(())

@@ -1,0 +1,96 @@
+//! Tokens of OAUTHBEARER.
+
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+use std::time::UNIX_EPOCH;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
+use ring::signature::{Ed25519KeyPair, KeyPair};
+use serde_json::{Value, json};
+
+use super::*;
+
+fn key(number: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
+}
+
+fn key_set(number: u8) -> String {
+    json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(key(number).public_key())}]})
+        .to_string()
+}
+
+/// A token that is valid for ten minutes, but for the `changes`.
+fn token(number: u8, algorithm: &str, changes: Value) -> String {
+    let mut claims = json!({"sub": "app", "iss": "us", "aud": ["web", "kafka"], "exp": UNIX_EPOCH.elapsed().unwrap().as_secs() + 600});
+    claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    let signed = [json!({"alg": algorithm}), claims].map(|part| BASE64.encode(part.to_string())).join(".");
+    format!("{signed}.{}", BASE64.encode(key(number).sign(signed.as_bytes())))
+}
+
+fn start(url: &str) -> Result<Cluster> {
+    let keys =
+        ["expected.issuer: us", "expected.audience: other,kafka", &format!("jwks.endpoint.url: {url}")]
+            .map(|key| format!("\nsasl.oauthbearer.{key}"));
+    Cluster::new(1, &format!("sasl.enabled.mechanisms: OAUTHBEARER{}", keys.concat()))
+}
+
+/// The lifetime of the session.
+fn present(cluster: &Cluster, token: &str) -> Result<i64> {
+    let mut client = Raw::new(cluster, 1)?;
+    let response = client.begin("OAUTHBEARER", &format!("n,,\x01auth=Bearer {token}\x01a=b\x01\x01"))?;
+    assert_eq!(response.error_code, if client.is_served() { 0 } else { FAILED });
+    ensure!(response.error_code == 0, "{}", cluster.log(1));
+    Ok(response.session_lifetime_ms)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_signed_and_valid_tokens_of_the_issuer_are_accepted() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, key_set(1))?;
+    let cluster = start(&format!("file:{}", file.path().display()))?;
+    let with = |changes| token(1, "EdDSA", changes);
+    assert!((500_000..=630_000).contains(&present(&cluster, &with(json!({})))?));
+    present(&cluster, &with(json!({"aud": "kafka", "exp": 1e300})))?;
+    let unsecured = token(1, "none", json!({}));
+    for (token, words) in [
+        (with(json!({"iss": "them"})), "is of the issuer \"them\""),
+        (with(json!({"aud": "web"})), "is for the audience \"web\""),
+        (with(json!({"aud": null})), "is for the audience null"),
+        (with(json!({"exp": 1000})), "the token of \"app\" has expired"),
+        (with(json!({"exp": null})), "does not say when it expires"),
+        (with(json!({"nbf": 1e11})), "is not valid yet"),
+        (with(json!({"sub": ""})), "has no claim \"sub\""),
+        (token(2, "EdDSA", json!({})), "is not signed with a key"),
+        (token(1, "HS256", json!({})), "is not signed with a key"),
+        (unsecured.trim_end_matches(|c| c != '.').to_owned(), "is not a signed JWT"),
+        (unsecured, "is not signed with a key"),
+    ] {
+        assert!(present(&cluster, &token).is_err(), "{words}");
+        logs(&cluster, words).await?;
+    }
+    assert!(!cluster.log(1).contains("eyJhbGc"), "no token is logged");
+    std::fs::write(&file, "half a file")?;
+    logs(&cluster, "goes on with 1 key(s)").await?;
+    present(&cluster, &with(json!({}))).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_keys_are_fetched_when_a_token_needs_them() -> Result<()> {
+    let (server, keys) = (TcpListener::bind("127.0.0.1:0")?, Arc::new(Mutex::new(String::new())));
+    let (url, served) = (format!("http://{}/keys", server.local_addr()?), keys.clone());
+    std::thread::spawn(move || {
+        for mut stream in server.incoming().map_while(Result::ok) {
+            let _ = BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = write!(stream, "HTTP/1.0 200 OK\r\n\r\n{}", served.lock().unwrap());
+        }
+    });
+    let cluster = start(&url)?;
+    logs(&cluster, "not a JSON Web Key Set").await?;
+    for number in [1, 2] {
+        *keys.lock().unwrap() = key_set(number);
+        eventually(async || present(&cluster, &token(number, "EdDSA", json!({})))).await?;
+        assert!(present(&cluster, &token(number - 1, "EdDSA", json!({}))).is_err());
+    }
+    Ok(())
+}

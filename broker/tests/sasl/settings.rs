@@ -1,0 +1,60 @@
+//! The keys for authentication.
+
+use chronik_broker::config::Config;
+use chronik_core::security::users::jaas;
+use chronik_core::security::users::mapping::MappingRules;
+
+use super::MODULE;
+
+#[test]
+fn what_cannot_be_done_is_refused_if_a_listener_would_use_it() {
+    let (jaas, url) =
+        ("listener.name.sasl_plaintext.plain.sasl.jaas.config", "sasl.oauthbearer.jwks.endpoint.url");
+    let users = format!("{MODULE} user_a=\"secret\";");
+    for (mechanisms, key, value, words) in [
+        ("", jaas, users.as_str(), "set sasl.enabled.mechanisms"),
+        ("PLAIN,GSSAPI", jaas, &users, "remove GSSAPI"),
+        ("PLAIN", jaas, "", "PLAIN has no users"),
+        ("PLAIN", jaas, &users.replace(';', ""), "must have the form"),
+        ("PLAIN", jaas, &users.replace("apache", "example"), "must name Kafka's"),
+        ("PLAIN", jaas, &users.replace("secret", "${env:secret}"), "write the value itself"),
+        ("SCRAM-SHA-256", "sasl.server.callback.handler.class", "org.example.Ldap", "Java classes"),
+        ("SCRAM-SHA-256", "principal.builder.class", "org.example.Names", "Java classes"),
+        ("SCRAM-SHA-256", "connections.max.reauth.ms", "1h", "whole number"),
+        ("OAUTHBEARER", url, "", "tokens must be signed"),
+        ("OAUTHBEARER", url, "file:/nonexistent", "set sasl.oauthbearer.expected.issuer"),
+    ] {
+        let with = |listener| {
+            Config::of(&[("listeners", listener), ("sasl.enabled.mechanisms", mechanisms), (key, value)])
+        };
+        let why = with("SASL_PLAINTEXT://127.0.0.1:1").unwrap_err().to_string();
+        assert!(why.contains(words) && !why.contains("secret"), "{why}");
+        let unused = with("PLAINTEXT://127.0.0.1:1").unwrap();
+        assert!(unused.without_effect.contains_key(key) && !format!("{unused:?}").contains("secret"));
+    }
+}
+
+#[test]
+fn options_of_a_login_module_may_be_quoted() {
+    let options = jaas::options(&format!("{MODULE}\n a = \"x; \\\"y\\\\\" b='\"'\tc=d-1 ; ")).unwrap();
+    assert_eq!(Vec::from_iter(options.values()), ["x; \"y\\", "\"", "d-1"]);
+    assert!(jaas::options(&format!("{MODULE}; {MODULE};")).is_err());
+}
+
+#[test]
+fn the_first_rule_that_matches_names_the_user() {
+    let rules = r"RULE:^CN=(.*?),OU=Apps.*$/$1/L, RULE:CN=(\w+),O=a\/(?<o>\w+)/$1_x\/${o}$10$7/U,RULE:O=(.*)/$1/,DEFAULT";
+    let rules = MappingRules::parse(rules).unwrap();
+    for (subject, user) in [
+        ("CN=Web,OU=Apps,C=DE", "web"),
+        ("CN=n,O=a/b", "N_X/BN0$7"),
+        ("O=Us", "Us"),
+        ("CN=x,O=y", "CN=x,O=y"),
+    ] {
+        assert_eq!(rules.user(subject).as_deref(), Some(user));
+    }
+    assert_eq!(rules.user("O="), None);
+    for wrong in ["default", "RULE:a/b", "RULE:a/b/X", "RULE:(/b/"] {
+        assert!(MappingRules::parse(wrong).is_err(), "{wrong}");
+    }
+}
