@@ -3,6 +3,7 @@
 //! `CHRONIK_LOG` sets them at startup. While the broker runs they are altered like Kafka's loggers (KIP-412); these changes
 //! are lost when it stops.
 
+mod limit;
 mod repeats;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
+pub use limit::LineLimit;
 use repeats::Repeats;
 
 /// Kafka's name for the logger whose level applies to all loggers without one of their own.

@@ -7,10 +7,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::api::{Broker, ConnectionInfo};
+use crate::logging::LineLimit;
 use crate::metrics::Metrics;
 
 /// Without this, a client that has proved nothing could hold a connection for `connections.max.idle.ms`.
 const FIRST_BYTE_LIMIT: Duration = Duration::from_secs(10);
+
+static FAILURES: LineLimit = LineLimit::new();
 
 /// `None` if it fails, which is logged and counted.
 pub async fn accept(
@@ -31,8 +34,11 @@ pub async fn accept(
         Err(_) => format!("no TLS handshake began within {FIRST_BYTE_LIMIT:?}"),
     };
     metrics.network.tls_failures.inc();
-    // Without the port, which differs each time, repeated lines are joined.
-    tracing::info!(%from, listener, "connection closed: {why}");
+    if let Some(line) =
+        FAILURES.admit(|| format!("connection closed: {why} from={from} listener={listener:?}"))
+    {
+        tracing::info!("{line}");
+    }
     None
 }
 
@@ -42,8 +48,8 @@ pub async fn accept(
 /// Why the certificate names no user.
 pub fn identify(stream: &TlsStream, broker: &Broker, conn: &ConnectionInfo) -> Result<(), String> {
     let Some(rules) = broker.config.authentication.certificates.get(&*conn.listener) else { return Ok(()) };
-    let subject = chronik_tls::peer_subject(stream).map_err(|e| format!("an unreadable certificate: {e}"))?;
-    let Some(subject) = subject else { return Ok(()) };
+    let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() else { return Ok(()) };
+    let subject = chronik_tls::subject(certificate).map_err(|e| format!("an unreadable certificate: {e}"))?;
     let user = rules
         .user(&subject)
         .ok_or_else(|| format!("ssl.principal.mapping.rules give no name for {subject:?}"))?;

@@ -14,15 +14,16 @@ use std::{fmt, io};
 use anyhow::Result;
 use arc_swap::ArcSwap;
 use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use build::Loaded;
 use pem::Material;
 pub use settings::{KEYS, Settings};
-pub use subject::peer_subject;
+pub use subject::subject;
 
-pub type TlsStream = tokio_rustls::TlsStream<TcpStream>;
+pub type TlsStream<S = TcpStream> = tokio_rustls::TlsStream<S>;
 
 /// The first byte that a TLS client sends.
 pub const HANDSHAKE_BYTE: u8 = 0x16;
@@ -88,7 +89,7 @@ impl Tls {
     ///
     /// # Errors
     /// If it fails or takes too long.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream> {
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsStream<S>> {
         let config = self.loaded.load().server.clone().ok_or(io::ErrorKind::Unsupported)?;
         handshake(TlsAcceptor::from(config).accept(stream)).await
     }
@@ -97,7 +98,11 @@ impl Tls {
     ///
     /// # Errors
     /// If it fails or takes too long. With TLS 1.3, only the first read tells whether the server has accepted the client.
-    pub async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<TlsStream> {
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        address: &str,
+        stream: S,
+    ) -> io::Result<TlsStream<S>> {
         let config = self.loaded.load().client.clone().ok_or(io::ErrorKind::Unsupported)?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
@@ -105,7 +110,9 @@ impl Tls {
     }
 }
 
-async fn handshake<S: Into<TlsStream>>(work: impl Future<Output = io::Result<S>>) -> io::Result<TlsStream> {
+async fn handshake<S>(
+    work: impl Future<Output = io::Result<impl Into<TlsStream<S>>>>,
+) -> io::Result<TlsStream<S>> {
     let late = |_| {
         io::Error::new(
             io::ErrorKind::TimedOut,

@@ -6,8 +6,6 @@ use x509_cert::Certificate;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
 
-use crate::TlsStream;
-
 /// Other attributes, such as an email address, are written as numbers.
 const KEYWORDS: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
@@ -21,19 +19,18 @@ const KEYWORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.25", "DC"),
 ];
 
-/// The subject of the other side, if it has sent a certificate.
+/// The subject of a certificate in DER.
 ///
 /// # Errors
 /// If that cannot be read.
-pub fn peer_subject(stream: &TlsStream) -> io::Result<Option<String>> {
-    let Some([own, ..]) = stream.get_ref().1.peer_certificates() else { return Ok(None) };
-    let certificate = Certificate::from_der(own).map_err(io::Error::other)?;
+pub fn subject(certificate: &[u8]) -> io::Result<String> {
+    let certificate = Certificate::from_der(certificate).map_err(io::Error::other)?;
     let mut parts = Vec::new();
     for part in certificate.tbs_certificate().subject().iter_rdn() {
         parts.push(part.iter().map(attribute).collect::<io::Result<Vec<_>>>()?.join("+"));
     }
     parts.reverse();
-    Ok(Some(parts.join(",")))
+    Ok(parts.join(","))
 }
 
 fn attribute(attribute: &AttributeTypeAndValue) -> io::Result<String> {
