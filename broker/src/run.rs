@@ -256,8 +256,7 @@ fn log_startup_summary(
         image.cluster_id(),
     );
     tracing::info!("listening for Kafka clients on {}", addresses.join(", "));
-    let mut mechanisms = config.authentication.sasl.values().flat_map(|sasl| &sasl.mechanisms);
-    if image.users().iter().next().is_none() && mechanisms.any(|m| matches!(m.verifier, Verifier::Scram(_))) {
+    if config.authentication.has_scram() && image.users().iter().next().is_none() {
         tracing::info!(
             "SCRAM has no users yet. For the first one, run `chronik users set NAME --data-dir {}` and restart",
             absolute(&config.data_dir)

@@ -1,6 +1,6 @@
 //! AlterUserScramCredentials (51): sets and deletes the passwords of users.
 
-use chronik_core::security::users::{Change, ScramMechanism, alter};
+use chronik_core::security::users::{Change, ScramMechanism, alter, check_count};
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka_protocol::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ApiKey};
 
@@ -16,14 +16,20 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<AlterUserScramCredentialsRequest>()?;
     let broker = request.broker.clone();
     request.later(async move {
-        let changes = changes(&body);
-        let users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
-        let decided = match access.require(Operation::Alter, Resource::Cluster) {
-            Ok(()) => broker.change(CHANGE_MS, move |image| alter(image, &changes)).await,
-            Err(e) => Err(e),
-        };
+        // Nothing is hashed for a request that is refused as a whole.
+        let count = body.deletions.len() + body.upsertions.len();
+        let decided =
+            match access.require(Operation::Alter, Resource::Cluster).and_then(|()| check_count(count)) {
+                Ok(()) => {
+                    let changes = changes(&body);
+                    broker.change(CHANGE_MS, move |image| alter(image, &changes)).await
+                }
+                Err(e) => Err(e),
+            };
+        let deleted = body.deletions.iter().map(|old| &old.name);
+        let users = deleted.chain(body.upsertions.iter().map(|new| &new.name));
         let results =
-            decided.unwrap_or_else(|e| users.into_iter().map(|user| (user, Err(e.clone()))).collect());
+            decided.unwrap_or_else(|e| users.map(|user| (user.to_string(), Err(e.clone()))).collect());
         let results = results.into_iter().map(|(user, result)| {
             let (code, message) = broker.error_fields(API.key, result);
             AlterUserScramCredentialsResult::default()

@@ -63,6 +63,13 @@ pub struct Authentication {
     pub certificates: BTreeMap<String, MappingRules>,
 }
 
+impl Authentication {
+    /// Whether a listener offers SCRAM.
+    pub fn has_scram(&self) -> bool {
+        self.sasl.values().flat_map(|sasl| &sasl.mechanisms).any(|m| matches!(m.verifier, Verifier::Scram(_)))
+    }
+}
+
 /// Whether this is one of the keys, for all listeners, for one, or for one mechanism of it.
 pub(super) fn is_key(name: &str) -> bool {
     let Some((_, key)) = kafka::of_listener(name) else { return KEYS.contains(&name) };

@@ -44,9 +44,19 @@ pub(super) fn parse(bytes: &[u8], is_properties: bool) -> Result<Vec<(String, St
     }
 }
 
-/// Whether a line has `=` after its key, which YAML never has.
+/// Whether a line has `=` after its key. YAML has that only within a block of text, such as PEM.
 fn has_equals_signs(text: &str) -> bool {
-    let lines = text.split('\n').map(|line| line.trim_start_matches(BLANKS));
+    let mut in_block = false;
+    let outside_blocks = text.split('\n').filter(|line| {
+        if in_block && (line.is_empty() || line.starts_with(BLANKS)) {
+            return false;
+        }
+        in_block = line
+            .split_once(": ")
+            .is_some_and(|(key, value)| !key.contains('#') && value.trim_start().starts_with(['|', '>']));
+        true
+    });
+    let lines = outside_blocks.map(|line| line.trim_start_matches(BLANKS));
     let mut settings = lines.filter(|line| !line.starts_with(['#', '!']));
     settings.any(|line| {
         let after_key = line.trim_start_matches(|c| !matches!(c, '=' | ':') && !BLANKS.contains(&c));
@@ -263,6 +273,8 @@ mod tests {
             assert_eq!(parse(text.as_bytes(), false).as_ref(), Ok(&want), "{text:?}");
         }
         assert_eq!(parse(b"broker.id 7", false), Ok(pairs(&[("broker.id", "7")])));
+        let blocks = b"a: |\n  cGVt==\nb: >-\n  required\n  user_a=x;\n";
+        assert_eq!(parse(blocks, false), Ok(pairs(&[("a", "cGVt==\n"), ("b", "required user_a=x;")])));
         // Latin-1, as Java reads it.
         assert_eq!(parse(b"broker.rack=Z\xfcrich", false), Ok(pairs(&[("broker.rack", "Z\u{fc}rich")])));
     }

@@ -248,10 +248,13 @@ static OWN: &[Key] = &[
     key(
         "listener.security.protocol.map",
         "PLAINTEXT:PLAINTEXT",
-        text("NAME:PLAINTEXT or NAME:SSL, several separated by commas", |c, v| {
-            c.raw.protocols = v.to_string();
-            Ok(())
-        }),
+        text(
+            "NAME:PLAINTEXT, NAME:SSL, NAME:SASL_PLAINTEXT or NAME:SASL_SSL, several separated by commas",
+            |c, v| {
+                c.raw.protocols = v.to_string();
+                Ok(())
+            },
+        ),
         "The security protocol of each listener name. A listener named SSL needs no entry.",
     ),
     key(

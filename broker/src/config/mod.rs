@@ -349,6 +349,7 @@ impl Config {
         config.raise(&mut values);
         config.resolve(&values, process, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
+        config.warnings.extend(tls::open_peer_port(config));
         authentication::load(config, &mut values, &mut errors);
         (config.set_keys, config.without_effect, config.other_names) =
             (values.set, values.without_effect, values.other_names);

@@ -10,7 +10,7 @@ use chronik_tls::{KEYS, Role, Settings, Tls};
 
 use super::values::Values;
 use super::{Config, ConfigError, authentication, kafka};
-use crate::peer::{PEER_LISTENER, PeerTls};
+use crate::peer::{PEER_LISTENER, PeerTls, TlsMode};
 
 /// The admin server's name in `listener.name.NAME.ssl.*`.
 const ADMIN: &str = "ADMIN";
@@ -48,6 +48,7 @@ pub(super) fn variables() -> impl Iterator<Item = (String, &'static str)> {
 /// Reads the certificates of all ports. Keys that none of them uses have no effect.
 pub(super) fn load(config: &Config, values: &mut Values, errors: &mut Vec<ConfigError>) -> TlsPorts {
     let mut unused: BTreeSet<&str> = values.tls.keys().map(String::as_str).collect();
+    let has_two_admins = config.raw.admin_tls && config.listeners.iter().any(|l| l.name == ADMIN);
     let mut load = |listener: &str, role: Role| {
         let prefix = format!("listener.name.{}.", listener.to_lowercase());
         let mut all = values.tls.clone();
@@ -61,6 +62,9 @@ pub(super) fn load(config: &Config, values: &mut Values, errors: &mut Vec<Config
             // Otherwise each client with a certificate could act as a broker.
             Role::Peer if !settings.has_own_trust() => Err(format!(
                 "set {prefix}ssl.truststore.location to an authority that signs only the brokers of this cluster"
+            )),
+            _ if listener == ADMIN && has_two_admins => Err(format!(
+                "the keys {prefix}* are those of the admin server; give the listener another name"
             )),
             _ => Tls::new(settings, role).map_err(|e| format!("{e:#}")),
         };
@@ -80,4 +84,18 @@ pub(super) fn load(config: &Config, values: &mut Values, errors: &mut Vec<Config
         config.admin_listen.as_ref().filter(|_| config.raw.admin_tls).and_then(|_| load(ADMIN, Role::Server));
     values.without_effect.extend(unused.into_iter().map(|name| (name.to_string(), String::new())));
     TlsPorts { clients, peer, admin }
+}
+
+/// A warning if clients are checked, but whoever reaches the port between brokers is not.
+pub(super) fn open_peer_port(config: &Config) -> Option<String> {
+    let mut names = config.listeners.iter().map(|l| l.name.as_str()).chain([PEER_LISTENER]);
+    let is_secured = config.authorizer.is_some()
+        || names.any(|name| config.protocol_of(name) != SecurityProtocol::Plaintext);
+    let peer = config.peer_listener.as_ref()?;
+    (is_secured && config.raw.peer_tls != Some(TlsMode::Required)).then(|| {
+        format!(
+            "whoever reaches {} can act as a broker and read all records, until chronik.peer.tls is required",
+            peer.bind
+        )
+    })
 }

@@ -14,6 +14,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Encodable, HeaderVersion, StrBytes};
 
 use crate::api::{self, Broker, Close, ConnectionInfo, Frame, Reply, Request, RequestHead, RequestPermit};
+use crate::logging::LineLimit;
 use crate::sasl::{Exchange, Proved, Sasl};
 
 /// For the first authentication only: the answers of a later one may wait behind those of long requests.
@@ -24,12 +25,20 @@ const API_VERSIONS_MAX: u8 = 8;
 const DECODED: [ApiKey; 3] = [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
 /// Keeps the arithmetic of times in range, also that of clients.
 const SESSION_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// The operator is a super user by its certificate. An issuer of tokens must not be able to give out its name.
+const RESERVED_PREFIX: &str = "chronik:";
+
+static FAILURES: LineLimit = LineLimit::new();
 
 /// Logs and counts a failure, after which the connection is closed.
 pub fn log_failure(broker: &Broker, conn: &ConnectionInfo, why: &str) {
     broker.metrics.network.authentication_failures.inc();
-    // Without the port, which differs each time, repeated lines are joined.
-    tracing::info!(from = %conn.peer.ip().to_canonical(), listener = &*conn.listener, "authentication failed: {why}");
+    let (from, listener) = (conn.peer.ip().to_canonical(), &conn.listener);
+    if let Some(line) =
+        FAILURES.admit(|| format!("authentication failed: {why} from={from} listener={listener:?}"))
+    {
+        tracing::info!("{line}");
+    }
 }
 
 /// Returns only if the client has not authenticated in time.
@@ -190,9 +199,9 @@ impl<'a> Session<'a> {
                 None
             }
             Err(why) => {
-                let told =
+                let message =
                     "Authentication failed: wrong user, password or token. The broker's log has the cause";
-                response.error_message = Some(StrBytes::from_static_str(told));
+                response.error_message = Some(StrBytes::from_static_str(message));
                 Some((ResponseError::SaslAuthenticationFailed, why))
             }
         };
@@ -208,6 +217,11 @@ impl<'a> Session<'a> {
         let (answer, proved) =
             exchange.step(message, &image).await.map_err(|why| format!("{}: {why}", mechanism.name))?;
         let Some(Proved { user, valid_for }) = proved else { return Ok((answer, None)) };
+        if user.starts_with(RESERVED_PREFIX) {
+            return Err(format!(
+                "the name {user:?} is reserved, like all that begin with {RESERVED_PREFIX:?}"
+            ));
+        }
         let first = self.conn.authenticated.get_or_init(|| user.clone());
         if *first != user {
             return Err(format!("a connection of {first:?} cannot go on as {user:?}"));

@@ -18,6 +18,7 @@ use super::frame::{Message, Messages, encode, send};
 use super::stream::{self, Writer};
 use super::{Introduction, PeerRequest, PeerResponse, Peers, Purpose, handshake};
 use crate::config::HostPort;
+use crate::logging::LineLimit;
 
 /// Connections beyond this number are closed at once.
 const CONNECTIONS_MAX: usize = 1_000;
@@ -59,6 +60,8 @@ impl Message for Answer {
 /// up its last connection, which may not have noticed.
 type Open = HashMap<(BrokerId, DiskUuid, Purpose), (u64, AbortHandle)>;
 
+static FAILURES: LineLimit = LineLimit::new();
+
 impl Peers {
     /// Accepts connections of other brokers until it is dropped, which also closes them.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
@@ -80,8 +83,11 @@ impl Peers {
                     let task = connections.spawn(async move {
                         let Ok(this) = started.await else { return };
                         if let Err(e) = connection(peers, stream, from, &open, (number, this)).await {
-                            // Without the port, which differs each time, repeated lines are joined.
-                            tracing::warn!(from = %from.ip(), "connection of another broker closed: {e}");
+                            let from = from.ip();
+                            let line = || format!("connection of another broker closed: {e} from={from}");
+                            if let Some(line) = FAILURES.admit(line) {
+                                tracing::warn!("{line}");
+                            }
                         }
                     });
                     let _ = start.send(task);

@@ -110,13 +110,12 @@ pub(super) async fn open(
         tokio::task::spawn_blocking(move || DiskWal::open(&dir, disk_uuid, engine, flush, metrics))
     };
     let (metadata_wal, replayed) = opening.await??;
-    hide_from_others(&metadata_dir);
     let options = QuorumOptions {
         cluster_id: data_id.cluster_id.clone(),
         disk_uuid,
         generation: data_id.generation,
         local: Arc::new(config.local()),
-        snapshot_dir: metadata_dir,
+        snapshot_dir: metadata_dir.clone(),
         bootstrap: !data_id.bootstrapped,
         snapshot_every: QuorumOptions::SNAPSHOT_EVERY,
         peers: peers.as_ref().map(|(peers, _)| peers.clone()),
@@ -218,6 +217,9 @@ pub(super) async fn open(
         why = metadata.excluded() => bail!("the cluster does not accept this broker any more: {why}"),
     }
     health.met("unfenced");
+    if config.authentication.has_scram() || metadata.image().users().iter().next().is_some() {
+        hide_from_others(&metadata_dir);
+    }
     new_users::apply(&config.data_dir, &metadata, &seeds).await?;
 
     let identity = api::Identity {

@@ -1,6 +1,6 @@
 //! The public keys of an issuer of tokens, from a file or a URL.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,7 @@ impl KeySet {
     pub fn new(url: &str, tls: Settings, mut interval: Duration) -> Result<KeySet> {
         let mut keys = Vec::new();
         let origin = if let Some(path) = url.strip_prefix("file://").or(url.strip_prefix("file:")) {
-            keys = parse(&std::fs::read(path).with_context(|| format!("cannot read {path}"))?)?;
+            keys = parse(&read_file(path.as_ref()).with_context(|| format!("cannot read {path}"))?)?;
             interval = PAUSE;
             Origin::File(path.into())
         } else {
@@ -107,11 +107,17 @@ impl KeySet {
         match &self.origin {
             Origin::File(path) => {
                 let path = path.clone();
-                parse(&tokio::task::spawn_blocking(|| std::fs::read(path)).await??)
+                parse(&tokio::task::spawn_blocking(move || read_file(&path)).await??)
             }
             Origin::Web(uri, tls) => parse(&Box::pin(get(uri, tls.as_ref())).await?),
         }
     }
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>> {
+    let found = std::fs::metadata(path)?;
+    ensure!(found.is_file() && found.len() <= BYTES_MAX as u64, "this is not a file of at most 1 MiB");
+    Ok(std::fs::read(path)?)
 }
 
 async fn get(uri: &Uri, tls: Option<&Tls>) -> Result<Bytes> {
@@ -136,6 +142,7 @@ async fn get(uri: &Uri, tls: Option<&Tls>) -> Result<Bytes> {
 
 /// The keys for signatures. There may be none, if the issuer has withdrawn them.
 fn parse(text: &[u8]) -> Result<Vec<Value>> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let set: Value = serde_json::from_slice(text).unwrap_or_default();
     let keys = set["keys"].as_array().context("this is not a JSON Web Key Set")?;
     Ok(keys.iter().filter(|key| key.get("use").is_none_or(|purpose| purpose == "sig")).cloned().collect())

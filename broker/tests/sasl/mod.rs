@@ -25,10 +25,10 @@ const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule re
 const ALICE: &str = "\0alice\0secret-a";
 const FAILED: i16 = 58;
 
-/// Brokers with SCRAM, and with two users of PLAIN.
+/// Brokers with SCRAM, and with users of PLAIN.
 fn start(count: u16, more: &str) -> Result<Cluster> {
     let users = format!(
-        "listener.name.internal.plain.sasl.jaas.config: {MODULE} user_alice=\"secret-a\" user_bob=secret-b;"
+        "listener.name.internal.plain.sasl.jaas.config: {MODULE} user_alice=\"secret-a\" user_bob=secret-b user_chronik:operator=secret-c;"
     );
     Cluster::new(
         count,
@@ -85,6 +85,13 @@ async fn all_versions_work_and_nothing_else_is_served_before() -> Result<()> {
     logs(&cluster, "larger than sasl.server.max.receive.size").await?;
     assert!((0..20).any(|_| chatty.call(0, &ApiVersionsRequest::default()).is_err()));
     assert!(cluster.shell.refusal("topics list", b"")?.contains("if it needs SASL"));
+    assert_eq!(new()?.begin("PLAIN", "\0chronik:operator\0secret-c")?.error_code, FAILED);
+    logs(&cluster, "is reserved").await?;
+    for n in 0..300 {
+        assert_eq!(new()?.handshake(1, &format!("guess-{n}"))?, 33);
+    }
+    logs(&cluster, "further lines of this kind are left out").await?;
+    assert!(cluster.log(1).matches("guess-").count() <= 200);
     Ok(())
 }
 

@@ -35,6 +35,16 @@ fn what_cannot_be_done_is_refused_if_a_listener_would_use_it() {
 }
 
 #[test]
+fn a_secured_broker_warns_of_an_open_port_between_brokers() {
+    for (listener, warns) in [("PLAINTEXT://127.0.0.1:1", false), ("SASL_PLAINTEXT://127.0.0.1:1", true)] {
+        let (peer, scram) =
+            (("chronik.peer.listener", "127.0.0.1:2"), ("sasl.enabled.mechanisms", "SCRAM-SHA-256"));
+        let config = Config::of(&[("listeners", listener), peer, scram]).unwrap();
+        assert_eq!(config.warnings.concat().contains("127.0.0.1:2 can act as a broker"), warns);
+    }
+}
+
+#[test]
 fn options_of_a_login_module_may_be_quoted() {
     let options = jaas::options(&format!("{MODULE}\n a = \"x; \\\"y\\\\\" b='\"'\tc=d-1 ; ")).unwrap();
     assert_eq!(Vec::from_iter(options.values()), ["x; \"y\\", "\"", "d-1"]);

@@ -45,6 +45,9 @@ fn errors_name_the_cause_and_never_the_key() {
     let ([certificate, key], [other, _]) = (ca.issue("broker", 2200), ca.issue("other", 2200));
     let good = format!("{certificate}{key}");
     let pasted = format!("ssl.keystore.key={key}");
+    let bare = format!("ssl.key.location={}", String::from_iter(key.lines().filter(|l| !l.starts_with('-'))));
+    let named_admin =
+        "listeners=ADMIN://127.0.0.1:1\nlistener.security.protocol.map=ADMIN:SSL\nchronik.admin.tls=true";
     let shared_trust = format!(
         "chronik.peer.listener=127.0.0.1:2\nchronik.peer.tls=required\nssl.truststore.location={}",
         ca.trust
@@ -61,6 +64,9 @@ fn errors_name_the_cause_and_never_the_key() {
         (&ca.issue("old", 2020).concat(), "", "valid until 2020-01-01T00:00:00Z) has expired"),
         (&good, &pasted, "backslash"),
         (&good, "ssl.client.auth=true", "must be one of none, requested, required"),
+        (&good, "ssl.client.auth=", "must be one of none, requested, required"),
+        (&good, &bare, "ssl.key.location must name a file"),
+        (&good, named_admin, "give the listener another name"),
         (&good, "ssl.client.auth=required", "no authority is trusted"),
         (&good, "ssl.enabled.protocols=TLSv1", "must contain one of TLSv1.3, TLSv1.2"),
         (&good, "ssl.cipher.suites=TLS_AES_128_GCM_SHA256\nssl.enabled.protocols=TLSv1.2", "has none for"),

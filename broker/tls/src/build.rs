@@ -16,7 +16,7 @@ use rustls::{
 
 use crate::Role;
 use crate::pem::{self, Material};
-use crate::settings::{CIPHER_SUITES, CLIENT_AUTH, PROTOCOLS, Settings};
+use crate::settings::{CIPHER_SUITES, PROTOCOLS, Settings};
 use crate::verify::{ClientVerifier, ServerVerifier, rejection};
 
 const NO_IDENTITY: &str = "set ssl.keystore.location to a PEM file with certificate and key, or ssl.certificate.location and ssl.key.location";
@@ -100,7 +100,7 @@ fn client_verifier(
     material: &Material,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>> {
-    let (name, value) = settings.get(CLIENT_AUTH).unwrap_or((CLIENT_AUTH, "none"));
+    let (name, value) = settings.client_auth();
     let is_required = match value.to_lowercase().as_str() {
         _ if role == Role::Peer => true,
         "required" => true,

@@ -57,9 +57,13 @@ impl Pem {
         for (name, value) in keys.iter().filter_map(|key| settings.get(key)) {
             // A key that is pasted in the place of its file must not end up in a message.
             if name.ends_with(".location") && !value.contains("-----") {
-                read_file(value)
-                    .and_then(|text| pem.add(&text))
-                    .with_context(|| format!("{name}={value}"))?;
+                read_file(value).and_then(|text| pem.add(&text)).with_context(|| {
+                    if is_base64(value) {
+                        format!("{name} must name a file")
+                    } else {
+                        format!("{name}={value}")
+                    }
+                })?;
             } else {
                 pem.add(value).context(name.to_owned())?;
             }
@@ -90,6 +94,12 @@ impl Pem {
         }
         Ok(())
     }
+}
+
+/// Whether this may be a key without its BEGIN line, or as a Secret of Kubernetes shows it.
+fn is_base64(value: &str) -> bool {
+    let is_digit = |c: char| c.is_ascii_alphanumeric() || c.is_whitespace() || "+/=".contains(c);
+    value.len() >= 64 && !value.starts_with('/') && value.chars().all(is_digit)
 }
 
 fn read_file(path: &str) -> Result<String> {

@@ -67,6 +67,11 @@ impl Settings {
             .filter(|(_, value)| !value.is_empty())
     }
 
+    /// Name and value of `ssl.client.auth`. An empty one, as from a template with a missing variable, does not mean `none`.
+    pub(crate) fn client_auth(&self) -> (&str, &str) {
+        self.0.get(CLIENT_AUTH).map_or((CLIENT_AUTH, "none"), |(name, value)| (name, value))
+    }
+
     /// Java's clients switch this off with an empty value, librdkafka with `none`.
     pub(crate) fn checks_host(&self) -> bool {
         self.0

@@ -212,9 +212,9 @@ proptest! {
 
 #[test]
 fn an_unknown_record_is_named_in_the_error() {
-    let newer = r#"{"ScramCredential":{"user":"u"}}"#;
+    let newer = r#"{"DelegationToken":{"user":"u"}}"#;
     let e = MetadataRecord::decode(newer).unwrap_err();
-    assert_eq!(e, MetadataError::UnknownRecord { name: "ScramCredential".to_string() });
+    assert_eq!(e, MetadataError::UnknownRecord { name: "DelegationToken".to_string() });
     assert!(e.to_string().contains("a newer version"), "{e}");
     let new_field = r#"{"Cluster":{"cluster_id":"c","colour":"red"}}"#;
     assert!(matches!(MetadataRecord::decode(new_field), Err(MetadataError::Malformed(_))));

@@ -69,6 +69,16 @@ impl Change {
     }
 }
 
+/// # Errors
+/// If a request has too many changes.
+pub fn check_count(changes: usize) -> Result<(), ControllerError> {
+    if changes <= CHANGES_MAX {
+        return Ok(());
+    }
+    let why = format!("A request may change at most {CHANGES_MAX} users");
+    Err(ControllerError::new(ResponseError::PolicyViolation, why))
+}
+
 /// Decides on a client's request. As in Kafka, it may name a user only once, even with different mechanisms.
 pub fn alter(image: &MetadataImage, changes: &[Change]) -> (Vec<MetadataRecord>, UserResults) {
     let mut decided: BTreeMap<&str, Result<MetadataRecord, ControllerError>> = BTreeMap::new();
@@ -78,10 +88,6 @@ pub fn alter(image: &MetadataImage, changes: &[Change]) -> (Vec<MetadataRecord>,
             Some(Ok(_)) => {
                 let why = "The request changes this user more than once; send one for each mechanism";
                 Err(ControllerError::new(ResponseError::DuplicateResource, why))
-            }
-            None if changes.len() > CHANGES_MAX => {
-                let why = format!("A request may change at most {CHANGES_MAX} users");
-                Err(ControllerError::new(ResponseError::PolicyViolation, why))
             }
             None => change.record(image),
         };

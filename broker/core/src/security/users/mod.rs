@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
-pub use alter::{Change, UserResults, alter};
+pub use alter::{Change, UserResults, alter, check_count};
 
 /// How often a password may be hashed, as in Kafka.
 pub const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;
