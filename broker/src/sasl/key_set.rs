@@ -109,7 +109,10 @@ impl KeySet {
                 let path = path.clone();
                 parse(&tokio::task::spawn_blocking(move || read_file(&path)).await??)
             }
-            Origin::Web(uri, tls) => parse(&Box::pin(get(uri, tls.as_ref())).await?),
+            Origin::Web(uri, tls) => {
+                tls.as_ref().map(Tls::reload).transpose()?;
+                parse(&Box::pin(get(uri, tls.as_ref())).await?)
+            }
         }
     }
 }

@@ -88,7 +88,7 @@ async fn all_versions_work_and_nothing_else_is_served_before() -> Result<()> {
     assert_eq!(new()?.begin("PLAIN", "\0chronik:operator\0secret-c")?.error_code, FAILED);
     logs(&cluster, "is reserved").await?;
     for n in 0..300 {
-        assert_eq!(new()?.handshake(1, &format!("guess-{n}"))?, 33);
+        assert_eq!(new()?.handshake(1, format!("guess-{n}").leak())?, 33);
     }
     logs(&cluster, "further lines of this kind are left out").await?;
     assert!(cluster.log(1).matches("guess-").count() <= 200);
