@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
     OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RemoveRaftVoterRequest, RequestHeader,
     SaslAuthenticateRequest, SaslHandshakeRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
+use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
 use kafka_protocol::protocol::{Decodable, HeaderVersion, Request, StrBytes, VersionRange};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -86,6 +87,8 @@ supported! {
     DescribeAclsRequest => 2..=3,
     CreateAclsRequest => 2..=3,
     DeleteAclsRequest => 2..=3,
+    DescribeClientQuotasRequest => 1..=1,
+    AlterClientQuotasRequest => 1..=1,
     UnregisterBrokerRequest => 0..=0,
     UpdateFeaturesRequest => 2..=2,
     AddRaftVoterRequest => 0..=0,

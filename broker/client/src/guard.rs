@@ -60,6 +60,9 @@ const PARTITION_RESULTS: Shape = List(&[Text, List(&[Fixed(4), Fixed(2), Text])]
 const ALTER_REASSIGNMENTS: &[Shape] = &[Fixed(4), Fixed(2), Text, PARTITION_RESULTS];
 const LIST_REASSIGNMENTS: &[Shape] =
     &[Fixed(4), Fixed(2), Text, List(&[Text, List(&[Fixed(4), Ints, Ints, Ints])])];
+const QUOTA_ENTITY: Shape = List(&[Text, Text]);
+const DESCRIBE_QUOTAS: &[Shape] = &[Fixed(4), Fixed(2), Text, List(&[QUOTA_ENTITY, List(&[Text, Fixed(8)])])];
+const ALTER_QUOTAS: &[Shape] = &[Fixed(4), List(&[Fixed(2), Text, QUOTA_ENTITY])];
 const DESCRIBE_ACLS: &[Shape] =
     &[Fixed(4), Fixed(2), Text, List(&[Fixed(1), Text, Fixed(1), List(&[Text, Text, Fixed(1), Fixed(1)])])];
 const CREATE_ACLS: &[Shape] = &[Fixed(4), List(&[Fixed(2), Text])];
@@ -251,6 +254,8 @@ fn check(api: ApiKey, body: &Bytes) -> Result<(), &'static str> {
         ApiKey::DescribeTransactions => DESCRIBE_TRANSACTIONS,
         ApiKey::DescribeCluster => DESCRIBE_CLUSTER,
         ApiKey::DescribeQuorum => DESCRIBE_QUORUM,
+        ApiKey::DescribeClientQuotas => DESCRIBE_QUOTAS,
+        ApiKey::AlterClientQuotas => ALTER_QUOTAS,
         ApiKey::DescribeAcls => DESCRIBE_ACLS,
         ApiKey::CreateAcls => CREATE_ACLS,
         ApiKey::DeleteAcls => DELETE_ACLS,

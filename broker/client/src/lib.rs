@@ -19,6 +19,7 @@ mod groups;
 mod guard;
 mod plan;
 mod quorum;
+mod quotas;
 mod reassignments;
 mod records;
 mod sizes;
