@@ -17,6 +17,7 @@ use chronik_broker::cli::groups::{self, GroupsArgs};
 use chronik_broker::cli::log_dirs::{self, LogDirsArgs};
 use chronik_broker::cli::produce::{self, ProduceArgs};
 use chronik_broker::cli::quorum::{self, QuorumArgs};
+use chronik_broker::cli::quotas::{self, QuotasArgs};
 use chronik_broker::cli::segment::{self, SegmentArgs};
 use chronik_broker::cli::topics::{self, TopicsArgs};
 use chronik_broker::cli::transactions::{self, TransactionsArgs};
@@ -78,6 +79,8 @@ enum Command {
     LogDirs(LogDirsArgs),
     /// List, create and delete users, and change their passwords
     Users(UsersArgs),
+    /// List, set and remove quotas of users, client ids and addresses
+    Quotas(QuotasArgs),
     /// Write lines from standard input to a topic
     Produce(ProduceArgs),
     /// Print the records of a topic
@@ -128,6 +131,7 @@ fn main() {
         Some(Command::Configs(args)) => configs::run(args),
         Some(Command::LogDirs(args)) => log_dirs::run(args),
         Some(Command::Users(args)) => users::run(args),
+        Some(Command::Quotas(args)) => quotas::run(args),
         Some(Command::Produce(args)) => produce::run(args),
         Some(Command::Consume(args)) => consume::run(args),
         Some(Command::Completions { shell }) => install::completions(Cli::command(), shell),

@@ -14,6 +14,7 @@ mod maintenance;
 mod placement;
 #[cfg(feature = "test-switches")]
 mod quorum;
+mod quotas;
 mod reassignments;
 mod released;
 mod replication;

@@ -13,6 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::access::Denials;
 use super::fetch::FetchSessions;
+use super::quota::Throttler;
 use crate::config::Config;
 use crate::group;
 use crate::metrics::Metrics;
@@ -45,6 +46,7 @@ pub struct Broker {
     pub metrics: Arc<Metrics>,
     pub fetch_sessions: FetchSessions,
     pub denials: Denials,
+    pub throttler: Throttler,
     pub groups: Arc<group::Coordinator>,
     pub txn: Arc<Transactions>,
     /// The same as `txn`, except in tests.
@@ -74,7 +76,20 @@ impl Broker {
         }
         let verifier = txn.clone();
         let denials = Denials::default();
-        Broker { config, identity, metadata, logs, metrics, fetch_sessions, denials, groups, txn, verifier }
+        let throttler = Throttler::new(&config, metadata.clone());
+        Broker {
+            config,
+            identity,
+            metadata,
+            logs,
+            metrics,
+            fetch_sessions,
+            denials,
+            throttler,
+            groups,
+            txn,
+            verifier,
+        }
     }
 
     /// A partition that this broker leads, for the handler of a client's request.

@@ -1,6 +1,6 @@
 //! CreatePartitions (37): adds partitions to topics.
 
-use chronik_core::controller::{NewPartitions, create_partitions};
+use chronik_core::controller::{NewPartitions, create_partitions_within};
 use chronik_core::ids::BrokerId;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -8,14 +8,20 @@ use kafka_protocol::messages::{ApiKey, CreatePartitionsRequest, CreatePartitions
 
 use super::access::{Operation, Resource};
 use super::create_topics::{deduplicate, take_denied};
+use super::quota::Mutations;
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::CreatePartitions, min: 0, max: 3, serve: super::Serve::Controller(serve) };
 
+/// From this version on, clients know THROTTLING_QUOTA_EXCEEDED.
+const STRICT_FROM: i16 = 3;
+
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<CreatePartitionsRequest>()?;
     let broker = request.broker.clone();
+    let mutations = Mutations::of(&request, STRICT_FROM);
+    let quota = mutations.clone();
     request.later(async move {
         let mut topics: Vec<NewPartitions> = body.topics.iter().map(new_partitions).collect();
         let denied = take_denied(
@@ -26,7 +32,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let names: Vec<String> = topics.iter().map(|t| t.name.clone()).collect();
         let validate_only = body.validate_only;
         let decided = broker
-            .change(body.timeout_ms, move |image| create_partitions(image, &topics, validate_only))
+            .change(body.timeout_ms, move |image| {
+                create_partitions_within(image, &topics, validate_only, &|n| quota.admit(n))
+            })
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());
         let outcomes = outcomes.into_iter().chain(denied).collect();
@@ -43,7 +51,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 }
             }
         });
-        CreatePartitionsResponse::default().with_results(results.collect())
+        CreatePartitionsResponse::default()
+            .with_throttle_time_ms(mutations.throttle_time_ms())
+            .with_results(results.collect())
     })
 }
 

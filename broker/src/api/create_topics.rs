@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::controller::{ControllerError, CreatedTopic, NewTopic, create_topics};
+use chronik_core::controller::{ControllerError, CreatedTopic, NewTopic, create_topics_within};
 use chronik_core::ids::{BrokerId, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -10,15 +10,21 @@ use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, Cr
 use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse, TopicName};
 
 use super::access::{Access, Operation, Resource};
+use super::quota::Mutations;
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::CreateTopics, min: 2, max: 7, serve: super::Serve::Controller(serve) };
 
+/// From this version on, clients know THROTTLING_QUOTA_EXCEEDED.
+const STRICT_FROM: i16 = 6;
+
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<CreateTopicsRequest>()?;
     let broker = request.broker.clone();
     let version = request.head.version;
+    let mutations = Mutations::of(&request, STRICT_FROM);
+    let quota = mutations.clone();
     request.later(async move {
         let mut topics: Vec<NewTopic> = body.topics.iter().map(new_topic).collect();
         let denied = take_denied(&mut topics, |topic| &topic.name, |name| access.require_creation(name));
@@ -26,7 +32,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let validate_only = body.validate_only;
         let mut fresh = || TopicId(Uuid::new_v4());
         let decided = broker
-            .change(body.timeout_ms, move |image| create_topics(image, &topics, validate_only, &mut fresh))
+            .change(body.timeout_ms, move |image| {
+                create_topics_within(image, &topics, validate_only, &mut fresh, &|n| quota.admit(n))
+            })
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());
         let outcomes = outcomes.into_iter().chain(denied).collect();
@@ -36,7 +44,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
             result(&access, name, outcome, version)
         });
-        CreateTopicsResponse::default().with_topics(results.collect())
+        CreateTopicsResponse::default()
+            .with_throttle_time_ms(mutations.throttle_time_ms())
+            .with_topics(results.collect())
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::controller::{ControllerError, DeletedTopic, TopicRef, delete_topics};
+use chronik_core::controller::{ControllerError, DeletedTopic, TopicRef, delete_topics_within};
 use chronik_core::ids::{TopicId, Uuid};
 use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
@@ -10,15 +10,21 @@ use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{ApiKey, DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 
 use super::access::{Access, Operation, Resource};
+use super::quota::Mutations;
 use super::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::DeleteTopics, min: 1, max: 6, serve: super::Serve::Controller(serve) };
 
+/// From this version on, clients know THROTTLING_QUOTA_EXCEEDED.
+const STRICT_FROM: i16 = 5;
+
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DeleteTopicsRequest>()?;
     let broker = request.broker.clone();
     let version = request.head.version;
+    let mutations = Mutations::of(&request, STRICT_FROM);
+    let quota = mutations.clone();
     request.later(async move {
         let mut results = Vec::new();
         let mut wanted = Vec::new();
@@ -49,7 +55,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             });
         }
         let topics = wanted.clone();
-        match broker.change(body.timeout_ms, move |image| delete_topics(image, &topics)).await {
+        match broker
+            .change(body.timeout_ms, move |image| delete_topics_within(image, &topics, &|n| quota.admit(n)))
+            .await
+        {
             Ok(deleted) => results.extend(deleted.into_iter().map(|d| result(d, version))),
             Err(e) => results.extend(wanted.into_iter().map(|topic| {
                 let (name, id) = match topic {
@@ -65,7 +74,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 result.error_message = None;
             }
         }
-        DeleteTopicsResponse::default().with_responses(results)
+        DeleteTopicsResponse::default()
+            .with_throttle_time_ms(mutations.throttle_time_ms())
+            .with_responses(results)
     })
 }
 

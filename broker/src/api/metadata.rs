@@ -16,6 +16,7 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{ApiKey, BrokerId, MetadataRequest, MetadataResponse, TopicName};
 
 use super::access::{Access, Operation, Resource};
+use super::quota::Mutations;
 use super::{Api, Close, NOT_REQUESTED, Reply, Request, text};
 
 pub const API: Api = Api { key: ApiKey::Metadata, min: 0, max: 13, serve: super::Serve::Call(serve) };
@@ -73,6 +74,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let may_create = |name: &str| {
                 view.access.allows(Operation::Describe, Resource::Topic(name))
                     && view.access.allows_creation(name)
+                    && is_within_quota(&request, &image, name)
             };
             names.iter().filter(|n| image.topic(n).is_none() && may_create(n)).cloned().collect()
         }
@@ -132,6 +134,12 @@ fn rejected(
         .with_name(Some(topic.name.unwrap_or_default()))
         .with_topic_id(topic.topic_id)
         .with_error_code(code)
+}
+
+/// Charges the creation of a topic. Over the quota it stays unknown, and the client asks again.
+fn is_within_quota(request: &Request, image: &MetadataImage, name: &str) -> bool {
+    let partitions = broker_value_of(image, "num.partitions").parse().unwrap_or(1);
+    check_topic_name(name).is_err() || Mutations::of(request, API.min).admit(partitions).is_ok()
 }
 
 fn auto_create(image: &MetadataImage) -> bool {

@@ -7,6 +7,7 @@ mod access;
 mod acls;
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
+mod alter_client_quotas;
 mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
@@ -60,6 +61,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod produce;
+pub mod quota;
 mod raft_voters;
 pub mod relay;
 mod request;
@@ -155,6 +157,7 @@ pub static TABLE: &[Api] = &[
     alter_partition_reassignments::API,
     list_partition_reassignments::API,
     describe_client_quotas::API,
+    alter_client_quotas::API,
     describe_user_scram_credentials::API,
     describe_quorum::API,
     update_features::API,
@@ -227,6 +230,7 @@ pub fn name(key: ApiKey) -> &'static str {
         ApiKey::ElectLeaders => "ElectLeaders",
         ApiKey::AlterPartitionReassignments => "AlterPartitionReassignments",
         ApiKey::ListPartitionReassignments => "ListPartitionReassignments",
+        ApiKey::AlterClientQuotas => "AlterClientQuotas",
         ApiKey::DescribeClientQuotas => "DescribeClientQuotas",
         ApiKey::DescribeUserScramCredentials => "DescribeUserScramCredentials",
         ApiKey::DescribeQuorum => "DescribeQuorum",

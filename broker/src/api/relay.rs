@@ -73,6 +73,9 @@ pub fn is_local(request: &Request) -> bool {
             true
         }
         (Ok(ApiKey::CreateAcls | ApiKey::DeleteAcls), _) => acls::is_refused(request),
+        (Ok(ApiKey::AlterClientQuotas), _) => {
+            request.broker.metadata.image().feature_level() < SECURITY_LEVEL
+        }
         (Ok(ApiKey::IncrementalAlterConfigs), _) => incremental_alter_configs::has_loggers(request),
         _ => false,
     }

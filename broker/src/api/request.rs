@@ -17,6 +17,7 @@ use thiserror::Error;
 
 use super::Broker;
 use super::access::{Access, FOR_EVERYBODY, standing};
+use super::quota::{Account, ConnectionQuotas};
 use crate::partition::BoxFuture;
 
 /// The connection on which a request was received.
@@ -33,6 +34,7 @@ pub struct ConnectionInfo {
     pub standing_via: Option<Standing>,
     /// The name that the client has proved, by its certificate or by SASL. It never changes.
     pub authenticated: OnceLock<String>,
+    pub quotas: ConnectionQuotas,
 }
 
 impl ConnectionInfo {
@@ -44,6 +46,7 @@ impl ConnectionInfo {
             via: None,
             standing_via: None,
             authenticated: OnceLock::new(),
+            quotas: ConnectionQuotas::default(),
         }
     }
 
@@ -241,6 +244,7 @@ impl Request {
         T: Encodable + HeaderVersion + Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
+        let account = Account::of(&self);
         let (responder, permit) = self.into_responder();
         // Boxed, so that the code for spawning is compiled only once, not for each API.
         let work: BoxFuture<'_, _> = Box::pin(async move {
@@ -248,7 +252,10 @@ impl Request {
             drop(permit);
             response
         });
-        let work = tokio::spawn(work);
+        let work = tokio::spawn(match account {
+            Some(account) => account.timed(work),
+            None => work,
+        });
         let failed = |e| Err(Close(format!("the handler failed: {e}")));
         Ok(Reply::Later(Box::pin(async move { work.await.unwrap_or_else(failed) })))
     }

@@ -17,6 +17,7 @@ pub mod log_dirs;
 mod output;
 pub mod produce;
 pub mod quorum;
+pub mod quotas;
 pub mod segment;
 mod time;
 pub mod topics;

@@ -30,6 +30,9 @@ pub(super) fn meaning(name: &str) -> Option<Meaning> {
     match meaning(key) {
         Some(NoEffect) => Some(NoEffect),
         Some(asks @ Asks { .. }) => Some(asks),
+        _ if key == "max.connection.creation.rate" => {
+            Some(Asks { nothing: &["2147483647"], instead: "set it for all listeners together" })
+        }
         _ if find(key).is_some() => Some(PER_LISTENER),
         // A SASL mechanism may precede the key.
         _ => {
@@ -118,14 +121,7 @@ const TABLE: &[(&str, Meaning)] = &[
     ),
     (
         "client.quota.callback.class quota.consumer.default quota.producer.default",
-        Asks { nothing: &[MAX], instead: "there are no quotas; remove the key" },
-    ),
-    (
-        "max.connection.creation.rate",
-        Asks {
-            nothing: &["2147483647"],
-            instead: "limit the number of connections with max.connections instead",
-        },
+        Asks { nothing: &[MAX], instead: "remove the key, and set quotas with chronik quotas" },
     ),
     (
         "max.connections.per.ip.overrides",
@@ -278,7 +274,7 @@ const TABLE: &[(&str, Meaning)] = &[
         controller.quorum.fetch.max.bytes
         controller.quorum.fetch.snapshot.max.bytes controller.quorum.fetch.timeout.ms
         controller.quorum.request.timeout.ms controller.quorum.retry.backoff.ms controller.quorum.voters
-        controller.quota.window.num controller.quota.window.size.seconds controller.socket.timeout.ms
+        controller.socket.timeout.ms
         delegation.token.expiry.check.interval.ms delegation.token.expiry.time.ms delegation.token.master.key
         delegation.token.max.lifetime.ms delegation.token.secret.key
         delete.records.purgatory.purge.interval.requests early.start.listeners eligible.leader.replicas.enable
@@ -304,7 +300,7 @@ const TABLE: &[(&str, Meaning)] = &[
         password.encoder.keyfactory.algorithm password.encoder.old.secret password.encoder.secret
         principal.builder.class producer.id.expiration.check.interval.ms
         producer.purgatory.purge.interval.requests queued.max.request.bytes queued.max.requests
-        quota.window.num quota.window.size.seconds replica.fetch.backoff.ms replica.fetch.max.bytes
+        replica.fetch.backoff.ms replica.fetch.max.bytes
         replica.fetch.min.bytes replica.fetch.response.max.bytes replica.fetch.wait.max.ms
         replica.high.watermark.checkpoint.interval.ms
         replica.socket.receive.buffer.bytes replica.socket.timeout.ms replication.quota.window.num

@@ -373,6 +373,30 @@ static OWN: &[Key] = &[
         "The maximum number of incremental fetch sessions (KIP-227) kept in memory.",
     ),
     key(
+        "quota.window.num",
+        "11",
+        int(1, INT_MAX, |c, n| c.quota_windows.count = n as u32),
+        "A client that was idle may use the quota of this many windows, less one, at once.",
+    ),
+    key(
+        "quota.window.size.seconds",
+        "1",
+        int(1, INT_MAX, |c, n| c.quota_windows.seconds = n as u32),
+        "The length of a window for quotas, in seconds. It is also the longest pause for request time and for new connections.",
+    ),
+    key(
+        "controller.quota.window.num",
+        "11",
+        int(1, INT_MAX, |c, n| c.controller_quota_windows.count = n as u32),
+        "A client that was idle may use its controller_mutation_rate of this many windows at once.",
+    ),
+    key(
+        "controller.quota.window.size.seconds",
+        "1",
+        int(1, INT_MAX, |c, n| c.controller_quota_windows.seconds = n as u32),
+        "The length of a window for controller_mutation_rate, in seconds.",
+    ),
+    key(
         "chronik.data.dir",
         "",
         text("a directory", |c, v| {

@@ -25,6 +25,7 @@ use chronik_core::metadata::LocalConfig;
 use chronik_core::metadata::config::table::broker_setting;
 use chronik_core::metadata::config::{CORDONED, ConfigError as SettingError, check_cordoned, groups};
 use chronik_core::security::acl::Policy;
+use chronik_core::security::quota::Windows;
 use chronik_core::wal::profile::{self, WalProfile};
 use thiserror::Error;
 
@@ -77,6 +78,8 @@ pub struct Config {
     pub connection_idle_ms: Option<u64>,
     pub fetch_bytes_max: usize,
     pub fetch_sessions_max: usize,
+    pub quota_windows: Windows,
+    pub controller_quota_windows: Windows,
     pub data_dir: PathBuf,
     pub metadata_dir: PathBuf,
     pub wal_dir: PathBuf,

@@ -10,6 +10,7 @@ mod live_info;
 mod peers;
 mod process;
 mod profiles;
+mod quotas;
 mod txn;
 mod wal;
 
@@ -30,6 +31,7 @@ pub use groups::GroupMetrics;
 pub use histogram::Histogram;
 use live_info::LiveInfo;
 pub use peers::{PeerMetrics, Sent};
+pub use quotas::QuotaMetrics;
 pub use txn::TxnMetrics;
 pub use wal::{ProduceStages, ProfileMetrics, WalMetrics};
 
@@ -48,6 +50,7 @@ pub struct Metrics {
     pub unserved_requests: Counter,
     pub network: NetworkMetrics,
     pub peers: PeerMetrics,
+    pub quotas: QuotaMetrics,
     pub fetch_sessions: Gauge,
     pub fetch_session_evictions: Counter,
     /// Record bytes sent to consumers.
@@ -199,6 +202,7 @@ impl Metrics {
             apis,
             unserved_requests: Counter::default(),
             network: NetworkMetrics::default(),
+            quotas: QuotaMetrics::register(&mut registry),
             peers: PeerMetrics::register(&mut registry),
             fetch_sessions: Gauge::default(),
             fetch_session_evictions: Counter::default(),

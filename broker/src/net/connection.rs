@@ -4,7 +4,7 @@
 //!
 //! Memory is bounded everywhere: the buffer grows only as bytes arrive, a request holds its share of the
 //! broker's budget while it is processed, and the queue of responses is limited. At a limit, the broker stops
-//! reading from the connection.
+//! reading from the connection. So it does while the client is over a quota.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -25,11 +25,14 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::authentication::{self, Session};
+use crate::api::quota::Account;
 use crate::api::{self, Broker, Close, ConnectionInfo, Frame, Reply, Request, RequestHead, RequestPermit};
 use crate::storage::admission::Admission;
 
 /// How long a connection that is being closed may take to receive its remaining responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How soon a muted connection notices that its quotas have changed.
+const MUTE_CHECK: Duration = Duration::from_millis(500);
 /// An incomplete frame is charged to the budget in steps of this many bytes; a smaller rest is not charged.
 const CHARGE_STEP: usize = 256 << 10;
 /// The most buffers in one batch of writes.
@@ -329,6 +332,17 @@ impl Reader<'_> {
         let mut received = Instant::now();
         loop {
             loop {
+                // With an empty buffer, it reads on, to notice if the client leaves. One that holds budget completes its
+                // frame first, because others may be waiting for that budget.
+                while !buffer.is_empty()
+                    && let Some(left) = self.broker.throttler.pause_left(self.conn)
+                    && !self.holds_budget()
+                {
+                    if tokio::time::timeout(left.min(MUTE_CHECK), &mut close_requested).await.is_ok() {
+                        return self.close_requested();
+                    }
+                    received = Instant::now();
+                }
                 let frame = match self.splitter().next_frame(&mut buffer) {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
@@ -380,6 +394,10 @@ impl Reader<'_> {
 
     fn splitter(&self) -> FrameSplitter {
         FrameSplitter::new(self.sasl_limit().unwrap_or(self.broker.config.request_bytes_max))
+    }
+
+    fn holds_budget(&self) -> bool {
+        self.overcommit.is_some() || self.held.as_ref().is_some_and(|held| held.bytes > 0)
     }
 
     /// Reserves budget for the bytes of an incomplete frame.
@@ -471,17 +489,21 @@ impl Reader<'_> {
             cost += body.map_err(|e| self.protocol_error(&format!("{}: {e}", name_of(&head))))?.decoded_bytes;
         }
         let share = self.admit(cost as u64).await;
+        let bytes = frame.len();
         frame.advance(header_bytes);
-        let reply = api::dispatch(Request {
+        let request = Request {
             broker: self.broker.clone(),
             conn: self.conn.clone(),
             head,
             body: frame,
             permit: RequestPermit::new(share),
             received,
-        })
-        .await
-        .map_err(|Close(why)| self.protocol_error(&why))?;
+        };
+        let reply = match Account::of(&request) {
+            None => api::dispatch(request).await,
+            Some(account) => Box::pin(account.dispatch(request, bytes)).await,
+        };
+        let reply = reply.map_err(|Close(why)| self.protocol_error(&why))?;
         self.send(reply).await
     }
 

@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::connection::{self, Activity, Budget, CloseReason};
+use super::creation_rate::Gate;
 use crate::api::{Broker, ConnectionInfo};
 
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
@@ -28,7 +29,7 @@ pub struct Connections {
 #[derive(Default)]
 struct Open {
     next: u64,
-    activities: HashMap<u64, Arc<Activity>>,
+    activities: HashMap<u64, (Arc<Activity>, Arc<ConnectionInfo>)>,
     /// The number of open connections by client address.
     by_address: HashMap<IpAddr, usize>,
     tasks: JoinSet<()>,
@@ -48,9 +49,14 @@ impl Connections {
 
     /// Accepts until the task is dropped.
     pub async fn accept(self: Arc<Self>, listener: TcpListener, name: Arc<str>) {
+        let gate = Gate::new();
         loop {
             match listener.accept().await {
-                Ok((stream, peer)) => self.open_connection(stream, peer, &name),
+                Ok((stream, peer)) => {
+                    if let Some(stream) = gate.pass(&self.broker, stream, peer.ip()).await {
+                        self.open_connection(stream, peer, &name);
+                    }
+                }
                 Err(e) => {
                     tracing::warn!(listener = &*name, "accept: {e}");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -87,8 +93,8 @@ impl Connections {
         let activity = Arc::new(Activity::new(self.started));
         let id = open.next;
         open.next += 1;
-        open.activities.insert(id, activity.clone());
         let conn = Arc::new(ConnectionInfo::new(peer, name.clone()));
+        open.activities.insert(id, (activity.clone(), conn.clone()));
         let this = self.clone();
         open.tasks.spawn(async move {
             let _guard = ConnectionGuard { connections: this.clone(), id, address };
@@ -107,8 +113,11 @@ impl Connections {
             let (requests, bytes) = self.budget.requests.held();
             self.broker.metrics.network.requests_in_work.set(requests as i64);
             self.broker.metrics.network.request_memory_bytes.set(bytes as i64);
-            for activity in self.open().activities.values() {
-                match activity.idle_time() {
+            for (activity, conn) in self.open().activities.values() {
+                let (time, partial) = activity.idle_time();
+                // A client is not to blame for the time that it was muted.
+                let unmuted = self.broker.throttler.muted_until(conn).map_or(time, |end| end.elapsed());
+                match (time.min(unmuted), partial) {
                     (time, true) if time > stalled => activity.request_close(CloseReason::Stalled),
                     (time, false) if time > idle => activity.request_close(CloseReason::Idle),
                     _ => {}
@@ -123,7 +132,7 @@ impl Connections {
         let mut tasks = {
             let mut open = self.open();
             open.stopping = true;
-            open.activities.values().for_each(|a| a.request_close(CloseReason::Stopping));
+            open.activities.values().for_each(|(a, _)| a.request_close(CloseReason::Stopping));
             std::mem::take(&mut open.tasks)
         };
         let all = async { while tasks.join_next().await.is_some() {} };

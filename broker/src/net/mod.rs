@@ -2,5 +2,6 @@
 
 pub mod authentication;
 pub mod connection;
+mod creation_rate;
 pub mod listener;
 pub mod tls;

@@ -6,7 +6,7 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 44] = [
+pub const LIVE_SETTINGS: [&str; 45] = [
     "chronik.reassignment.bytes.per.second",
     "chronik.scrub.bytes.per.second",
     "chronik.scrub.interval.ms",
@@ -44,6 +44,7 @@ pub const LIVE_SETTINGS: [&str; 44] = [
     "log.roll.ms",
     "log.segment.bytes",
     "log.segment.delete.delay.ms",
+    "max.connection.creation.rate",
     "max.connections",
     "max.connections.per.ip",
     "message.max.bytes",

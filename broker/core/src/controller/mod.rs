@@ -50,8 +50,9 @@ pub use restart::{
 };
 pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
 pub use topics::{
-    CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
-    check_topic_name, create_partitions, create_topics, delete_topics,
+    Admit, CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
+    check_topic_name, create_partitions, create_partitions_within, create_topics, create_topics_within,
+    delete_topics, delete_topics_within,
 };
 pub use voters::{Member, VoterChange, choose_voters, is_usual, next_voters, usual_voter_count};
 

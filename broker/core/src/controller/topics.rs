@@ -60,6 +60,9 @@ pub struct NewPartitions {
     pub assignments: Option<Vec<Vec<BrokerId>>>,
 }
 
+/// Asks a client's quota for a valid change of so many partitions of one topic (KIP-599).
+pub type Admit<'a> = &'a dyn Fn(usize) -> Result<(), ControllerError>;
+
 /// One result per topic, in the order of the request.
 pub type TopicResults<T> = Vec<(String, Result<T, ControllerError>)>;
 
@@ -116,6 +119,17 @@ pub fn create_topics(
     validate_only: bool,
     fresh_id: &mut dyn FnMut() -> TopicId,
 ) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
+    create_topics_within(image, topics, validate_only, fresh_id, &|_| Ok(()))
+}
+
+/// Like [`create_topics`], within a quota.
+pub fn create_topics_within(
+    image: &MetadataImage,
+    topics: &[NewTopic],
+    validate_only: bool,
+    fresh_id: &mut dyn FnMut() -> TopicId,
+    admit: Admit<'_>,
+) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
     let asked = |t: &NewTopic| usize::try_from(t.num_partitions).unwrap_or(0).max(t.assignments.len());
     let total = topics.iter().map(asked).fold(0usize, usize::saturating_add);
     let repeated = repeated(topics.iter().map(|t| t.name.as_str()));
@@ -130,6 +144,7 @@ pub fn create_topics(
             reject(ResponseError::PolicyViolation, "Excessively large number of partitions per request.")
         } else {
             create_topic(before, &image, topic, fresh_id).and_then(|(new, mut created)| {
+                admit(created.num_partitions.unsigned_abs() as usize)?;
                 image = after(&image, &new)?;
                 created.configs = describe_topic(&image, &topic.name);
                 records.extend(new);
@@ -326,6 +341,15 @@ pub fn auto_create_topics(
 /// Deletes topics. Duplicates in the request are rejected with a single result; so is a name whose id is also in the
 /// request.
 pub fn delete_topics(image: &MetadataImage, topics: &[TopicRef]) -> (Vec<MetadataRecord>, Vec<DeletedTopic>) {
+    delete_topics_within(image, topics, &|_| Ok(()))
+}
+
+/// Like [`delete_topics`], within a quota.
+pub fn delete_topics_within(
+    image: &MetadataImage,
+    topics: &[TopicRef],
+    admit: Admit<'_>,
+) -> (Vec<MetadataRecord>, Vec<DeletedTopic>) {
     let repeated = repeated(topics.iter());
     let mut answered = BTreeSet::new();
     let mut records = Vec::new();
@@ -344,8 +368,8 @@ pub fn delete_topics(image: &MetadataImage, topics: &[TopicRef]) -> (Vec<Metadat
             }
             (Some(found), _) => {
                 (name, id) = (Some(found.name.to_string()), Some(found.id));
-                records.push(MetadataRecord::RemoveTopic { topic_id: found.id });
-                Ok(())
+                admit(found.partitions.len())
+                    .map(|()| records.push(MetadataRecord::RemoveTopic { topic_id: found.id }))
             }
             (None, TopicRef::Name(_)) => reject(
                 ResponseError::UnknownTopicOrPartition,
@@ -367,6 +391,16 @@ pub fn create_partitions(
     topics: &[NewPartitions],
     validate_only: bool,
 ) -> (Vec<MetadataRecord>, TopicResults<()>) {
+    create_partitions_within(image, topics, validate_only, &|_| Ok(()))
+}
+
+/// Like [`create_partitions`], within a quota.
+pub fn create_partitions_within(
+    image: &MetadataImage,
+    topics: &[NewPartitions],
+    validate_only: bool,
+    admit: Admit<'_>,
+) -> (Vec<MetadataRecord>, TopicResults<()>) {
     let repeated = repeated(topics.iter().map(|t| t.name.as_str()));
     let mut records = Vec::new();
     let mut answers = Vec::new();
@@ -379,6 +413,7 @@ pub fn create_partitions(
                     let message = "Excessively large number of partitions per request.";
                     return reject(ResponseError::PolicyViolation, message);
                 }
+                admit(new.len())?;
                 records.extend(new);
                 Ok(())
             })

@@ -30,6 +30,7 @@ pub struct Changes {
     pub wal_profiles_changed: BTreeSet<String>,
     pub brokers_changed: BTreeSet<BrokerId>,
     pub acls_changed: bool,
+    pub quotas_changed: bool,
 }
 
 impl Changes {
@@ -61,6 +62,7 @@ impl Changes {
         changes.brokers_changed =
             brokers.filter(|id| base.broker(**id) != next.broker(**id)).copied().collect();
         changes.acls_changed = base.acls() != next.acls();
+        changes.quotas_changed = base.quotas() != next.quotas();
         changes
     }
 
@@ -201,6 +203,10 @@ impl<'a> MetadataDelta<'a> {
             MetadataRecord::Acl { acl, exists } => {
                 self.next.acls.set(acl, *exists);
                 self.changes.acls_changed = true;
+            }
+            MetadataRecord::Quota { entity, kind, rate } => {
+                self.next.quotas.set(entity, *kind, *rate);
+                self.changes.quotas_changed = true;
             }
             MetadataRecord::ScramCredential { user, mechanism, credential } => {
                 self.next.users.set(user, *mechanism, credential.as_ref())

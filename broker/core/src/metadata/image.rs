@@ -16,6 +16,7 @@ use super::record::{
 };
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
 use crate::security::acl::Acls;
+use crate::security::quota::Quotas;
 use crate::security::users::Users;
 use crate::wal::profile::{self, WalProfile};
 
@@ -154,6 +155,7 @@ pub struct MetadataImage {
     pub(super) lease: Option<Arc<Lease>>,
     pub(super) acls: Acls,
     pub(super) users: Users,
+    pub(super) quotas: Quotas,
     pub(super) chosen_voters: Option<Arc<BTreeSet<BrokerId>>>,
     pub(super) unfinished: Option<Unfinished>,
     /// This broker's static configuration. It is not replicated, but effective settings depend on it.
@@ -179,6 +181,7 @@ impl MetadataImage {
             lease: None,
             acls: Acls::default(),
             users: Users::default(),
+            quotas: Quotas::default(),
             chosen_voters: None,
             unfinished: None,
             local,
@@ -232,6 +235,10 @@ impl MetadataImage {
 
     pub fn acls(&self) -> &Acls {
         &self.acls
+    }
+
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
     pub fn users(&self) -> &Users {
@@ -360,6 +367,13 @@ impl MetadataImage {
             records.push(MetadataRecord::DisruptionLease { lease: self.lease().cloned() });
         }
         records.extend(self.acls.iter().map(|acl| MetadataRecord::Acl { acl: acl.clone(), exists: true }));
+        for (entity, rates) in self.quotas.iter() {
+            records.extend(rates.iter().map(|(kind, rate)| MetadataRecord::Quota {
+                entity: entity.clone(),
+                kind: *kind,
+                rate: Some(*rate),
+            }));
+        }
         records.extend(self.users.iter().map(|(user, mechanism, credential)| {
             MetadataRecord::ScramCredential {
                 user: user.to_owned(),

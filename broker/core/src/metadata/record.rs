@@ -11,6 +11,7 @@ use thiserror::Error;
 
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
 use crate::security::acl::Acl;
+use crate::security::quota::{Entity, Kind, Rate};
 use crate::security::users::{Credential, ScramMechanism};
 use crate::wal::profile::WalProfile;
 
@@ -34,8 +35,8 @@ pub const CLIENT_METRICS_LEVEL: u16 = 2;
 /// [`MetadataRecord::Voters`] may occur.
 pub const MAINTENANCE_LEVEL: u16 = 3;
 
-/// From this feature level on, [`MetadataRecord::Acl`], [`MetadataRecord::ScramCredential`] and every [`SecurityProtocol`] may occur.
-/// Below it, all listeners are recorded as `Plaintext`.
+/// From this feature level on, [`MetadataRecord::Acl`], [`MetadataRecord::ScramCredential`], [`MetadataRecord::Quota`]
+/// and every [`SecurityProtocol`] may occur. Below it, all listeners are recorded as `Plaintext`.
 pub const SECURITY_LEVEL: u16 = 3;
 
 /// The protocol of a listener.
@@ -228,6 +229,8 @@ pub enum MetadataRecord {
     Acl { acl: Acl, exists: bool },
     /// A user's password for one mechanism; `None` removes it.
     ScramCredential { user: String, mechanism: ScramMechanism, credential: Option<Credential> },
+    /// One quota of an entity; `None` removes it.
+    Quota { entity: Entity, kind: Kind, rate: Option<Rate> },
 }
 
 /// Why a metadata record could not be read or applied.
@@ -249,7 +252,7 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 26] = [
+    pub const NAMES: [&'static str; 27] = [
         "Cluster",
         "FeatureLevel",
         "DecidedIn",
@@ -276,6 +279,7 @@ impl MetadataRecord {
         "ProducerIds",
         "Acl",
         "ScramCredential",
+        "Quota",
     ];
 
     /// The record as one line of JSON.

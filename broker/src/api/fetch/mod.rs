@@ -22,6 +22,7 @@ use super::{
     Responder,
 };
 use crate::api::leader_hint::endpoints;
+use crate::api::quota::Account;
 use encode::{FetchResponseBody, PartitionResponse, encode};
 use read::{Pass, Reader, read_all};
 use session::{Context, PartitionKey, SessionFields, TopicKey, Wanted, select_news};
@@ -60,14 +61,17 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         },
     };
     let replica = if version >= 15 { body.replica_state.replica_id.0 } else { body.replica_id.0 };
-    let reader = Reader {
+    let account = Account::of(&request);
+    let mut reader = Reader {
         access,
         replica: (replica >= 0).then_some(BrokerId(replica)),
         rack: (replica < 0 && version >= FROM_FOLLOWERS).then(|| body.rack_id.clone()),
         listener: request.conn.listener.clone(),
         read_committed: body.isolation_level == READ_COMMITTED,
         max_bytes: i64::from(body.max_bytes)
-            .min(i64::try_from(request.broker.config.fetch_bytes_max).unwrap_or(i64::MAX)),
+            .min(i64::try_from(request.broker.config.fetch_bytes_max).unwrap_or(i64::MAX))
+            .min(account.as_ref().and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX)),
+        throttled: false,
     };
     let context = request.broker.fetch_sessions.begin(
         fields,
@@ -85,6 +89,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     // A response cannot be larger than its limit, so waiting for more is useless.
     let min_bytes = usize::try_from(i64::from(body.min_bytes).min(reader.max_bytes)).unwrap_or(0);
     Ok(Reply::Later(Box::pin(async move {
+        // By now, the earlier responses of this connection are charged.
+        reader.throttled = account.is_some_and(|account| account.withholds_records());
         let conn = request.conn.clone();
         let (responder, permit) = request.into_responder();
         let response = fetch(&responder, &conn, permit, context, reader, min_bytes, deadline).await;
@@ -134,7 +140,7 @@ async fn fetch(
         // A right may have been revoked while the request waited.
         reader.access.renew(&image);
         let mut pass = read_all(broker, &image, wanted, &reader).await;
-        let enough = pass.bytes >= min_bytes || pass.urgent || wanted.is_empty();
+        let enough = pass.bytes >= min_bytes || pass.urgent || reader.throttled || wanted.is_empty();
         if enough || deadline <= Instant::now() {
             break (pass, image);
         }

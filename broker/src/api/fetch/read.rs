@@ -27,6 +27,8 @@ pub struct Reader {
     pub read_committed: bool,
     /// The most bytes of records in one response. If negative, no records can be read.
     pub max_bytes: i64,
+    /// The client is over its quota, and gets no records.
+    pub throttled: bool,
 }
 
 /// The result of reading all partitions once.
@@ -167,7 +169,7 @@ async fn read_one(
         }
     }
     let end = if reader.read_committed { offsets.last_stable } else { offsets.high_watermark };
-    if wanted.offset < end {
+    if wanted.offset < end && !reader.throttled {
         let limit = usize::try_from(room.min(i64::from(wanted.max_bytes)));
         let limit = limit.map_err(|_| ResponseError::InvalidRequest)?;
         if limit == 0 && !first {

@@ -30,7 +30,7 @@ pub struct MoveOptions {
     no_wait: bool,
 }
 
-fn rate(text: &str) -> Result<u64, String> {
+pub(in crate::cli) fn rate(text: &str) -> Result<u64, String> {
     let text = text.trim().to_ascii_lowercase();
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let factor: Option<u32> = match unit.trim_end_matches("/s").trim_end_matches('b') {

@@ -1,5 +1,7 @@
 use bytes::BufMut;
+use chronik_core::metadata::MetadataRecord;
 use chronik_core::record_batch::BatchBuilder;
+use chronik_core::security::quota::{Entity, Kind, Rate};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader, TopicName};
 use kafka_protocol::protocol::{Encodable, Request as Message};
@@ -13,6 +15,7 @@ use crate::storage::testing::TestStorage;
 struct Client {
     stream: TcpStream,
     sent: i32,
+    activity: Arc<Activity>,
 }
 
 impl Client {
@@ -22,8 +25,8 @@ impl Client {
         let (accepted, _) = listener.accept().await.unwrap();
         let (broker, conn) = (fixture.broker.clone(), fixture.conn.clone());
         let activity = Arc::new(Activity::new(Instant::now()));
-        tokio::spawn(serve(accepted, conn, broker, Arc::new(Budget::new(100, 1 << 20)), activity));
-        Client { stream, sent: 0 }
+        tokio::spawn(serve(accepted, conn, broker, Arc::new(Budget::new(100, 1 << 20)), activity.clone()));
+        Client { stream, sent: 0, activity }
     }
 
     async fn send<Q: Message>(&mut self, version: i16, request: &Q) {
@@ -103,5 +106,22 @@ fn an_invalid_request_ends_the_connection_after_the_responses_to_others() {
         until(|| fixture.broker.metrics.network.connections_broken.get() == 1).await;
         commit();
         assert_eq!((client.answered().await, client.answered().await), (Some(0), None));
+    });
+}
+
+#[test]
+fn a_muted_connection_does_not_delay_the_shutdown() {
+    with_broker(async |fixture, produce, commit| {
+        let entity = Entity::of_user(fixture.conn.user());
+        let quota = MetadataRecord::Quota { entity, kind: Kind::ProducerByteRate, rate: Rate::new(1.0) };
+        fixture.broker.metadata.change(|_| Ok((vec![quota.clone()], ()))).await.unwrap();
+        let mut client = Client::connect(fixture).await;
+        client.send(9, produce).await;
+        client.send(9, produce).await;
+        until(|| fixture.broker.throttler.muted_until(&fixture.conn).is_some()).await;
+        commit();
+        assert_eq!(client.answered().await, Some(0));
+        client.activity.request_close(CloseReason::Stopping);
+        assert_eq!(client.answered().await, None);
     });
 }

@@ -466,7 +466,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 80] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 81] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -922,6 +922,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 80] = [
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
         doc: "How long the file of a deleted segment stays on the disk, in milliseconds. Topics can override it with file.delete.delay.ms.",
+    },
+    BrokerSetting {
+        name: "max.connection.creation.rate",
+        kind: ConfigKind::Int,
+        default: "2147483647",
+        update: Update::Dynamic,
+        check: NOT_NEGATIVE_INT,
+        doc: "The maximum number of new connections per second on all Kafka listeners together. Further connections wait.",
     },
     BrokerSetting {
         name: "max.connections",

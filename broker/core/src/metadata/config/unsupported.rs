@@ -2,12 +2,11 @@
 //! mistaken for a typing error.
 
 /// Broker settings that can be changed dynamically in Kafka.
-pub const BROKER_SETTINGS: [&str; 14] = [
+pub const BROKER_SETTINGS: [&str; 13] = [
     "background.threads",
     "log.cleaner.io.buffer.load.factor",
     "log.cleaner.io.buffer.size",
     "log.cleaner.threads",
-    "max.connection.creation.rate",
     "max.connections.per.ip.overrides",
     "metric.reporters",
     "num.io.threads",

@@ -1,6 +1,7 @@
 //! Whom a quota is for, and what it limits (KIP-546).
 
 use std::fmt;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +49,7 @@ impl Kind {
 }
 
 /// A user, a client id or an address.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Name {
     /// Each one that has no quota of its own.
     Default,
@@ -72,7 +73,7 @@ impl fmt::Display for Name {
 }
 
 /// A user, a client id, both, or an address.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Entity {
     pub user: Option<Name>,
     pub client_id: Option<Name>,
@@ -85,7 +86,7 @@ impl Entity {
         Entity { user: Some(Name::Named(name.to_owned())), ..Entity::default() }
     }
 
-    /// Reads types and names. Of a repeated type the last name counts, as in Kafka.
+    /// Reads types and names. Of a repeated type the last name counts, as in Kafka. An address gets its shortest form.
     ///
     /// # Errors
     /// If a type is unknown.
@@ -97,7 +98,12 @@ impl Entity {
             names[type_index(entity_type)?] =
                 Some(name.map_or(Name::Default, |name| Name::Named(name.to_owned())));
         }
-        let [user, client_id, ip] = names;
+        let [user, client_id, mut ip] = names;
+        if let Some(Name::Named(name)) = &mut ip
+            && let Ok(address) = name.parse::<IpAddr>()
+        {
+            *name = address.to_canonical().to_string();
+        }
         Ok(Entity { user, client_id, ip })
     }
 
