@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use rustls::client::WebPkiServerVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -61,10 +61,12 @@ impl Loaded {
                     inner,
                     checks_host: settings.checks_host(),
                 }));
-            client = Some(Arc::new(match identity {
+            let mut config = match identity {
                 Some(identity) => builder.with_client_cert_resolver(identity),
                 None => builder.with_no_client_auth(),
-            }));
+            };
+            config.resumption = Resumption::disabled();
+            client = Some(Arc::new(config));
         }
         Ok(Loaded { material, server, client })
     }
