@@ -121,7 +121,11 @@ impl Connection {
         Self::connect_with(address, timeout, &Plaintext).await
     }
 
-    pub(super) async fn connect_with(
+    /// The same with a transport such as TLS.
+    ///
+    /// # Errors
+    /// [`ClientError`], with the address.
+    pub async fn connect_with(
         address: &str,
         timeout: Duration,
         transport: &dyn Transport,
@@ -146,6 +150,11 @@ impl Connection {
         connection.negotiate().await?;
         connection.authenticate_if_due().await?;
         Ok(connection)
+    }
+
+    /// What the transport has opened, for a caller that sends its own requests. A session of SASL is then not renewed.
+    pub fn into_stream(self) -> Box<dyn Stream> {
+        self.stream
     }
 
     /// The server's address, as `host:port`.

@@ -1,5 +1,6 @@
 //! What lies between TCP and Kafka's protocol. Programs bring their own TLS and SASL, so that this crate needs no cryptography.
 
+use std::any::Any;
 use std::fmt::Debug;
 use std::io;
 use std::pin::Pin;
@@ -8,9 +9,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 /// A connection, encrypted or not.
-pub trait Stream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
+pub trait Stream: Any + AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Stream for T {}
+impl<T: Any + AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Stream for T {}
 
 /// A handshake in progress.
 pub type Opening<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + 'a>>;

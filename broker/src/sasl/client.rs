@@ -1,6 +1,7 @@
 //! The client's side of PLAIN and SCRAM, for the tools.
 
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chronik_client::Login;
@@ -15,9 +16,17 @@ pub struct PasswordLogin {
     scram: Option<ScramMechanism>,
     user: String,
     password: String,
+    /// For all connections, since hashing takes longer than the rest of connecting.
+    first_hash: Arc<OnceLock<Hashed>>,
     nonce: String,
     /// What the server must send last.
     server_final: Option<String>,
+}
+
+struct Hashed {
+    salt: Vec<u8>,
+    iterations: u32,
+    salted: Vec<u8>,
 }
 
 impl fmt::Debug for PasswordLogin {
@@ -31,7 +40,14 @@ impl PasswordLogin {
     pub fn new(mechanism: &str, user: &str, password: &str) -> Option<PasswordLogin> {
         let scram = if mechanism == PLAIN { None } else { Some(ScramMechanism::named(mechanism)?) };
         let (user, password) = (user.to_owned(), password.to_owned());
-        Some(PasswordLogin { scram, user, password, nonce: String::new(), server_final: None })
+        Some(PasswordLogin {
+            scram,
+            user,
+            password,
+            first_hash: Arc::default(),
+            nonce: String::new(),
+            server_final: None,
+        })
     }
 
     fn bare(&self) -> String {
@@ -43,7 +59,17 @@ impl PasswordLogin {
         let first = ServerFirst::parse(answer)
             .filter(|first| first.nonce.starts_with(&self.nonce) && ITERATIONS.contains(&first.iterations))?;
         let salt = BASE64_STANDARD.decode(first.salt).ok()?;
-        let salted = scram::salted_password(mechanism, &self.password, &salt, first.iterations);
+        let hash = || scram::salted_password(mechanism, &self.password, &salt, first.iterations);
+        let known = self.first_hash.get_or_init(|| Hashed {
+            salt: salt.clone(),
+            iterations: first.iterations,
+            salted: hash(),
+        });
+        let salted = if known.salt == salt && known.iterations == first.iterations {
+            known.salted.clone()
+        } else {
+            hash()
+        };
         let credential = scram::credential(mechanism, &salted, &salt, first.iterations);
         let without_proof = format!("c=biws,r={}", first.nonce);
         let transcript = format!("{},{answer},{without_proof}", self.bare());
