@@ -3,7 +3,6 @@
 //! and a checksum, and no allocation.
 
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -14,13 +13,13 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
 
+use super::dial::Dialer;
 use super::frame::{Frame, Layout, Request};
 use super::ledger::Ledger;
 use super::plan::Plan;
 use super::producer::{self, Pending, Producer};
 use super::response::{self, ProduceResult};
 use super::stats::{Second, Stats, cpu_time};
-use super::wire::Wire;
 
 /// The parameters of the load.
 #[derive(Debug, Clone)]
@@ -62,8 +61,6 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
 /// The maximum time between two checks of the clock.
 const TICK_NS: i64 = 50_000_000;
-/// The size of each producer's input buffer. A Produce response has less than 200 bytes.
-const INPUT_BYTES: usize = 4096;
 /// Kafka's DUPLICATE_SEQUENCE_NUMBER: the records were stored before, but their offset is no longer known.
 const DUPLICATE: i16 = 46;
 /// The epoll tag of the timer. The tag of a producer is its number.
@@ -88,6 +85,7 @@ impl From<io::Error> for Lost {
 pub struct Engine<'a> {
     plan: &'a Plan,
     load: &'a Load,
+    dialer: Dialer<'a>,
     frame: Frame,
     poll: OwnedFd,
     producers: Vec<Producer>,
@@ -115,7 +113,7 @@ impl<'a> Engine<'a> {
     ///
     /// # Errors
     /// When a connection cannot be made.
-    pub fn new(plan: &'a Plan, load: &'a Load) -> Result<Self> {
+    pub fn new(plan: &'a Plan, load: &'a Load, dialer: Dialer<'a>) -> Result<Self> {
         let layout = Layout {
             version: plan.version,
             topic: &plan.topic,
@@ -129,6 +127,7 @@ impl<'a> Engine<'a> {
         let mut engine = Self {
             plan,
             load,
+            dialer,
             frame: Frame::new(&layout),
             poll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             producers: Vec::new(),
@@ -451,23 +450,15 @@ impl<'a> Engine<'a> {
 
     fn connect(&mut self, index: usize, within: Duration) -> io::Result<()> {
         let producer = &mut self.producers[index];
-        let mut refused = io::Error::other("no such host");
-        for address in producer.address.to_socket_addrs()? {
-            match TcpStream::connect_timeout(&address, within) {
-                Ok(stream) => {
-                    let wire = Wire::new(stream, INPUT_BYTES)?;
-                    let tag = epoll::EventData::new_u64(index as u64);
-                    let writes = self.load.acks == Acks::None;
-                    epoll::add(&self.poll, wire.socket(), tag, interest(writes))?;
-                    producer.watching_writes = writes;
-                    producer.wire = Some(wire);
-                    return Ok(());
-                }
-                Err(error) => refused = error,
-            }
-        }
-        producer.retry_at_ns = self.begun.elapsed().as_nanos() as u64 + RECONNECT_EVERY.as_nanos() as u64;
-        Err(refused)
+        let wire = self.dialer.connect(&producer.address, within).inspect_err(|_| {
+            producer.retry_at_ns = (self.begun.elapsed() + RECONNECT_EVERY).as_nanos() as u64;
+        })?;
+        let tag = epoll::EventData::new_u64(index as u64);
+        let writes = self.load.acks == Acks::None;
+        epoll::add(&self.poll, wire.socket(), tag, interest(writes))?;
+        producer.watching_writes = writes;
+        producer.wire = Some(wire);
+        Ok(())
     }
 
     /// Waits for the socket to become writable only if there are unsent bytes, or with `acks=0`, where no response would

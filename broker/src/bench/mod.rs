@@ -2,6 +2,8 @@
 //! `chronik bench floor`, a minimal server to compare with.
 
 mod compare;
+mod connections;
+mod dial;
 mod endurance;
 mod engine;
 mod floor;
@@ -26,6 +28,7 @@ use chronik_client::{Acks, Client, NewTopic};
 use clap::{Args, Subcommand};
 use tokio::runtime::Runtime;
 
+pub use dial::Dialer;
 pub use engine::{Engine, Load, Outcome};
 pub use floor::{Flush, refuse_memory};
 pub use plan::{Plan, Target};
@@ -84,6 +87,8 @@ enum BenchCommand {
     Endurance(endurance::EnduranceArgs),
     /// Send the same records to two brokers, and compare the results of compaction
     Compare(compare::CompareArgs),
+    /// Measure how many connections a broker accepts and authenticates per second, or keep many of them open
+    Connections(connections::ConnectionsArgs),
 }
 
 /// Options of `chronik bench floor`.
@@ -174,9 +179,9 @@ impl LoadArgs {
         })
     }
 
-    fn run(&self, plan: &Plan, load: &Load) -> Result<Outcome> {
+    fn run(&self, plan: &Plan, load: &Load, dialer: Dialer<'_>) -> Result<Outcome> {
         let quiet = self.quiet;
-        Engine::new(plan, load)?.run(|second| {
+        Engine::new(plan, load, dialer)?.run(|second| {
             if !quiet {
                 note(report::progress(second));
             }
@@ -216,6 +221,7 @@ pub fn run(args: BenchArgs) -> Result<()> {
         Some(BenchCommand::Floor(floor)) => run_floor(floor),
         Some(BenchCommand::Endurance(endurance)) => endurance::run(endurance),
         Some(BenchCommand::Compare(compare)) => compare::run(compare),
+        Some(BenchCommand::Connections(connections)) => connections::run(connections),
         None => run_broker(&args),
     }
 }
@@ -232,10 +238,6 @@ fn run_broker(args: &BenchArgs) -> Result<()> {
     ensure!(
         !(args.idempotent && args.acks == Acks::None),
         "--idempotent requires acknowledgements by all in-sync replicas and cannot be combined with --acks 0"
-    );
-    ensure!(
-        !args.server.config().uses_tls,
-        "this load generator has no TLS; use a PLAINTEXT listener, or kafka-producer-perf-test"
     );
     let acks = if args.idempotent { Acks::All } else { args.acks };
     let load = args.load.load(acks, args.verify)?;
@@ -280,7 +282,7 @@ impl BenchArgs {
     ) -> Result<()> {
         let identities = self.idempotent.then_some(load.producers as usize);
         let plan = runtime.block_on(plan::prepare(client, topic, identities))?;
-        let outcome = self.load.run(&plan, load)?;
+        let outcome = self.load.run(&plan, load, Dialer::new(&self.server.config(), runtime)?)?;
         let mut report = Report::new("broker", &self.server.bootstrap, load, &outcome);
         report.topic.clone_from(&plan.topic);
         report.produce_version = plan.version;
@@ -345,7 +347,7 @@ fn run_floor(args: &FloorArgs) -> Result<()> {
         identities: Vec::new(),
         created: false,
     };
-    let outcome = args.load.run(&plan, &load)?;
+    let outcome = args.load.run(&plan, &load, Dialer::Plaintext)?;
     let mut report = Report::new("floor", &floor.address, &load, &outcome);
     report.topic.clone_from(&plan.topic);
     report.produce_version = plan.version;

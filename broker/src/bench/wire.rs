@@ -3,6 +3,8 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 
+use rustls::ClientConnection;
+
 /// The maximum size of a frame, which limits the size of the input buffer.
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
@@ -10,6 +12,8 @@ const FRAME_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub struct Wire {
     stream: TcpStream,
+    /// It keeps the unsent bytes instead of `output`.
+    tls: Option<Box<ClientConnection>>,
     input: Vec<u8>,
     /// The start of the first unread frame.
     read_at: usize,
@@ -29,12 +33,19 @@ impl Wire {
         stream.set_nodelay(true)?;
         Ok(Self {
             stream,
+            tls: None,
             input: vec![0; input_bytes],
             read_at: 0,
             filled: 0,
             output: Vec::new(),
             written: 0,
         })
+    }
+
+    /// Continues a connection whose handshake is complete.
+    pub fn with_tls(self, mut tls: ClientConnection) -> Self {
+        tls.set_buffer_limit(None);
+        Self { tls: Some(Box::new(tls)), ..self }
     }
 
     /// The socket, for epoll.
@@ -44,7 +55,7 @@ impl Wire {
 
     /// Whether there are bytes that could not be sent yet.
     pub fn is_blocked(&self) -> bool {
-        !self.output.is_empty()
+        !self.output.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.wants_write())
     }
 
     /// Sends a frame. What does not fit into the socket is sent by [`flush`](Self::flush).
@@ -52,6 +63,10 @@ impl Wire {
     /// # Errors
     /// When the connection has failed.
     pub fn send(&mut self, frame: &[u8]) -> io::Result<()> {
+        if let Some(tls) = &mut self.tls {
+            tls.writer().write_all(frame)?;
+            return self.flush();
+        }
         let mut rest = frame;
         while !self.is_blocked() && !rest.is_empty() {
             match self.stream.write(rest) {
@@ -71,8 +86,13 @@ impl Wire {
     /// # Errors
     /// When the connection has failed.
     pub fn flush(&mut self) -> io::Result<()> {
-        while self.written < self.output.len() {
-            match self.stream.write(&self.output[self.written..]) {
+        loop {
+            let written = match &mut self.tls {
+                Some(tls) if tls.wants_write() => tls.write_tls(&mut self.stream),
+                None if self.written < self.output.len() => self.stream.write(&self.output[self.written..]),
+                _ => break,
+            };
+            match written {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(written) => self.written += written,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
@@ -99,7 +119,7 @@ impl Wire {
             // The frame is larger than the buffer, so double its size.
             self.input.resize((self.filled * 2).max(4096), 0);
         }
-        match self.stream.read(&mut self.input[self.filled..]) {
+        match self.read() {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(bytes) => {
                 self.filled += bytes;
@@ -108,6 +128,16 @@ impl Wire {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Like [`Read::read`], to the end of the received bytes.
+    fn read(&mut self) -> io::Result<usize> {
+        let Some(tls) = &mut self.tls else { return self.stream.read(&mut self.input[self.filled..]) };
+        tls.read_tls(&mut self.stream)?;
+        // All of it must fit: epoll does not know of what is left in there.
+        let decrypted = tls.process_new_packets().map_err(io::Error::other)?.plaintext_bytes_to_read();
+        self.input.resize(self.input.len().max(self.filled + decrypted), 0);
+        tls.reader().read(&mut self.input[self.filled..])
     }
 
     /// The next complete frame, without its length.

@@ -1,5 +1,6 @@
 //! Authentication: the protocol here, and beside it users, tokens and settings.
 
+mod bench;
 mod oauth;
 mod raw;
 mod settings;

@@ -11,7 +11,6 @@ use chronik_client::{Client, Position, batch_header, batches};
 use serde::Serialize;
 
 use super::consume::is_out_of_range;
-use super::produce::TIMEOUT;
 use super::run::{Partition, Run};
 use super::topics::{Kind, RETENTION_BYTES};
 use crate::storage::now_ms;
@@ -58,7 +57,7 @@ pub async fn all(run: &Arc<Run>) -> Result<Found> {
     let readers = (0..READERS).map(|_| {
         let (run, next) = (Arc::clone(run), Arc::clone(&next));
         tokio::spawn(async move {
-            let mut client = Client::connect(&run.bootstrap, TIMEOUT).await?;
+            let mut client = run.server.connect().await?;
             let mut found = Found::default();
             while let Some(partition) = run.partitions.get(next.fetch_add(1, Relaxed)) {
                 if !partition.given_up.load(Relaxed) {

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::{Acks, BatchBuilder, Client, NewRecord, NewTopic, batches};
+use chronik_client::{Acks, BatchBuilder, NewRecord, NewTopic, batches};
 use serde::Serialize;
 
-use super::produce::TIMEOUT;
 use crate::bench::payload::Mark;
+use crate::cli::Server;
 use crate::storage::now_ms;
 
 /// The topic's name.
@@ -33,8 +33,8 @@ pub struct ColdRead {
 ///
 /// # Errors
 /// When the broker cannot be reached or returns an error.
-pub async fn fill(bootstrap: &str, bytes: u64, seed: u64) -> Result<()> {
-    let mut client = Client::connect(bootstrap, TIMEOUT).await?;
+pub async fn fill(server: &Server, bytes: u64, seed: u64) -> Result<()> {
+    let mut client = server.connect().await?;
     let topic = NewTopic {
         name: TOPIC.to_owned(),
         partitions: Some(PARTITIONS as i32),
@@ -45,9 +45,9 @@ pub async fn fill(bootstrap: &str, bytes: u64, seed: u64) -> Result<()> {
     super::create(&mut client, &topic).await?;
     let batches = bytes.div_ceil(PARTITIONS * (RECORD_BYTES * RECORDS) as u64);
     let fillers = (0..PARTITIONS as i32).map(|partition| {
-        let bootstrap = bootstrap.to_owned();
+        let server = server.clone();
         tokio::spawn(async move {
-            let mut client = Client::connect(&bootstrap, TIMEOUT).await?;
+            let mut client = server.connect().await?;
             let mut value = vec![0; RECORD_BYTES];
             for batch in 0..batches {
                 let mut builder = BatchBuilder::new();
@@ -72,8 +72,8 @@ pub async fn fill(bootstrap: &str, bytes: u64, seed: u64) -> Result<()> {
 ///
 /// # Errors
 /// When the broker cannot be reached or returns an error, or records are missing.
-pub async fn read(bootstrap: &str) -> Result<ColdRead> {
-    let mut client = Client::connect(bootstrap, TIMEOUT).await?;
+pub async fn read(server: &Server) -> Result<ColdRead> {
+    let mut client = server.connect().await?;
     let begun = Instant::now();
     let mut bytes = 0;
     for partition in 0..PARTITIONS as i32 {

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use chronik_client::{Client, ClientError, Position, Record, batches, error_name};
+use chronik_client::{ClientError, Position, Record, batches, error_name};
 
-use super::produce::{DUE, TIMEOUT};
+use super::produce::DUE;
 use super::run::{Partition, Run, locked};
 use crate::bench::payload::next;
 
@@ -26,7 +26,7 @@ const READ_OLD_EVERY: Duration = Duration::from_millis(50);
 pub async fn follow(run: Arc<Run>, number: usize) -> Result<()> {
     let partition = run.partitions.get(number).context("no such partition")?;
     let place = &partition.place;
-    let mut client = Client::connect(&run.bootstrap, TIMEOUT).await?;
+    let mut client = run.server.connect().await?;
     let mut at = 0;
     while !run.is_stopped() {
         let fetched = client.fetch(place.topic, place.index, at, FETCH_BYTES, WAIT_MS).await?;
@@ -65,7 +65,7 @@ fn due(record: &Record) -> Option<u64> {
 /// # Errors
 /// When the broker cannot be reached or returns an error.
 pub async fn read_old_records(run: Arc<Run>, mut random: u64) -> Result<()> {
-    let mut client = Client::connect(&run.bootstrap, TIMEOUT).await?;
+    let mut client = run.server.connect().await?;
     while !run.is_stopped() {
         tokio::time::sleep(READ_OLD_EVERY).await;
         let number = next(&mut random) as usize % run.partitions.len().max(1);

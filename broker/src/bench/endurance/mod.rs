@@ -98,12 +98,11 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
     for topic in &topics {
         create(&mut client, topic).await?;
     }
-    let bootstrap = args.server.bootstrap.clone();
     if args.cold_mib > 0 {
         print_phase("filling");
-        cold::fill(&bootstrap, args.cold_mib << 20, seed).await?;
+        cold::fill(&args.server, args.cold_mib << 20, seed).await?;
     }
-    let run = Arc::new(Run::new(bootstrap, times, places));
+    let run = Arc::new(Run::new(args.server.clone(), times, places));
     let mut tasks = JoinSet::new();
     start(args, &run, seed, &mut tasks).await?;
     let begun = Instant::now();
@@ -120,10 +119,10 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
     if args.cold_mib > 0 {
         enter(&run, lasts.len());
         // On a separate thread, so that it does not disturb the measurement.
-        let bootstrap = run.bootstrap.clone();
+        let server = run.server.clone();
         let read = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(cold::read(&bootstrap))
+            runtime.block_on(cold::read(&server))
         });
         cold = Some(read.await?.context("the reader of old records failed")?);
     }

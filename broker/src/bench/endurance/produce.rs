@@ -14,8 +14,6 @@ use crate::bench::payload::next;
 use crate::cli::note;
 use crate::storage::now_ms;
 
-/// The time limit of a request.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of records in a request.
 pub const BATCH_RECORDS: u64 = 5;
 /// The number of requests out of ten that go to hot partitions.
@@ -41,7 +39,7 @@ impl Sender {
     /// # Errors
     /// When the broker cannot be reached.
     pub async fn new(run: Arc<Run>, number: usize, of: usize, seed: u64) -> Result<Self> {
-        let mut client = Client::connect(&run.bootstrap, TIMEOUT).await?;
+        let mut client = run.server.connect().await?;
         let identity = match number % 2 {
             0 => None,
             _ => Some(client.init_producer_id().await?),

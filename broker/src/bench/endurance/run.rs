@@ -9,7 +9,7 @@ use hdrhistogram::Histogram;
 
 use super::topics::{Place, Times};
 use crate::bench::stats::histogram;
-use crate::cli::note;
+use crate::cli::{Server, note};
 use crate::storage::now_ms;
 
 /// The phases, in order. All have the same load.
@@ -61,8 +61,8 @@ pub struct Phase {
 /// An endurance run.
 #[derive(Debug)]
 pub struct Run {
-    /// The addresses of the servers.
-    pub bootstrap: String,
+    /// How to connect.
+    pub server: Server,
     /// When the run began.
     pub begun: Instant,
     /// The times of retention and segments.
@@ -78,7 +78,7 @@ pub struct Run {
 
 impl Run {
     /// A run at the beginning of the first phase.
-    pub fn new(bootstrap: String, times: Times, places: Vec<Place>) -> Self {
+    pub fn new(server: Server, times: Times, places: Vec<Place>) -> Self {
         let partition = |place| Partition {
             place,
             next: AtomicI64::new(0),
@@ -93,7 +93,7 @@ impl Run {
             fetch: Mutex::new(histogram()),
         };
         Self {
-            bootstrap,
+            server,
             begun: Instant::now(),
             times,
             partitions: places.into_iter().map(partition).collect(),
