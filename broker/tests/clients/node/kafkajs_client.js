@@ -12,6 +12,7 @@ const Batch = require('kafkajs/src/consumer/batch')
 const ISOLATION_LEVEL = require('kafkajs/src/protocol/isolationLevel')
 const socketFactory = require('kafkajs/src/network/socketFactory')
 const { record, timestampMs, offsetForTime } = require('./records')
+const { security } = require('./security')
 
 const IN_ONE_REQUEST = 20
 const WAIT_MS = 30_000
@@ -79,6 +80,7 @@ async function write(kafka, args) {
 
 async function connectCluster(kafka, args) {
   const cluster = new Cluster({
+    ...security(),
     logger: kafka.logger(),
     socketFactory: socketFactory(),
     brokers: [args.bootstrap],
@@ -387,7 +389,7 @@ async function readCommitted(kafka, args, topic, end) {
 
 async function main() {
   const args = parseArguments()
-  const kafka = new Kafka({ clientId: 'chronik-test', brokers: [args.bootstrap], logLevel: logLevel.NOTHING })
+  const kafka = new Kafka({ clientId: 'chronik-test', brokers: [args.bootstrap], logLevel: logLevel.NOTHING, ...security() })
   const commands = { write, read, group, member, transact, admin: adminApi }
   assert(args.command in commands, `unknown command ${args.command}`)
   await commands[args.command](kafka, args)

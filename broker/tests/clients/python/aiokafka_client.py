@@ -5,6 +5,7 @@ import os
 import sys
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
@@ -12,8 +13,18 @@ from aiokafka.errors import (KafkaError, OffsetOutOfRangeError, ProducerFenced, 
                              UnknownTopicOrPartitionError, for_code)
 
 import records as r
+import security
 
 TIMEOUT_S = 30
+
+
+class Token(AbstractTokenProvider):
+    async def token(self):
+        return security.read("secret")
+
+
+def server(args):
+    return {"bootstrap_servers": args.bootstrap, **security.keywords(Token())}
 
 
 async def create(args, admin, topic):
@@ -28,14 +39,14 @@ async def create(args, admin, topic):
 
 
 async def write(args):
-    admin = AIOKafkaAdminClient(bootstrap_servers=args.bootstrap)
+    admin = AIOKafkaAdminClient(**server(args))
     await admin.start()
     for topic in args.topics:
         if args.first == 0:
             await create(args, admin, topic)
         idempotent, codec = r.how(topic)
         async with AIOKafkaProducer(
-            bootstrap_servers=args.bootstrap,
+            **server(args),
             enable_idempotence=idempotent,
             acks="all" if idempotent else 1,
             compression_type=codec,
@@ -56,7 +67,7 @@ async def write(args):
 
 async def read(args):
     async with AIOKafkaConsumer(
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=None,
         enable_auto_commit=False,
         auto_offset_reset="none",
@@ -91,7 +102,7 @@ async def read(args):
             pass
 
     # Not by a metadata request, which would create it.
-    admin = AIOKafkaAdminClient(bootstrap_servers=args.bootstrap)
+    admin = AIOKafkaAdminClient(**server(args))
     await admin.start()
     answer = await admin.delete_topics([r.unknown_topic(args)])
     (_, code), = answer.topic_error_codes
@@ -109,7 +120,7 @@ async def group(args):
 
     async with AIOKafkaConsumer(
         taken.topic,
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=taken.id,
         enable_auto_commit=False,
         auto_offset_reset="earliest",
@@ -128,7 +139,7 @@ async def member(args):
     self = r.Member(args)
     async with AIOKafkaConsumer(
         self.topic,
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=self.group,
         enable_auto_commit=False,
         auto_offset_reset="earliest",
@@ -155,13 +166,13 @@ async def transact(args):
     group_id = topic + ".group"
     partitions = [TopicPartition(topic, p) for p in range(args.partitions)]
     if args.first == 0:
-        admin = AIOKafkaAdminClient(bootstrap_servers=args.bootstrap)
+        admin = AIOKafkaAdminClient(**server(args))
         await admin.start()
         await create(args, admin, topic)
         await admin.close()
 
     async def producer():
-        made = AIOKafkaProducer(bootstrap_servers=args.bootstrap, transactional_id=topic)
+        made = AIOKafkaProducer(**server(args), transactional_id=topic)
         # The first of these aborts the transaction that the previous run left open.
         await made.start()
         await made.begin_transaction()
@@ -200,7 +211,7 @@ async def transact(args):
     await new.abort_transaction()
 
     async with AIOKafkaConsumer(
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=group_id,
         enable_auto_commit=False,
         isolation_level="read_committed",

@@ -8,9 +8,14 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import records as r
+import security
 
 TIMEOUT_S = 30
 TRANSACTION_TIMEOUT_S = 10
+
+
+def server(args):
+    return {"bootstrap.servers": args.bootstrap, **security.of_librdkafka()}
 
 
 def create(args, admin, topic):
@@ -29,13 +34,13 @@ def create(args, admin, topic):
 
 
 def write(args):
-    admin = AdminClient({"bootstrap.servers": args.bootstrap})
+    admin = AdminClient(server(args))
     for topic in args.topics:
         if args.first == 0:
             create(args, admin, topic)
         idempotent, codec = r.how(topic)
         producer = Producer({
-            "bootstrap.servers": args.bootstrap,
+            **server(args),
             "enable.idempotence": idempotent,
             "acks": "all" if idempotent else "1",
             "compression.type": codec or "none",
@@ -64,7 +69,7 @@ def produce(args):
     """Writes to all partitions until SIGTERM, with the client's default settings and those of an idempotent producer."""
     topic = args.topics[0]
     termination = r.Termination()
-    producer = Producer({"bootstrap.servers": args.bootstrap, "enable.idempotence": True})
+    producer = Producer({**server(args), "enable.idempotence": True})
     index = 0
     while not termination.asked:
         for partition in range(args.partitions):
@@ -81,7 +86,7 @@ def produce(args):
 def consumer(args, **settings):
     # librdkafka requires a group.id for its rebalance API; nothing here joins the group or commits to it.
     return Consumer({
-        "bootstrap.servers": args.bootstrap,
+        **server(args),
         "group.id": "unused",
         "enable.auto.commit": False,
         "enable.auto.offset.store": False,
@@ -159,7 +164,7 @@ def group(args):
     check_committed(reader, taken.end)
     reader.close()
 
-    admin = AdminClient({"bootstrap.servers": args.bootstrap})
+    admin = AdminClient(server(args))
     listed = admin.list_consumer_groups().result(TIMEOUT_S)
     r.check(any(g.group_id == taken.id for g in listed.valid), taken.id, "is not listed:", listed.valid, listed.errors)
     described = admin.describe_consumer_groups([taken.id])[taken.id].result(TIMEOUT_S)
@@ -273,7 +278,7 @@ def transform(args):
 
     def new_producer():
         made = Producer({
-            "bootstrap.servers": args.bootstrap,
+            **server(args),
             "transactional.id": f"{out}.{name}",
             "transaction.timeout.ms": TRANSACTION_TIMEOUT_S * 1000,
             # Otherwise librdkafka also drops its brokers when all are down: see send_offsets.
@@ -357,10 +362,10 @@ def transact(args):
     end = args.first + args.records
     group_id = topic + ".group"
     if args.first == 0:
-        create(args, AdminClient({"bootstrap.servers": args.bootstrap}), topic)
+        create(args, AdminClient(server(args)), topic)
 
     def producer():
-        made = Producer({"bootstrap.servers": args.bootstrap, "transactional.id": topic})
+        made = Producer({**server(args), "transactional.id": topic})
         # The first of these aborts the transaction that the previous run left open.
         made.init_transactions(TIMEOUT_S)
         made.begin_transaction()

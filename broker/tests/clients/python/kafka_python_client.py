@@ -6,13 +6,24 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import OffsetSpec
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 from kafka.coordinator.assignors.range import RangePartitionAssignor
+from kafka.net.sasl.oauth import AbstractTokenProvider
 from kafka.structs import OffsetAndMetadata
 from kafka.errors import (BrokerResponseError, KafkaConnectionError, KafkaError, OffsetOutOfRangeError,
                           ProducerFencedError, RetriableError, TopicAlreadyExistsError, UnknownTopicOrPartitionError)
 
 import records as r
+import security
 
 TIMEOUT_S = 30
+
+
+class Token(AbstractTokenProvider):
+    def token(self):
+        return security.read("secret")
+
+
+def server(args):
+    return {"bootstrap_servers": args.bootstrap, **security.keywords(Token())}
 
 
 def retried(act, *args):
@@ -56,13 +67,13 @@ def create(args, admin, topic):
 
 
 def write(args):
-    admin = KafkaAdminClient(bootstrap_servers=args.bootstrap)
+    admin = KafkaAdminClient(**server(args))
     for topic in args.topics:
         if args.first == 0:
             create(args, admin, topic)
         idempotent, codec = r.how(topic)
         producer = KafkaProducer(
-            bootstrap_servers=args.bootstrap,
+            **server(args),
             enable_idempotence=idempotent,
             acks="all" if idempotent else 1,
             compression_type=codec,
@@ -86,7 +97,7 @@ def write(args):
 
 def read(args):
     reader = KafkaConsumer(
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=None,
         enable_auto_commit=False,
         auto_offset_reset="none",
@@ -122,7 +133,7 @@ def read(args):
     reader.close()
 
     # Not by a metadata request, which would create it.
-    admin = KafkaAdminClient(bootstrap_servers=args.bootstrap)
+    admin = KafkaAdminClient(**server(args))
     try:
         r.check(False, "deleting an unknown topic gave", admin.delete_topics([r.unknown_topic(args)]))
     except UnknownTopicOrPartitionError:
@@ -135,7 +146,7 @@ def group(args):
     partitions = [TopicPartition(taken.topic, p) for p in range(args.partitions)]
     reader = KafkaConsumer(
         taken.topic,
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=taken.id,
         enable_auto_commit=False,
         auto_offset_reset="earliest",
@@ -160,7 +171,7 @@ def member(args):
     self = r.Member(args)
     reader = KafkaConsumer(
         self.topic,
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=self.group,
         enable_auto_commit=False,
         auto_offset_reset="earliest",
@@ -188,12 +199,12 @@ def transact(args):
     group_id = topic + ".group"
     partitions = [TopicPartition(topic, p) for p in range(args.partitions)]
     if args.first == 0:
-        admin = KafkaAdminClient(bootstrap_servers=args.bootstrap)
+        admin = KafkaAdminClient(**server(args))
         create(args, admin, topic)
         admin.close()
 
     def producer():
-        made = KafkaProducer(bootstrap_servers=args.bootstrap, transactional_id=topic)
+        made = KafkaProducer(**server(args), transactional_id=topic)
         # The first of these aborts the transaction that the previous run left open.
         made.init_transactions()
         made.begin_transaction()
@@ -233,7 +244,7 @@ def transact(args):
     new.abort_transaction()
 
     reader = KafkaConsumer(
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=group_id,
         enable_auto_commit=False,
         isolation_level="read_committed",
@@ -265,14 +276,14 @@ def transform(args):
 
     def new_producer():
         made = KafkaProducer(
-            bootstrap_servers=args.bootstrap, transactional_id=f"{out}.{name}", transaction_timeout_ms=10_000)
+            **server(args), transactional_id=f"{out}.{name}", transaction_timeout_ms=10_000)
         keep_requests(made)
         retried(made.init_transactions)
         return made
 
     reader = KafkaConsumer(
         source,
-        bootstrap_servers=args.bootstrap,
+        **server(args),
         group_id=out + ".group",
         enable_auto_commit=False,
         auto_offset_reset="earliest",

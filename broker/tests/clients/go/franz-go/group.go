@@ -16,7 +16,7 @@ import (
 func group(ctx context.Context, args common.Arguments) error {
 	topic := args.Topics[0]
 	id, end := topic+".group", args.End()
-	client, err := kgo.NewClient(
+	client, err := newClient(
 		kgo.SeedBrokers(args.Seeds()...),
 		kgo.ConsumerGroup(id),
 		kgo.ConsumeTopics(topic),
@@ -115,7 +115,7 @@ func member(ctx context.Context, args common.Arguments) error {
 			kgo.FetchMaxWait(100*time.Millisecond),
 		)
 	}
-	client, err := kgo.NewClient(options...)
+	client, err := newClient(options...)
 	if err != nil {
 		return err
 	}

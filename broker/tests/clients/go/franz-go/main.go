@@ -86,7 +86,7 @@ func write(ctx context.Context, args common.Arguments) error {
 		if err != nil {
 			return err
 		}
-		client, err := kgo.NewClient(append(options,
+		client, err := newClient(append(options,
 			kgo.SeedBrokers(args.Seeds()...),
 			kgo.RecordPartitioner(kgo.ManualPartitioner()),
 			kgo.ProducerLinger(5*time.Millisecond),
@@ -123,7 +123,7 @@ func write(ctx context.Context, args common.Arguments) error {
 }
 
 func newReader(args common.Arguments, assigned map[string]map[int32]kgo.Offset) (*kgo.Client, error) {
-	return kgo.NewClient(
+	return newClient(
 		kgo.SeedBrokers(args.Seeds()...),
 		kgo.ConsumePartitions(assigned),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()),

@@ -11,7 +11,7 @@ import (
 // produce writes to all partitions until it gets SIGTERM, with the client's default settings. The reader expects no compression in a
 // topic of that name.
 func produce(ctx context.Context, args common.Arguments) error {
-	client, err := kgo.NewClient(
+	client, err := newClient(
 		kgo.SeedBrokers(args.Seeds()...),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(kgo.NoCompression()),

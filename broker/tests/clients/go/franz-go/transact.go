@@ -15,7 +15,7 @@ import (
 
 // beginning returns a producer that has fenced its predecessors and has begun its first transaction.
 func beginning(ctx context.Context, args common.Arguments) (*kgo.Client, error) {
-	client, err := kgo.NewClient(
+	client, err := newClient(
 		kgo.SeedBrokers(args.Seeds()...),
 		kgo.TransactionalID(args.Topics[0]),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()),
@@ -89,7 +89,7 @@ func addOffsets(ctx context.Context, client *kgo.Client, args common.Arguments, 
 func transact(ctx context.Context, args common.Arguments) error {
 	topic := args.Topics[0]
 	if args.First == 0 {
-		plain, err := kgo.NewClient(kgo.SeedBrokers(args.Seeds()...))
+		plain, err := newClient(kgo.SeedBrokers(args.Seeds()...))
 		if err != nil {
 			return err
 		}
@@ -151,7 +151,7 @@ func readCommitted(ctx context.Context, args common.Arguments, topic string) err
 	for partition := range args.Partitions {
 		assigned[int32(partition)] = kgo.NewOffset().At(0)
 	}
-	client, err := kgo.NewClient(
+	client, err := newClient(
 		kgo.SeedBrokers(args.Seeds()...),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: assigned}),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),

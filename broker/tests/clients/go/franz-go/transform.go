@@ -90,7 +90,7 @@ func verify(ctx context.Context, args common.Arguments) error {
 	if err := readCommitted(ctx, args, out); err != nil {
 		return err
 	}
-	client, err := kgo.NewClient(kgo.SeedBrokers(args.Seeds()...))
+	client, err := newClient(kgo.SeedBrokers(args.Seeds()...))
 	if err != nil {
 		return err
 	}

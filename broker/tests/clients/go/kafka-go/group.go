@@ -14,6 +14,7 @@ func newGroup(args common.Arguments, id string, balancer kafka.GroupBalancer) (*
 	return kafka.NewConsumerGroup(kafka.ConsumerGroupConfig{
 		ID:                id,
 		Brokers:           args.Seeds(),
+		Dialer:            newDialer(),
 		Topics:            args.Topics[:1],
 		GroupBalancers:    []kafka.GroupBalancer{balancer},
 		SessionTimeout:    6 * time.Second,
@@ -26,6 +27,7 @@ func newGroup(args common.Arguments, id string, balancer kafka.GroupBalancer) (*
 func consume(ctx context.Context, args common.Arguments, from kafka.PartitionAssignment, take func(kafka.Message) error) error {
 	reader := kafka.NewReader(kafka.ReaderConfig{
 		Brokers:   args.Seeds(),
+		Dialer:    newDialer(),
 		Topic:     args.Topics[0],
 		Partition: from.ID,
 		MinBytes:  1,

@@ -23,7 +23,7 @@ func main() {
 
 // MetadataTTL is also the time limit of each request for metadata, which a busy machine may need.
 func newTransport() *kafka.Transport {
-	return &kafka.Transport{MetadataTTL: 10 * time.Second}
+	return &kafka.Transport{MetadataTTL: 10 * time.Second, TLS: common.Security.TLS, SASL: mechanism()}
 }
 
 func newClient(args common.Arguments) *kafka.Client {

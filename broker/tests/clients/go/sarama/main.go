@@ -19,6 +19,7 @@ func main() {
 
 func newConfig() *sarama.Config {
 	config := sarama.NewConfig()
+	secure(config)
 	config.Version = sarama.MaxVersion
 	config.Producer.Partitioner = sarama.NewManualPartitioner
 	config.Producer.Return.Successes = true
@@ -147,6 +148,10 @@ func write(_ context.Context, args common.Arguments) error {
 			defer producer.Close()
 			batch := all(args, topic)
 			if err := producer.SendMessages(batch); err != nil {
+				// The list's own message has no cause.
+				if each, is := errors.AsType[sarama.ProducerErrors](err); is {
+					err = each[0]
+				}
 				return fmt.Errorf("%s: %w", topic, err)
 			}
 			for _, message := range batch {

@@ -6,6 +6,7 @@ mod plain;
 #[allow(dead_code)]
 #[path = "../../../../../xtask/src/clients/records.rs"]
 mod records;
+mod security;
 mod transact;
 mod transform;
 
@@ -48,8 +49,9 @@ impl Args {
     }
 
     async fn connect(&self) -> Result<Kafka> {
+        let builder = Kafka::builder(&self.bootstrap).security(security::settings()?);
         // One request at a time: a retry of a producer that is not idempotent would reorder the records.
-        Ok(Kafka::builder(&self.bootstrap).max_in_flight_requests(1).connect().await?)
+        Ok(builder.max_in_flight_requests(1).connect().await?)
     }
 
     /// (partition, index) of all records to write, the partitions interleaved.

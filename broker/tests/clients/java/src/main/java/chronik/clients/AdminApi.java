@@ -55,7 +55,7 @@ final class AdminApi {
 
     /** Takes the name of one topic, which it creates and deletes. */
     static void run(Arguments args) throws Exception {
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+        try (Admin admin = Main.admin(args)) {
             AdminApi it = new AdminApi(args, admin);
             int broker = it.describesCluster();
             Uuid id = it.createsTopics();

@@ -28,7 +28,6 @@ import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.GroupIdNotFoundException;
 import org.apache.kafka.common.errors.GroupNotEmptyException;
 import org.apache.kafka.common.errors.InvalidConfigurationException;
-import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
 /** Groups of the consumer protocol (KIP-848), in which the coordinator assigns the partitions. */
 final class ConsumerProtocol {
@@ -38,6 +37,10 @@ final class ConsumerProtocol {
         String topic = args.topics().get(0);
         String group = topic + ".consumer";
         Groups.goOn(args, topic, group, member(args, group, Map.of()));
+        if (Security.DIR != null) {
+            // The rest needs more than a consumer's rights.
+            return;
+        }
         describe(args, group);
         if (args.first() == 0) {
             share(args, topic, topic + ".consumer.shared");
@@ -55,7 +58,7 @@ final class ConsumerProtocol {
             ConsumerConfig.ENABLE_AUTO_COMMIT_CONFIG, false,
             ConsumerConfig.AUTO_OFFSET_RESET_CONFIG, "earliest"));
         settings.putAll(more);
-        return new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
+        return Main.consumer(settings);
     }
 
     /**
@@ -65,7 +68,7 @@ final class ConsumerProtocol {
     private static void share(Arguments args, String topic, String group) throws Exception {
         Set<TopicPartition> all = new HashSet<>(args.topicPartitions());
         try (KafkaConsumer<byte[], byte[]> one = member(args, group, Map.of());
-            Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+            Admin admin = Main.admin(args)) {
             one.subscribe(List.of(topic));
             until(List.of(one), "the first member has not got all", () -> one.assignment().equals(all));
             try (KafkaConsumer<byte[], byte[]> named =
@@ -104,7 +107,7 @@ final class ConsumerProtocol {
         Set<TopicPartition> all = new HashSet<>(args.topicPartitions());
         String later = topic + ".later";
         try (KafkaConsumer<byte[], byte[]> one = member(args, group, Map.of());
-            Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+            Admin admin = Main.admin(args)) {
             one.subscribe(new SubscriptionPattern(topic.replace(".", "\\.") + "(\\.later)?"));
             until(List.of(one), "the pattern does not find the topic", () -> one.assignment().equals(all));
             Main.create(admin, args, later);
@@ -120,7 +123,7 @@ final class ConsumerProtocol {
         Set<TopicPartition> all = new HashSet<>(args.topicPartitions());
         Map<String, Object> classic = Map.of(ConsumerConfig.GROUP_PROTOCOL_CONFIG, "classic",
             ConsumerConfig.HEARTBEAT_INTERVAL_MS_CONFIG, 200);
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()));
+        try (Admin admin = Main.admin(args);
             KafkaConsumer<byte[], byte[]> old = member(args, group, classic)) {
             old.subscribe(List.of(topic));
             until(List.of(old), "the classic member has not got all", () -> old.assignment().equals(all));
@@ -143,7 +146,7 @@ final class ConsumerProtocol {
     private static void settings(Arguments args, String group) throws Exception {
         ConfigResource resource = new ConfigResource(ConfigResource.Type.GROUP, group);
         String name = "consumer.heartbeat.interval.ms";
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+        try (Admin admin = Main.admin(args)) {
             alter(admin, resource, name, "6000");
             Check.eventually(group + " " + name, () -> {
                 ConfigEntry entry = admin.describeConfigs(List.of(resource)).all().get().get(resource).get(name);
@@ -179,7 +182,7 @@ final class ConsumerProtocol {
     /** The Admin API for a group whose members have left, and for another one. */
     private static void describe(Arguments args, String group) throws Exception {
         int end = args.first() + args.records();
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+        try (Admin admin = Main.admin(args)) {
             ConsumerGroupDescription described = described(admin, group);
             Check.equal(group + " members", described.members().size(), 0);
             Check.equal(group + " state", described.groupState(), GroupState.EMPTY);

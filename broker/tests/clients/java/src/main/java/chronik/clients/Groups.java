@@ -20,7 +20,6 @@ import org.apache.kafka.common.ClassicGroupState;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.GroupIdNotFoundException;
 import org.apache.kafka.common.errors.GroupNotEmptyException;
-import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
 /** Consumers of classic groups: they continue at the committed offsets, and share the partitions. */
 final class Groups {
@@ -32,6 +31,10 @@ final class Groups {
         String topic = args.topics().get(0);
         String group = topic + ".group";
         goOn(args, topic, group, member(args, group, null));
+        if (Security.DIR != null) {
+            // The rest needs more than a consumer's rights.
+            return;
+        }
         if (args.first() == 0) {
             share(args, topic, topic + ".shared");
         }
@@ -50,7 +53,7 @@ final class Groups {
         if (instance != null) {
             settings.put(ConsumerConfig.GROUP_INSTANCE_ID_CONFIG, instance);
         }
-        return new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
+        return Main.consumer(settings);
     }
 
     /** A member reads what is new since its group's last commit, commits it, and leaves. */
@@ -95,7 +98,7 @@ final class Groups {
                 // A static member that closes does not leave the group, a dynamic one does.
                 other.unsubscribe();
             }
-            try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+            try (Admin admin = Main.admin(args)) {
                 Check.fails(GroupNotEmptyException.class, "deleting a group with members",
                     () -> admin.deleteConsumerGroups(List.of(group)).all().get());
                 admin.removeMembersFromConsumerGroup(group,
@@ -133,7 +136,7 @@ final class Groups {
     /** The Admin API for groups. */
     private static void describe(Arguments args, String topic, String group) throws Exception {
         int end = args.first() + args.records();
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+        try (Admin admin = Main.admin(args)) {
             ConsumerGroupDescription described = admin.describeConsumerGroups(List.of(group)).all().get().get(group);
             Check.equal(group + " members", described.members().size(), 0);
             Check.that(admin.listGroups(ListGroupsOptions.forConsumerGroups()).all().get().stream()

@@ -69,8 +69,16 @@ public final class Main {
             + (args.command().equals("admin") ? "done" : count + " records of " + args.topics().size() + " topics"));
     }
 
+    static Admin admin(Arguments args) {
+        return Admin.create(Security.with(Map.of("bootstrap.servers", args.bootstrap())));
+    }
+
+    static KafkaConsumer<byte[], byte[]> consumer(Map<String, Object> settings) {
+        return new KafkaConsumer<>(Security.with(settings), new ByteArrayDeserializer(), new ByteArrayDeserializer());
+    }
+
     static Producer<byte[], byte[]> producer(Arguments args, Map<String, Object> settings) {
-        Map<String, Object> all = new HashMap<>(settings);
+        Map<String, Object> all = Security.with(settings);
         all.put(ProducerConfig.BOOTSTRAP_SERVERS_CONFIG, args.bootstrap());
         return new KafkaProducer<>(all, new ByteArraySerializer(), new ByteArraySerializer());
     }
@@ -101,7 +109,7 @@ public final class Main {
     }
 
     private static void write(Arguments args) throws Exception {
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+        try (Admin admin = Main.admin(args)) {
             for (String topic : args.topics()) {
                 if (args.first() == 0) {
                     create(admin, args, topic);
@@ -131,13 +139,12 @@ public final class Main {
 
     /** A consumer without a group: it can only be assigned its partitions. */
     static KafkaConsumer<byte[], byte[]> consumer(Arguments args) {
-        return new KafkaConsumer<>(
+        return consumer(
             Map.of(
                 ConsumerConfig.BOOTSTRAP_SERVERS_CONFIG, args.bootstrap(),
                 ConsumerConfig.AUTO_OFFSET_RESET_CONFIG, "none",
                 ConsumerConfig.ALLOW_AUTO_CREATE_TOPICS_CONFIG, false,
-                ConsumerConfig.ISOLATION_LEVEL_CONFIG, "read_committed"),
-            new ByteArrayDeserializer(), new ByteArrayDeserializer());
+                ConsumerConfig.ISOLATION_LEVEL_CONFIG, "read_committed"));
     }
 
     private static void read(Arguments args) throws Exception {
@@ -167,7 +174,7 @@ public final class Main {
             consumer.seek(beyond, args.records() + 1000);
             Check.fails(OffsetOutOfRangeException.class, "a fetch beyond the end", () -> consumer.poll(WAIT));
         }
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+        try (Admin admin = Main.admin(args)) {
             Check.fails(UnknownTopicOrPartitionException.class, "unknown topic",
                 () -> admin.describeTopics(List.of(args.topics().get(0) + ".no-such-topic")).allTopicNames().get());
         }

@@ -14,7 +14,6 @@ import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.RangeAssignor;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.RebalanceInProgressException;
-import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
 /** A member that prints its assignment and the records that it reads, until it gets SIGTERM. */
 final class Members {
@@ -37,8 +36,7 @@ final class Members {
                 ConsumerConfig.HEARTBEAT_INTERVAL_MS_CONFIG, 200));
         }
         Termination.handle();
-        try (KafkaConsumer<byte[], byte[]> consumer =
-                new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
+        try (KafkaConsumer<byte[], byte[]> consumer = Main.consumer(settings)) {
             consumer.subscribe(List.of(args.topics().get(0)));
             String said = null;
             while (!Termination.asked()) {

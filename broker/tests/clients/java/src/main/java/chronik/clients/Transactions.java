@@ -29,7 +29,7 @@ final class Transactions {
         String topic = args.topics().get(0);
         String group = topic + ".group";
         int end = args.first() + args.records();
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+        try (Admin admin = Main.admin(args)) {
             if (args.first() == 0) {
                 Main.create(admin, args, topic);
             }
@@ -82,7 +82,7 @@ final class Transactions {
         String out = args.topics().get(1);
         read(args.with(List.of(out)), args.records());
         String group = out + ".group";
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+        try (Admin admin = Main.admin(args)) {
             Map<TopicPartition, OffsetAndMetadata> committed =
                 admin.listConsumerGroupOffsets(group).partitionsToOffsetAndMetadata().get();
             for (TopicPartition at : args.with(List.of(args.topics().get(0))).topicPartitions()) {

@@ -14,7 +14,6 @@ import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerConfig;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
-import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 
 /** Consumes, transforms and produces in transactions, as a member of a group, until it gets SIGTERM. */
 final class Transform {
@@ -44,8 +43,7 @@ final class Transform {
             ConsumerConfig.ENABLE_AUTO_COMMIT_CONFIG, false,
             ConsumerConfig.AUTO_OFFSET_RESET_CONFIG, "earliest");
         Termination.handle();
-        try (KafkaConsumer<byte[], byte[]> consumer =
-                new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
+        try (KafkaConsumer<byte[], byte[]> consumer = Main.consumer(settings)) {
             consumer.subscribe(List.of(args.topics().get(0)));
             Transform transform = new Transform(args, consumer);
             while (!Termination.asked()) {

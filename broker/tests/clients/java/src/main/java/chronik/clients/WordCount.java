@@ -43,7 +43,7 @@ final class WordCount {
     static void lines(Arguments args) throws Exception {
         String input = args.topics().get(0);
         if (args.first() == 0) {
-            try (Admin admin = Admin.create(Map.of("bootstrap.servers", args.bootstrap()))) {
+            try (Admin admin = Main.admin(args)) {
                 Main.create(admin, args, input);
                 Main.create(admin, args, output(input));
             }

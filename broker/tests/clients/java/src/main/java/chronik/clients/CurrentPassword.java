@@ -1,0 +1,61 @@
+package chronik.clients;
+
+import java.io.IOException;
+import java.nio.channels.FileChannel;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+import javax.security.auth.callback.Callback;
+import javax.security.auth.callback.NameCallback;
+import javax.security.auth.callback.PasswordCallback;
+import javax.security.auth.callback.UnsupportedCallbackException;
+import javax.security.auth.login.AppConfigurationEntry;
+import org.apache.kafka.common.security.auth.AuthenticateCallbackHandler;
+
+/**
+ * Reads the password again for each SCRAM exchange.
+ *
+ * <p>A broker has one password for a user, and looks it up between the callbacks for name and password. A file lock keeps it from
+ * being replaced during that time.
+ */
+public final class CurrentPassword implements AuthenticateCallbackHandler {
+    /** Static, since a file lock belongs to the whole process. */
+    private static FileChannel lock;
+    private static int exchanges;
+
+    @Override
+    public void handle(Callback[] callbacks) throws IOException, UnsupportedCallbackException {
+        for (Callback callback : callbacks) {
+            if (callback instanceof NameCallback name) {
+                name.setName(begin());
+            } else if (callback instanceof PasswordCallback password) {
+                password.setPassword(end().toCharArray());
+            } else {
+                throw new UnsupportedCallbackException(callback);
+            }
+        }
+    }
+
+    private static synchronized String begin() throws IOException {
+        if (exchanges++ == 0) {
+            lock = FileChannel.open(Path.of(Security.DIR, "lock"));
+            lock.lock(0, Long.MAX_VALUE, true);
+        }
+        return Files.readString(Path.of(Security.DIR, "user"));
+    }
+
+    private static synchronized String end() throws IOException {
+        String password = Files.readString(Path.of(Security.DIR, "secret"));
+        if (--exchanges == 0) {
+            lock.close();
+        }
+        return password;
+    }
+
+    @Override
+    public void configure(Map<String, ?> settings, String mechanism, List<AppConfigurationEntry> entries) {}
+
+    @Override
+    public void close() {}
+}
