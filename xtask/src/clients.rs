@@ -12,10 +12,12 @@ mod members;
 pub mod process;
 mod records;
 mod report;
+mod security;
 mod streams;
 mod table;
 mod tests;
 mod tools;
+mod work;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -28,6 +30,7 @@ use broker::Broker;
 use cluster::Cluster;
 use install::Places;
 use report::Report;
+use security::{Extent, Security};
 use table::{CLIENTS, Client};
 use tests::Tests;
 use tools::Tools;
@@ -49,6 +52,10 @@ pub struct Args {
     /// Only the part with a cluster, whose brokers are killed one after another
     #[arg(long, conflicts_with_all = ["bootstrap", "mixed"])]
     cluster: bool,
+    /// Only the part with TLS, SASL and ACLs: in full, or briefly as without this option
+    #[arg(long, value_name = "EXTENT", num_args = 0..=1, require_equals = true, default_missing_value = "full")]
+    #[arg(conflicts_with_all = ["bootstrap", "mixed", "cluster"])]
+    security: Option<Extent>,
 }
 
 const PARTITIONS: u32 = 3;
@@ -80,6 +87,11 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         None => build_broker(root, &target)?,
     };
     if !args.cluster {
+        let security = Security { places: &places, clients: &chosen, report: &report };
+        security.run(&bin, &target.join("clients/security"), args.security.unwrap_or(Extent::Brief))?;
+        if args.security.is_some() {
+            return report.conclude();
+        }
         let mut broker = Broker::start(&bin, &dir)?;
         println!("{} serves {}, its data in {}", bin.display(), broker.bootstrap(), dir.display());
         let mut tests = Tests::new(&places, &broker.bootstrap(), dir, chosen.clone(), &report)?;

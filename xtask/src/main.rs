@@ -6,6 +6,7 @@ mod clients;
 mod compare;
 mod coordinators;
 mod crash;
+mod credentials;
 mod differential;
 mod e2e;
 mod each;

@@ -54,6 +54,31 @@ impl Server {
         Ok(Self { child: start(&mut command, &log)?, command, log, bootstrap, admin: Some(admin) })
     }
 
+    /// The same with settings in a file. They name the listeners, of which `bootstrap` is one.
+    ///
+    /// # Errors
+    /// When it cannot be started.
+    pub fn configured(
+        program: &Path,
+        dir: &Path,
+        settings: &[String],
+        bootstrap: String,
+        admin: String,
+    ) -> Result<Self> {
+        fs::create_dir_all(dir)?;
+        let (properties, log) = (dir.join("broker.properties"), dir.join("broker.log"));
+        fs::write(&properties, settings.join("\n") + "\n")?;
+        let mut command = Command::new(program);
+        command.args(["broker", "--admin-listen", &admin, "--config"]).arg(properties);
+        command.arg("--data-dir").arg(dir.join("data"));
+        Ok(Self { child: start(&mut command, &log)?, command, log, bootstrap, admin: Some(admin) })
+    }
+
+    /// What the server has logged.
+    pub fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
     /// Starts Apache Kafka, without waiting until it is ready. Formats the directory if it is new. `more`: additional
     /// properties.
     ///
@@ -148,7 +173,7 @@ impl Server {
     /// Contains the last lines of its log.
     pub fn check_alive(&mut self) -> Result<()> {
         if let Some(status) = self.child.try_wait()? {
-            let log = fs::read_to_string(&self.log).unwrap_or_default();
+            let log = self.log();
             let lines: Vec<_> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(15)..].join("\n");
             bail!("the server exited ({status}):\n{last}");
@@ -242,6 +267,20 @@ fn start(command: &mut Command, log: &Path) -> Result<Child> {
 /// A free port on the loopback address.
 fn free_address() -> Result<String> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
+}
+
+/// Different free ports on the loopback address.
+///
+/// # Errors
+/// When there are none.
+pub fn free_addresses<const N: usize>() -> Result<[String; N]> {
+    let mut addresses = [const { String::new() }; N];
+    for at in 0..N {
+        while addresses[at].is_empty() || addresses[..at].contains(&addresses[at]) {
+            addresses[at] = free_address()?;
+        }
+    }
+    Ok(addresses)
 }
 
 /// Sends a GET request and returns the body. Any status other than 200 is an error.

@@ -51,7 +51,7 @@ impl Used {
 }
 
 /// The sum over all series of a metric that begin with `name`. `None` if there are none.
-fn sum(metrics: &str, name: &str) -> Option<f64> {
+pub fn sum(metrics: &str, name: &str) -> Option<f64> {
     let series = metrics.lines().filter(|line| line.starts_with(name));
     series
         .map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok())

@@ -71,7 +71,8 @@ impl Places {
         if std::fs::read_to_string(&stamp).is_ok_and(|made_from| made_from == inputs) {
             return Ok(false);
         }
-        if installed.exists() {
+        // Cargo knows by itself what is out of date, and its dependencies take minutes.
+        if installed.exists() && language != "rust" {
             std::fs::remove_dir_all(&installed)?;
         }
         std::fs::create_dir_all(&installed)?;

@@ -13,12 +13,15 @@ use anyhow::{Context, Result, ensure};
 
 use super::process::{Output, Run};
 use super::records::{as_kcat_prints, expected};
+use crate::credentials::Identity;
 
 /// Partition, offset, timestamp, lengths of key and value (-1 if null), then the parts themselves.
 pub const FORMAT: &str = "%p %o %T %K %S %k|%s|%h\\n";
 
 pub struct Kcat {
     bootstrap: String,
+    /// As whom it connects.
+    pub identity: Option<Identity>,
     /// For the file that the records to send are read from.
     dir: PathBuf,
     /// By topic: from which index on, records were written between which two times, in milliseconds.
@@ -27,18 +30,20 @@ pub struct Kcat {
 
 impl Kcat {
     pub fn new(bootstrap: &str, dir: PathBuf) -> Kcat {
-        Kcat { bootstrap: bootstrap.to_owned(), dir, written: HashMap::new() }
+        Kcat { bootstrap: bootstrap.to_owned(), identity: None, dir, written: HashMap::new() }
     }
 
-    fn run(&self, args: &[&str]) -> Run {
-        Run::new("kcat").args(["-b", &self.bootstrap, "-q"]).args(args)
+    pub fn run(&self, args: &[&str]) -> Run {
+        let run = Run::new("kcat").args(["-b", &self.bootstrap, "-q"]).args(args);
+        self.identity.iter().fold(run, |run, identity| identity.apply(run))
     }
 
-    /// Creates the topic by producing to it; `mode` is how: plain, idempotent or a codec.
+    /// Creates the topic by producing to it; `mode` is how: plain, idempotent, transactions or a codec.
     pub fn write(&mut self, topic: &str, mode: &str, first: u32, records: u32) -> Result<()> {
         let how: &[&str] = match mode {
             "plain" => &["-X", "acks=1"],
             "idempotent" => &["-X", "enable.idempotence=true"],
+            "transactions" => &["-X", &format!("transactional.id={topic}")],
             codec => &["-z", codec],
         };
         let lines: String = (first..first + records).map(|i| sent_as(topic, i) + "\n").collect();

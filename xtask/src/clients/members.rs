@@ -137,11 +137,16 @@ impl<'t, 'a> Group<'t, 'a> {
         Ok(())
     }
 
+    /// How many records were taken more than once.
+    pub fn repeated(&self) -> usize {
+        self.heard.taken.values().filter(|&&times| times > 1).count()
+    }
+
     pub fn conclude(mut self) -> Result<String> {
         while !self.members.is_empty() {
             self.leave(0)?;
         }
-        let twice = self.heard.taken.values().filter(|&&times| times > 1).count();
+        let twice = self.repeated();
         Ok(format!("member: {} records, {twice} of them more than once", self.heard.taken.len()))
     }
 }

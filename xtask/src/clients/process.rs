@@ -159,6 +159,20 @@ impl Running {
         self.read_lines()
     }
 
+    /// Waits until it has said one of `texts`, in any case of letters, and returns that line. It may have ended by then.
+    pub fn says(&mut self, texts: &[&str]) -> Result<String> {
+        let mut found = None;
+        let said = until("the message", self.limit, || {
+            let ended = self.child.try_wait()?.is_some();
+            let is_it = |line: &String| texts.iter().any(|text| line.to_lowercase().contains(text));
+            found = self.read_lines()?.into_iter().find(is_it);
+            Ok(ended || found.is_some())
+        });
+        let last_words = self.last_words()?;
+        said.and(found.context("it has ended"))
+            .with_context(|| format!("{} has said none of {texts:?}, but:\n{last_words}\n", self.program))
+    }
+
     fn read_lines(&mut self) -> Result<Vec<String>> {
         let bytes = self.said_from(self.read_up_to)?;
         let whole = bytes.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1);

@@ -1,5 +1,7 @@
 //! The clients, and which commands of each program are in the step.
 
+use crate::credentials::Mechanism;
+
 /// How a topic's records are written: the last part of its name.
 pub type Mode = &'static str;
 
@@ -25,6 +27,12 @@ pub struct Client {
 }
 
 impl Client {
+    pub fn mechanisms(&self) -> Vec<Mechanism> {
+        // kafka-go has no OAUTHBEARER, and Debian's kcat can only make unsigned tokens.
+        let has_tokens = !["kafka-go", "kcat"].contains(&self.name);
+        Mechanism::ALL.into_iter().filter(|mechanism| has_tokens || *mechanism != Mechanism::Token).collect()
+    }
+
     pub fn has(&self, command: &str) -> bool {
         self.commands.contains(&command)
     }

@@ -15,6 +15,7 @@ use super::report::Report;
 use super::table::Client;
 use super::tools::Tools;
 use super::{MORE_RECORDS, PARTITIONS, RECORDS};
+use crate::credentials::Identity;
 use crate::each::each;
 
 /// Clients that wait for each other's members more than they work: so many of them at once.
@@ -25,7 +26,9 @@ const WORKING: usize = 2;
 /// The topics have a prefix of their own, so that a server can see many runs.
 pub struct Tests<'a> {
     pub places: &'a Places,
-    bootstrap: String,
+    pub bootstrap: String,
+    /// As whom the programs connect.
+    identity: Option<Identity>,
     pub prefix: String,
     /// For what programs leave on the disk.
     pub dir: PathBuf,
@@ -44,7 +47,19 @@ impl<'a> Tests<'a> {
     ) -> Result<Tests<'a>> {
         let prefix = format!("t{}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
         let (bootstrap, kcat) = (bootstrap.to_owned(), Kcat::new(bootstrap, dir.clone()));
-        Ok(Tests { places, bootstrap, prefix, dir, clients, kcat, report })
+        Ok(Tests { places, bootstrap, identity: None, prefix, dir, clients, kcat, report })
+    }
+
+    /// For one user on a listener with TLS. The names of topics begin with the user's.
+    pub fn of_user(
+        places: &'a Places,
+        bootstrap: &str,
+        identity: &Identity,
+        report: &'a Report,
+    ) -> Result<Tests<'a>> {
+        let mut tests = Tests::new(places, bootstrap, identity.dir.clone(), Vec::new(), report)?;
+        tests.kcat.identity = Some(identity.clone());
+        Ok(Tests { identity: Some(identity.clone()), prefix: identity.user.clone(), ..tests })
     }
 
     /// All that needs one broker, which is restarted and killed.
@@ -134,6 +149,7 @@ impl<'a> Tests<'a> {
             "krafka" => places.rust(),
             other => bail!("{other} has no program"),
         };
+        let program = self.identity.iter().fold(program, |run, identity| identity.apply(run));
         let numbers = [("--partitions", partitions), ("--first", first), ("--records", records)];
         let numbers = numbers.map(|(name, number)| [name.to_owned(), number.to_string()]).concat();
         Ok(program.args([command, "--bootstrap", &self.bootstrap]).args(numbers))
