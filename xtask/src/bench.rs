@@ -10,6 +10,7 @@ mod load;
 pub mod perf_tools;
 pub mod place;
 pub mod rows;
+mod security;
 pub mod servers;
 pub mod used;
 pub mod verdict;
@@ -30,11 +31,13 @@ use verdict::Results;
 
 /// With `--cluster`, no round begins that would take longer than this in all.
 const CLUSTER_LIMIT: Duration = Duration::from_secs(8 * 60);
+/// The same with `--security`.
+const SECURITY_LIMIT: Duration = Duration::from_secs(400);
 
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Rounds; the table shows medians [default: 5, with --cluster 3].
+    /// Rounds; the table shows medians [default: 5, with --cluster or --security 3].
     #[arg(long)]
     rounds: Option<usize>,
     /// One short round, to check that everything works. The results are not meaningful.
@@ -54,6 +57,9 @@ pub struct Args {
     /// Benchmark three brokers with three replicas of each partition and `acks=all`, instead of one; at most 8 minutes.
     #[arg(long)]
     cluster: bool,
+    /// Benchmark producers over TLS, new connections with SCRAM, and the memory of idle connections; at most 7 minutes.
+    #[arg(long, conflicts_with_all = ["cluster", "previous"])]
+    security: bool,
     /// Do not benchmark Kafka.
     #[arg(long)]
     no_kafka: bool,
@@ -83,7 +89,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let program = args.place.program(|| build(root, &target))?;
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
-    let needs_tools = chosen.iter().any(|row| !matches!(row.load, Load::Loop(_)));
+    let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read));
     let jars = match args.no_kafka && !needs_tools {
         true => None,
         false => Some(servers::fetch_kafka(root, &target)?),
@@ -91,7 +97,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 
     let mut results = Results::default();
     let measured = measure_all(args, &chosen, &program, jars.as_deref(), &dir, &disk, &mut results);
-    let measured = measured.and_then(|()| match args.no_life || args.cluster {
+    let measured = measured.and_then(|()| match args.no_life || args.cluster || args.security {
         true => Ok(()),
         false => measure_life(args, &program, jars.as_deref(), &dir, &mut results),
     });
@@ -121,7 +127,9 @@ pub fn build(root: &Path, target: &Path) -> Result<PathBuf> {
 fn chosen(args: &Args) -> Vec<&'static Row> {
     let brokers = if args.cluster { rows::CLUSTER } else { 1 };
     let wanted = |row: &&Row| {
-        row.brokers == brokers && (args.rows.is_empty() || args.rows.iter().any(|key| key == row.key))
+        row.brokers == brokers
+            && row.secured == args.security
+            && (args.rows.is_empty() || args.rows.iter().any(|key| key == row.key))
     };
     let possible = |row: &&Row| match row.target {
         Target::Kafka(_) => !args.no_kafka,
@@ -131,24 +139,15 @@ fn chosen(args: &Args) -> Vec<&'static Row> {
     ROWS.iter().filter(wanted).filter(possible).collect()
 }
 
-fn measure_all(
-    args: &Args,
-    chosen: &[&Row],
-    program: &Path,
-    jars: Option<&Path>,
-    dir: &Path,
-    disk: &Disk,
-    results: &mut Results,
-) -> Result<()> {
-    let begun = Instant::now();
+/// Starts the servers that the rows need.
+fn start(setup: &mut Setup<'_>, args: &Args, chosen: &[&Row]) -> Result<()> {
+    let (program, jars, dir) = (setup.program, setup.jars, setup.dir);
     let brokers = if args.cluster { rows::CLUSTER } else { 1 };
-    let mut setup = Setup { program, jars, dir, disk, chronik: vec![], previous: vec![], kafka: vec![] };
     if chosen.iter().any(|row| matches!(row.target, Target::Chronik(_))) {
         let mut settings = rows::profiles();
         settings.extend(args.place.set.iter().cloned());
         setup.chronik =
             servers::chronik_cluster(program, &dir.join("chronik"), &settings, brokers).context("Chronik")?;
-        results.wal = setup.chronik.iter().find_map(|broker| broker.labels("chronik_wal_engine_info"));
     }
     if let Some(previous) = &args.previous
         && chosen.iter().any(|row| matches!(row.target, Target::Previous(_)))
@@ -162,10 +161,44 @@ fn measure_all(
     {
         setup.kafka = servers::kafka_cluster(jars, &dir.join("kafka"), brokers).context("Kafka")?;
     }
+    Ok(())
+}
+
+fn measure_all(
+    args: &Args,
+    chosen: &[&Row],
+    program: &Path,
+    jars: Option<&Path>,
+    dir: &Path,
+    disk: &Disk,
+    results: &mut Results,
+) -> Result<()> {
+    let begun = Instant::now();
+    let mut setup = Setup {
+        program,
+        jars,
+        dir,
+        disk,
+        chronik: vec![],
+        previous: vec![],
+        kafka: vec![],
+        listeners: vec![],
+    };
+    if args.security {
+        security::start(&mut setup, chosen, &args.place.set)?;
+        if !args.no_life {
+            eprintln!("memory of idle connections");
+            security::measure_idle(&setup, if args.quick { 200 } else { 2000 }, results)?;
+        }
+    } else {
+        start(&mut setup, args, chosen)?;
+    }
+    results.wal = setup.chronik.iter().find_map(|broker| broker.labels("chronik_wal_engine_info"));
+    let limit = args.cluster.then_some(CLUSTER_LIMIT).or(args.security.then_some(SECURITY_LIMIT));
     let size = Size { warmup: args.warmup, duration: args.duration, mib: 256 };
     let (rounds, size) = match args.quick {
         true => (1, Size { warmup: 1.0, duration: 2.0, mib: 32 }),
-        false => (args.rounds.unwrap_or(if args.cluster { 3 } else { 5 }).max(1), size),
+        false => (args.rounds.unwrap_or(if limit.is_some() { 3 } else { 5 }).max(1), size),
     };
     let empty = |row: &&Row| Measured {
         key: row.key,
@@ -188,7 +221,7 @@ fn measure_all(
     let begun_rounds = Instant::now();
     for round in 1..=rounds {
         let per_round = begun_rounds.elapsed() / round.saturating_sub(1).max(1) as u32;
-        if args.cluster && round > 1 && begun.elapsed() + per_round > CLUSTER_LIMIT {
+        if round > 1 && limit.is_some_and(|limit| begun.elapsed() + per_round > limit) {
             eprintln!("no time for more rounds");
             break;
         }
@@ -256,8 +289,12 @@ fn publish(out: &Path, disk: &Disk, args: &Args, results: &Results) -> Result<()
         false => "acks=1",
     };
     println!("one 256-byte record per request, one request in flight per producer, {acks}\n");
-    println!("{}", if args.cluster { cluster::table(results) } else { results.table() });
-    println!("{}", results.goals());
+    if args.security {
+        println!("{}", security::table(results));
+    } else {
+        println!("{}", if args.cluster { cluster::table(results) } else { results.table() });
+        println!("{}", results.goals());
+    }
     let json = serde_json::json!({
         "machine": machine,
         "results": results,

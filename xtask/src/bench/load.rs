@@ -9,6 +9,7 @@ use serde::Deserialize;
 use super::host::Disk;
 use super::perf_tools::PerfTools;
 use super::rows::{Load, Row, Sample, Target};
+use super::security::{Access, Listeners};
 use super::servers::Server;
 use super::used::Used;
 use crate::clients::process::Run;
@@ -74,6 +75,8 @@ pub struct Setup<'a> {
     pub previous: Vec<Server>,
     /// Kafka's, if a row needs them.
     pub kafka: Vec<Server>,
+    /// The listeners with TLS of these servers.
+    pub listeners: Vec<Listeners>,
 }
 
 impl Setup<'_> {
@@ -86,6 +89,17 @@ impl Setup<'_> {
         }
     }
 
+    /// How the load of a row connects.
+    fn access(&self, row: &Row) -> Result<Access> {
+        let address = self.servers(row.target).first().context("no server")?.bootstrap.clone();
+        if !row.secured {
+            return Ok(Access { address, options: Vec::new() });
+        }
+        let listeners =
+            self.listeners.iter().find(|of| of.plaintext == address).context("no listener with TLS")?;
+        Ok(if row.load == Load::Connections { &listeners.scram } else { &listeners.tls }.clone())
+    }
+
     /// Prepares a row. A server that is not `warm` gets load until its rate stops rising, because Java compiles its hot
     /// code first. Chronik's records are read back once; returns whether that was done.
     ///
@@ -95,6 +109,13 @@ impl Setup<'_> {
         let producers = match row.load {
             Load::Loop(producers) => producers,
             Load::Batches => return self.batches(row, size).map(|_| false),
+            Load::Connections => {
+                // No other load makes Java compile the code for handshakes.
+                let times = if matches!(row.target, Target::Kafka(_)) { 4.0 } else { 0.25 };
+                return self
+                    .connections(row, Size { duration: size.duration * times, ..size })
+                    .map(|_| false);
+            }
             Load::Read => {
                 self.fill(row, READ_TOPIC, size)?;
                 return self.read(row, size).map(|_| false);
@@ -126,6 +147,7 @@ impl Setup<'_> {
             Load::Loop(producers) => self.closed_loop(row, producers, size, false),
             Load::Batches => self.batches(row, size),
             Load::Read => self.read(row, size),
+            Load::Connections => self.connections(row, size),
         }
     }
 
@@ -135,8 +157,11 @@ impl Setup<'_> {
         let mut command = Command::new(self.program);
         command.arg("bench");
         let servers = self.servers(row.target);
-        if let Some(server) = servers.first() {
-            command.args(["--bootstrap", &server.bootstrap, "--partitions", &row.partitions.to_string()]);
+        if !servers.is_empty() {
+            let Access { address, options } = self.access(row)?;
+            command
+                .args(["--bootstrap", &address, "--partitions", &row.partitions.to_string()])
+                .args(options);
         }
         if row.brokers > 1 {
             command.args(["--replication-factor", &row.brokers.to_string(), "--acks", "all"]);
@@ -178,6 +203,22 @@ impl Setup<'_> {
         })
     }
 
+    fn connections(&self, row: &Row, size: Size) -> Result<Sample> {
+        let (run, servers) = (self.access(row)?.connections(self.program), self.servers(row.target));
+        let before = Used::until_now(servers, self.disk);
+        let output = run.args(["--json", "--duration", &size.duration.to_string()]).output()?;
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+        Ok(Sample {
+            records_per_second: report["connections_per_second"].as_f64().context("no rate")?,
+            p50_us: report["p50_us"].as_f64(),
+            p99_us: report["p99_us"].as_f64(),
+            used: Used::until_now(servers, self.disk).since(&before),
+            used_for: report["connections"].as_f64(),
+            generator_us_per_request: report["generator_us_per_connection"].as_f64(),
+            errors: 0,
+        })
+    }
+
     /// Kafka's producer writes to a new topic.
     fn batches(&self, row: &Row, size: Size) -> Result<Sample> {
         const TOPIC: &str = "bench-batches";
@@ -189,17 +230,19 @@ impl Setup<'_> {
     fn fill(&self, row: &Row, topic: &str, size: Size) -> Result<Sample> {
         let (partitions, replicas) = (row.partitions.to_string(), row.brokers.to_string());
         let create = ["create", topic, "--partitions", &partitions, "--replication-factor", &replicas];
-        self.topics(row, &[&create[..], &["--config", "min.insync.replicas=2"]].concat())?;
-        self.with_tools(row, size, |tools, bootstrap, records| {
-            let produced = tools.produce(bootstrap, topic, records, VALUE_BYTES)?;
+        let in_sync = format!("min.insync.replicas={}", row.brokers.min(2));
+        self.topics(row, &[&create[..], &["--config", &in_sync]].concat())?;
+        self.with_tools(row, size, |tools, access, records| {
+            let produced =
+                tools.produce_with(&access.address, &access.options, topic, records, VALUE_BYTES)?;
             Ok((produced.records_per_second, Some((produced.p50_ms, produced.p99_ms))))
         })
     }
 
     /// Kafka's consumer reads what the warm-up has written.
     fn read(&self, row: &Row, size: Size) -> Result<Sample> {
-        self.with_tools(row, size, |tools, bootstrap, records| {
-            Ok((tools.consume(bootstrap, READ_TOPIC, records)?, None))
+        self.with_tools(row, size, |tools, access, records| {
+            Ok((tools.consume(&access.address, READ_TOPIC, records)?, None))
         })
     }
 
@@ -208,14 +251,14 @@ impl Setup<'_> {
         &self,
         row: &Row,
         size: Size,
-        run: impl FnOnce(&PerfTools<'_>, &str, u64) -> Result<(f64, Option<(f64, f64)>)>,
+        run: impl FnOnce(&PerfTools<'_>, &Access, u64) -> Result<(f64, Option<(f64, f64)>)>,
     ) -> Result<Sample> {
         let servers = self.servers(row.target);
-        let bootstrap = &servers.first().context("no server")?.bootstrap;
+        let access = self.access(row)?;
         let tools = PerfTools { jars: self.jars.context("no jars of Kafka")? };
         let records = (size.mib << 20) / VALUE_BYTES;
         let before = Used::until_now(servers, self.disk);
-        let (records_per_second, latency) = run(&tools, bootstrap, records).context(row.title)?;
+        let (records_per_second, latency) = run(&tools, &access, records).context(row.title)?;
         Ok(Sample {
             records_per_second,
             p50_us: latency.map(|(p50_ms, _)| p50_ms * 1e3),

@@ -34,7 +34,22 @@ impl PerfTools<'_> {
     /// # Errors
     /// When the tool fails.
     pub fn produce(&self, bootstrap: &str, topic: &str, records: u64, record_bytes: u64) -> Result<Produced> {
-        let tool = self.tool("ProducerPerformance", bootstrap, topic, records);
+        self.produce_with(bootstrap, &[], topic, records, record_bytes)
+    }
+
+    /// The same with more options.
+    ///
+    /// # Errors
+    /// When the tool fails.
+    pub fn produce_with(
+        &self,
+        bootstrap: &str,
+        options: &[String],
+        topic: &str,
+        records: u64,
+        record_bytes: u64,
+    ) -> Result<Produced> {
+        let tool = self.tool("ProducerPerformance", bootstrap, topic, records).args(options);
         let tool = tool.args(["--record-size", &record_bytes.to_string(), "--throughput", "-1"]);
         let tool = tool.args(["--warmup-records", &(records / 4).to_string()]);
         let output = tool.args(["--command-property", "acks=all"]).output()?.text();

@@ -26,6 +26,8 @@ pub enum Load {
     Batches,
     /// `kafka-consumer-perf-test` reads such values.
     Read,
+    /// New connections that authenticate by SCRAM. They count as records.
+    Connections,
 }
 
 /// One row. With one broker `acks=1`, with several `acks=all`.
@@ -43,21 +45,27 @@ pub struct Row {
     pub partitions: u32,
     /// Number of brokers, and of replicas of each partition.
     pub brokers: usize,
+    /// Whether the clients use TLS.
+    pub secured: bool,
 }
 
 const fn row(key: &'static str, title: &'static str, target: Target, producers: u32, partitions: u32) -> Row {
-    Row { key, title, target, load: Load::Loop(producers), partitions, brokers: 1 }
+    Row { key, title, target, load: Load::Loop(producers), partitions, brokers: 1, secured: false }
 }
 
 const fn cluster(key: &'static str, title: &'static str, target: Target, load: Load) -> Row {
-    Row { key, title, target, load, partitions: 3, brokers: CLUSTER }
+    Row { key, title, target, load, partitions: 3, brokers: CLUSTER, secured: false }
+}
+
+const fn secured(key: &'static str, title: &'static str, target: Target, load: Load) -> Row {
+    Row { key, title, target, load, partitions: 3, brokers: 1, secured: true }
 }
 
 /// Number of brokers in the rows of `--cluster`.
 pub const CLUSTER: usize = 3;
 
 /// All rows, in the order in which they run in a round.
-pub const ROWS: [Row; 27] = [
+pub const ROWS: [Row; 33] = [
     row("pipelined", "Chronik, pipelined (profile high)", Target::Chronik("high"), 128, 3),
     row("previous", "previous Chronik, pipelined", Target::Previous("high"), 128, 3),
     row("kafka", "Kafka 4.3.1 as it ships (no flush)", Target::Kafka(false), 128, 3),
@@ -95,6 +103,12 @@ pub const ROWS: [Row; 27] = [
     cluster("cluster-read", "reading: Chronik", Target::Chronik("high"), Load::Read),
     cluster("cluster-read-previous", "reading: previous Chronik", Target::Previous("high"), Load::Read),
     cluster("cluster-read-kafka", "reading: Kafka 4.3.1", Target::Kafka(false), Load::Read),
+    secured("tls", "128 producers: Chronik", Target::Chronik("high"), Load::Loop(128)),
+    secured("tls-kafka", "128 producers: Kafka 4.3.1", Target::Kafka(false), Load::Loop(128)),
+    secured("tls-batches", "big batches: Chronik", Target::Chronik("high"), Load::Batches),
+    secured("tls-batches-kafka", "big batches: Kafka 4.3.1", Target::Kafka(false), Load::Batches),
+    secured("scram", "connections: Chronik", Target::Chronik("high"), Load::Connections),
+    secured("scram-kafka", "connections: Kafka 4.3.1", Target::Kafka(false), Load::Connections),
 ];
 
 /// Settings for Chronik that define the WAL profiles of the rows.

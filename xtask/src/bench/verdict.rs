@@ -29,6 +29,10 @@ pub struct Results {
     pub kafka_life: Option<Life>,
     /// Chronik's recovery times.
     pub recovery: Option<Recovery>,
+    /// Chronik's memory for an idle connection with TLS, in bytes.
+    pub chronik_connection_bytes: Option<f64>,
+    /// The same of Kafka.
+    pub kafka_connection_bytes: Option<f64>,
 }
 
 impl Results {
