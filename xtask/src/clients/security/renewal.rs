@@ -125,7 +125,7 @@ fn renew_under_load(broker: &Secured, users: &[User<'_>]) -> Result<String> {
     for user in users.iter().filter(|user| matches!(user.case, Case::Password | Case::SessionsAndPassword)) {
         replace_password(broker, &user.identity)?;
     }
-    let (replaced, authentications) = (Instant::now(), broker.metric("authentications_total")?);
+    let (authentications, replaced) = (broker.metric("authentications_total")?, Instant::now());
     let probe = replace_certificates(broker, &mut go_on)?;
     replace(&broker.dir.join("keystore"), &expired)?;
     broker.logs(&["WARN", "CN=too-old", "expired"])?;
@@ -134,6 +134,13 @@ fn renew_under_load(broker: &Secured, users: &[User<'_>]) -> Result<String> {
     while replaced.elapsed() < SESSION {
         go_on("with an expired certificate in the keystore")?;
     }
+    // One connection of the producer, and those of the consumer to the leader and to the coordinator.
+    let in_use = 3 * users.iter().filter(|user| user.case.has_sessions()).count() as u64;
+    let mut renewed = 0;
+    until(&format!("{in_use} sessions are renewed"), WITHIN, || {
+        renewed = broker.metric("authentications_total")? - authentications;
+        Ok(renewed >= in_use)
+    })?;
     go_on("in new sessions")?;
 
     ensure!(broker.accepted()? == accepted, "{} connections instead of {accepted}", broker.accepted()?);
@@ -141,10 +148,6 @@ fn renew_under_load(broker: &Secured, users: &[User<'_>]) -> Result<String> {
     for name in ["authentication_failures_total", "connections_broken_total"] {
         ensure!(broker.metric(name)? == 0, "{name} is not 0; see {}/broker.log", broker.dir.display());
     }
-    let renewed = broker.metric("authentications_total")? - authentications;
-    // One connection of the producer, and those of the consumer to the leader and to the coordinator.
-    let in_use = 3 * users.iter().filter(|user| user.case.has_sessions()).count() as u64;
-    ensure!(renewed >= in_use, "only {renewed} of {in_use} sessions were renewed");
 
     let mut records = 0;
     for (work, user) in working.into_iter().zip(users) {
