@@ -18,10 +18,13 @@ pub enum Kind {
     Clock,
     /// As amounts, such as disk space or log offsets: neither is negative.
     Amount,
+    /// As throttle times: both servers demand a pause, or neither.
+    Pause,
 }
 
 /// Fields by name; `API.Name` where the name has another meaning elsewhere.
-const KINDS: [(&str, Kind); 37] = [
+const KINDS: [(&str, Kind); 38] = [
+    ("ThrottleTimeMs", Kind::Pause),
     ("ClusterId", Kind::Bound("cluster")),
     ("TopicId", Kind::Bound("topic")),
     ("ProducerId", Kind::Bound("producer")),
@@ -74,6 +77,11 @@ const UNORDERED: &[(&str, &[&str])] = &[
     ("DescribeAcls.Resources", &["ResourceType", "PatternType", "ResourceName"]),
     ("DescribeAcls.Resources.Acls", &["Principal", "Host", "Operation", "PermissionType"]),
     ("DeleteAcls.FilterResults.MatchingAcls", &["ResourceType", "ResourceName", "Host", "Operation"]),
+    ("AlterClientQuotas.Entries", &["Entity"]),
+    ("AlterClientQuotas.Entries.Entity", &["EntityType"]),
+    ("DescribeClientQuotas.Entries", &["Entity"]),
+    ("DescribeClientQuotas.Entries.Entity", &["EntityType"]),
+    ("DescribeClientQuotas.Entries.Values", &["Key"]),
     ("Produce.Responses", &["Name", "TopicId"]),
     ("Metadata.Topics", &["Name"]),
     ("ListOffsets.Topics", &["Name"]),
@@ -143,6 +151,7 @@ impl Bindings {
     fn corresponds(&mut self, kind: Kind, kafka: &Value, chronik: &Value) -> bool {
         match kind {
             Kind::Amount => [kafka, chronik].iter().all(|v| v.as_i64().is_some_and(|v| v >= 0)),
+            Kind::Pause => [kafka, chronik].iter().all(|v| v.as_i64().is_some_and(|v| v > 0)),
             Kind::Clock => {
                 let run = self.started_ms - 1_000..=now_ms() + 1_000;
                 [kafka, chronik].iter().all(|v| v.as_i64().is_some_and(|v| run.contains(&v)))
@@ -242,7 +251,10 @@ fn index_by(
     let mut map = Map::new();
     for element in elements {
         let part = |name: &&str| {
-            let value = canonical_id(name, &element[*name]).unwrap_or_else(|| element[*name].clone());
+            let mut value = canonical_id(name, &element[*name]).unwrap_or_else(|| element[*name].clone());
+            if let Value::Array(parts) = &mut value {
+                parts.sort_by_key(Value::to_string);
+            }
             value.as_str().map_or_else(|| value.to_string(), str::to_owned)
         };
         let name = key.iter().map(part).collect::<Vec<_>>().join(",");

@@ -39,6 +39,8 @@ const fn in_case(case: &'static str, rule: Rule) -> Rule {
 const ABSENT: &str = "\"(absent)\"";
 const TEXT: &str = "\"*\"";
 
+const OF_THE_AUTHORIZER: &str =
+    "in Kafka, this is a setting of a plugin, which it lists only where it is set";
 const OF_A_DELETED_RECORD: &str = "for the greatest timestamp, Kafka returns a record that is deleted";
 
 /// All rules. The first one that matches applies. In a full run, a rule that is not needed is an error.
@@ -255,6 +257,23 @@ pub const RULES: &[Rule] = &[
         "an epoch that no producer has: Kafka's server fails with an exception",
     ),
     allowed("WriteTxnMarkers", "Markers.Topics*.ErrorCode", ["0", "42"], "a marker without a transaction"),
+    allowed("DescribeConfigs", "Results[4,1].Configs[super.users]", [ABSENT, "*"], OF_THE_AUTHORIZER),
+    allowed("DescribeConfigs", "Results[4,1].Configs[allow.everyone.*]", [ABSENT, "*"], OF_THE_AUTHORIZER),
+    allowed(
+        "DescribeConfigs",
+        "*.Configs[authorizer.class.name].Value",
+        ["\"\"", "null"],
+        "no authorizer: Chronik reports that nothing is set",
+    ),
+    in_case(
+        "throttled*",
+        allowed(
+            "Fetch",
+            "Responses",
+            [ABSENT, "*"],
+            "Kafka drops the response that exceeds a quota; Chronik sends it, so that a large batch gets through",
+        ),
+    ),
     in_case(
         "authorized*sample",
         allowed("SyncGroup", "ErrorCode", ["23", "30"], "both invalid and denied: Chronik authorizes first"),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::schema::{Api, Versions};
 use crate::wire;
 
-/// The client id in every request.
+/// The client id, unless a case needs quotas of its own.
 pub const CLIENT_ID: &str = "differential";
 /// How long a response may take. No request here waits longer on purpose.
 pub const TIMEOUT: Duration = Duration::from_secs(8);
@@ -35,6 +35,7 @@ pub struct Sent {
 
 pub struct Server {
     pub name: &'static str,
+    pub client_id: String,
     address: String,
     /// The address of the SASL listener and the user, if connections are to use them.
     login: Option<(String, String)>,
@@ -55,6 +56,7 @@ impl Server {
         let mut server = Server {
             name,
             address: address.to_owned(),
+            client_id: CLIENT_ID.to_owned(),
             login: None,
             connections: BTreeMap::new(),
             next_correlation: 0,
@@ -82,8 +84,8 @@ impl Server {
         frame.extend(api.key.to_be_bytes());
         frame.extend(version.to_be_bytes());
         frame.extend(self.next_correlation.to_be_bytes());
-        frame.extend((CLIENT_ID.len() as i16).to_be_bytes());
-        frame.extend(CLIENT_ID.as_bytes());
+        frame.extend((self.client_id.len() as i16).to_be_bytes());
+        frame.extend(self.client_id.as_bytes());
         if api.request.flexible(version) {
             frame.push(0);
         }
@@ -127,6 +129,10 @@ impl Server {
         let flexible = api.response.flexible(sent.version) && api.name != "ApiVersions";
         let body = if flexible { wire::skip_tags(body) } else { Ok(body) };
         let response = body.and_then(|body| wire::decode(&api.response, sent.version, body));
+        if self.client_id != CLIENT_ID {
+            // It may be muted now.
+            self.close(&sent.connection);
+        }
         Ok(response.unwrap_or_else(|why| json!(format!("(unreadable: {why:#}: {})", wire::hex(&frame)))))
     }
 

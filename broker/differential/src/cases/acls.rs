@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{self, produce_request};
 use super::transactions::{init_producer, initialized};
-use super::{Case, all_cases, case, json_with, send};
+use super::{Case, all_cases, case, json_with, quotas, send};
 use crate::pair::Pair;
 
 const TOPIC: i8 = 2;
@@ -100,6 +100,16 @@ pub fn run(pair: &mut Pair<'_>, addresses: &[String], only: Option<&str>) -> Res
             let name = format!("authorized: {user}, {}", case.name);
             send(pair, &Case { mutated: false, ..case }, &name)?;
         }
+    }
+    // A user's quota applies to nobody else, and also to super users and to denied requests.
+    for limited in ["admin", "alice", "nobody", "ANONYMOUS"] {
+        log_in(pair, "admin");
+        quotas::limited(pair, Some(limited), ("producer_byte_rate", 1.0), |pair| {
+            [limited, "only4"].into_iter().try_for_each(|user| {
+                log_in(pair, user);
+                fixture::produce(pair, "plain", 2, &json!({"count": 1}))
+            })
+        })?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ mod fixture;
 mod group_members;
 mod groups;
 mod other_apis;
+mod quotas;
 mod transactions;
 
 use anyhow::Result;
@@ -76,6 +77,7 @@ pub fn run(pair: &mut Pair<'_>, only: Option<&str>) -> Result<()> {
         group_members::SCENARIOS,
         consumer_members::SCENARIOS,
         transactions::SCENARIOS,
+        quotas::SCENARIOS,
     ];
     for scenario in scenarios.into_iter().flatten() {
         let api = pair.schemas.api(scenario.api)?;
@@ -90,7 +92,7 @@ pub fn run(pair: &mut Pair<'_>, only: Option<&str>) -> Result<()> {
     for api in pair.schemas.all().filter(|api| is_selected(&api.name)) {
         unserved(pair, &api.name)?;
     }
-    Ok(())
+    quotas::request_time(pair, all_cases().filter(|case| case.mutated && is_selected(case.api)))
 }
 
 fn all_cases() -> impl Iterator<Item = Case> {
@@ -101,6 +103,7 @@ fn all_cases() -> impl Iterator<Item = Case> {
         groups::cases(),
         transactions::cases(),
         other_apis::cases(),
+        quotas::cases(),
     ];
     cases.into_iter().flatten()
 }

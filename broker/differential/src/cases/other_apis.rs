@@ -39,7 +39,6 @@ fn security() -> Vec<Case> {
             json!({"Creations": [{"ResourceType": 2, "ResourceName": "plain", "ResourcePatternType": 3,
                 "Principal": "User:somebody", "Host": "*", "Operation": 3, "PermissionType": 3}]}),
         ),
-        sample("DescribeClientQuotas", json!({"Components": [], "Strict": false})),
     ]
 }
 
