@@ -87,6 +87,9 @@ async fn a_consumer_gets_a_batch_above_its_quota_but_no_more_by_connecting_again
     cluster.expect("quotas set --default-user consumer_byte_rate=1MiB", "1.0 MiB/s").await?;
     let next = FetchRequest::default().with_session_id(second.session_id).with_session_epoch(1);
     ensure!(batches(&again.call(&next).await?) == 2);
+    // It does not wait for a minimum that its quota does not allow.
+    cluster.expect("quotas set --default-user consumer_byte_rate=1500", "1.5 KiB/s").await?;
+    ensure!(batches(&again.call(&fetch.with_min_bytes(1 << 20).with_max_wait_ms(i32::MAX)).await?) == 1);
     Ok(())
 }
 

@@ -62,6 +62,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     };
     let replica = if version >= 15 { body.replica_state.replica_id.0 } else { body.replica_id.0 };
     let account = Account::of(&request);
+    let quota_bytes = account.as_ref().and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX);
     let mut reader = Reader {
         access,
         replica: (replica >= 0).then_some(BrokerId(replica)),
@@ -70,7 +71,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         read_committed: body.isolation_level == READ_COMMITTED,
         max_bytes: i64::from(body.max_bytes)
             .min(i64::try_from(request.broker.config.fetch_bytes_max).unwrap_or(i64::MAX))
-            .min(account.as_ref().and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX)),
+            .min(quota_bytes),
         throttled: false,
     };
     let context = request.broker.fetch_sessions.begin(
@@ -86,8 +87,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         );
     }
     let deadline = request.received + Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
-    // A response cannot be larger than its limit, so waiting for more is useless.
-    let min_bytes = usize::try_from(i64::from(body.min_bytes).min(reader.max_bytes)).unwrap_or(0);
+    // A response cannot be larger than its limit, so waiting for more is useless. Whole batches rarely fill what a quota
+    // allows, so half of that is enough.
+    let useful = reader.max_bytes.min(quota_bytes / 2 + 1);
+    let min_bytes = usize::try_from(i64::from(body.min_bytes).min(useful)).unwrap_or(0);
     Ok(Reply::Later(Box::pin(async move {
         // By now, the earlier responses of this connection are charged.
         reader.throttled = account.is_some_and(|account| account.withholds_records());
