@@ -421,7 +421,7 @@ async fn since_version_10_topics_have_ids_instead_of_names() {
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|p| (topic.topic_id, p.partition_index, p.error_code)));
     let (no_partition, no_id) = (3, 100);
-    assert_eq!(each.collect::<Vec<_>>(), [(known, 0, 0), (known, 9, no_partition), (gone, 0, no_id)]);
+    assert_eq!(each.collect::<Vec<_>>(), [(gone, 0, no_id), (known, 0, 0), (known, 9, no_partition)]);
 
     let fetch = async |topics: &[Uuid]| {
         // One group, without a member.

@@ -56,6 +56,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             topics.iter_mut().flat_map(|t| &mut t.partitions).for_each(|p| p.error_code = e.code());
             OffsetCommitResponse::default().with_topics(topics)
         });
+        let accepted = response.topics.len();
         for topic in unknown {
             let same = |known: &&mut OffsetCommitResponseTopic| {
                 (&known.name, known.topic_id) == (&topic.name, topic.topic_id)
@@ -65,6 +66,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 None => response.topics.push(topic),
             }
         }
+        // As in Kafka, rejected topics come first.
+        response.topics.rotate_left(accepted);
         for partition in response.topics.iter().flat_map(|t| &t.partitions) {
             broker.metrics.error(API.key as i16, partition.error_code);
         }

@@ -19,10 +19,13 @@ pub const API: Api =
     Api { key: ApiKey::OffsetForLeaderEpoch, min: 2, max: 4, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (body, access) = request.open::<OffsetForLeaderEpochRequest>()?;
+    let (mut body, access) = request.open::<OffsetForLeaderEpochRequest>()?;
     let broker = &request.broker;
     let image = broker.metadata.image();
     let is_broker = access.allows(Operation::ClusterAction, Resource::Cluster);
+    // As in Kafka, denied topics come last.
+    body.topics
+        .sort_by_cached_key(|t| !is_broker && !access.allows(Operation::Describe, Resource::Topic(&t.topic)));
     let topics = body.topics.into_iter().map(|requested| {
         let admitted = if is_broker {
             Ok(())

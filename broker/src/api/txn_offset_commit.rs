@@ -60,12 +60,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             topics.iter_mut().flat_map(|t| &mut t.partitions).for_each(|p| p.error_code = e.code());
             TxnOffsetCommitResponse::default().with_topics(topics)
         });
+        let accepted = response.topics.len();
         for topic in unknown {
             match response.topics.iter_mut().find(|known| known.name == topic.name) {
                 Some(known) => known.partitions.extend(topic.partitions),
                 None => response.topics.push(topic),
             }
         }
+        // As in Kafka, rejected topics come first.
+        response.topics.rotate_left(accepted);
         for partition in response.topics.iter_mut().flat_map(|t| &mut t.partitions) {
             if version < KNOWS_LOADING
                 && partition.error_code == ResponseError::CoordinatorLoadInProgress.code()
