@@ -304,12 +304,14 @@ fn batches(pair: &mut Pair<'_>, v: i16) -> Result<()> {
 fn unanswered(pair: &mut Pair<'_>, v: i16) -> Result<()> {
     let topic = format!("unanswered-{v}");
     create(pair, &topic, 1, &[])?;
-    let body = json_with(produce_request(&topic, 0, &json!({})), &json!({"Acks": 0}));
-    pair.send("main", "Produce", v, &body)?;
-    pair.ask("Metadata", 12, json!({"Topics": []}))?;
     let list = json!({"ReplicaId": -1, "Topics": [{"Name": topic, "Partitions": [
         {"PartitionIndex": 0, "Timestamp": -1},
     ]}]});
+    // Kafka names a leader before it leads, and a request without a response is not repeated.
+    pair.wait_until("ListOffsets", &list, |a| a.pointer("/Topics/0/Partitions/0/Offset") == Some(&json!(0)))?;
+    let body = json_with(produce_request(&topic, 0, &json!({})), &json!({"Acks": 0}));
+    pair.send("main", "Produce", v, &body)?;
+    pair.ask("Metadata", 12, json!({"Topics": []}))?;
     // With acks=0, the record may not be committed yet.
     pair.wait_until("ListOffsets", &list, |a| a.pointer("/Topics/0/Partitions/0/Offset") == Some(&json!(1)))?;
     pair.ask("ListOffsets", 10, list)?;
