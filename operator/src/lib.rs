@@ -1,6 +1,7 @@
 //! The Kubernetes operator: reconciles `ChronikCluster` and `ChronikTopic` resources.
 
 pub mod broker;
+pub mod certificates;
 pub mod cluster;
 pub mod context;
 pub mod crd;

@@ -18,6 +18,7 @@ use kube::ResourceExt;
 use thiserror::Error;
 
 pub use self::replicas::{Moving, Replicas};
+use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::ListenerType;
 use crate::metrics::Metrics;
@@ -147,6 +148,15 @@ pub struct Kafka {
 }
 
 impl Kafka {
+    /// Connects to the bootstrap Service of a cluster.
+    pub async fn of(ctx: &Context, cluster: &ChronikCluster) -> Result<Kafka, KafkaError> {
+        let address = bootstrap(cluster, &ctx.options.cluster_domain);
+        let address = address
+            .ok_or_else(|| KafkaError::Unreachable("the cluster has no internal listener".to_string()))?;
+        let id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
+        Kafka::connect(&ctx.metrics, &address, id).await
+    }
+
     /// Connects to `address` (`host:port`). With `cluster_id`, brokers of another cluster count as unreachable.
     pub async fn connect(
         metrics: &Arc<Metrics>,

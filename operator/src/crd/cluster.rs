@@ -3,6 +3,7 @@
 mod listener;
 mod operations;
 mod pool;
+mod security;
 mod status;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,9 @@ use super::settings;
 pub use listener::{Listener, ListenerType};
 pub use operations::{Day, DisruptionBudget, OnNodeLost, Restart, Rollout, Unavoidable, Window};
 pub use pool::{AntiAffinity, PodTemplate, Pool, ProbeTiming, Role, Storage, Volume};
+pub use security::{
+    Authentication, AuthenticationType, Authorization, Certificates, ListenerTls, OAuth, SecurityStatus,
+};
 pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus, Operation};
 
 /// Desired state of the cluster.
@@ -51,6 +55,8 @@ pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.defaultWalProfile) || self.defaultWalProfile in ['low', 'medium', 'high', 'ultra'] || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)")
     .message("defaultWalProfile must be low, medium, high, ultra or one of walProfiles"))]
+#[x_kube(validation = Rule::new("!(has(self.authorization) || self.listeners.exists(l, has(l.tls) || has(l.authentication))) || self.listeners.all(l, !(l.name in ['peer', 'operator']) && !(l.port in [9645, 9646]))")
+    .message("a secured cluster needs the listener names peer and operator and the ports 9645 and 9646 for itself"))]
 pub struct ChronikClusterSpec {
     /// Broker image. Default: the operator's default broker image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -109,12 +115,19 @@ pub struct ChronikClusterSpec {
     #[x_kube(validation = Rule::new("self.all(l, self.exists_one(m, m.port == l.port))")
         .message("two listeners share a port"))]
     pub listeners: Vec<Listener>,
+    /// Checks what clients may do. Default: everything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authorization: Option<Authorization>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificates: Option<Certificates>,
     /// Broker settings, Kafka's and Chronik's own: texts or whole numbers. Live settings are applied without a restart,
     /// all others restart the brokers.
     #[serde(default, deserialize_with = "settings::read", skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "settings::Schema", extend("maxProperties" = 128))]
     #[x_kube(validation = Rule::new("self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.tls', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))")
         .message("a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config"))]
+    #[x_kube(validation = Rule::new("!('authorizer.class.name' in self && self['authorizer.class.name'] != '') && !('chronik.peer.tls' in self)")
+        .message("authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener"))]
     pub config: BTreeMap<String, String>,
     /// How brokers are restarted.
     #[serde(default)]
@@ -135,6 +148,13 @@ pub struct ChronikClusterSpec {
     /// Network access to the brokers. Only effective if the network plugin enforces NetworkPolicies.
     #[serde(default)]
     pub network_policy: NetworkPolicySpec,
+}
+
+impl ChronikClusterSpec {
+    /// Whether it asks for any encryption, authentication or authorization.
+    pub fn is_secured(&self) -> bool {
+        self.authorization.is_some() || !self.listeners.iter().all(Listener::is_plaintext)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -12,7 +12,7 @@ use super::facts::{
     is_being_deleted, topic_name, wants_finalizer,
 };
 use super::{Scope, TopicError};
-use crate::broker::kafka::{Kafka, KafkaError, bootstrap};
+use crate::broker::kafka::{Kafka, KafkaError};
 use crate::crd::{ChronikCluster, ChronikTopic};
 
 /// The observed state, and the connection to the brokers.
@@ -81,12 +81,7 @@ fn needs_brokers(object: &ChronikTopic, facts: &Facts) -> bool {
 
 impl Observation {
     async fn connect(&mut self, scope: &Scope, object: &ChronikTopic, cluster: &ChronikCluster) {
-        let Some(address) = bootstrap(cluster, &scope.ctx.options.cluster_domain) else {
-            self.facts.topic = TopicFacts::Unreachable("the cluster has no internal listener".to_string());
-            return;
-        };
-        let id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
-        match Kafka::connect(&scope.ctx.metrics, &address, id).await {
+        match Kafka::of(&scope.ctx, cluster).await {
             Ok(kafka) => {
                 self.kafka = Some(kafka);
                 self.refresh(object).await;

@@ -7,7 +7,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::without_descriptions;
+use super::{Authentication, ListenerTls, without_descriptions};
 
 /// A listener for Kafka clients, and the address that brokers advertise for it.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -18,6 +18,8 @@ use super::without_descriptions;
     .message("hostTemplate, portTemplate and brokerAnnotations can only be set for listeners of type nodeport, loadbalancer or clusterip"))]
 #[x_kube(validation = Rule::new("self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))")
     .message("loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer"))]
+#[x_kube(validation = Rule::new("has(self.tls) || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])")
+    .message("authentication of type tls or oauth needs encryption: add `tls: {}` to the listener"))]
 pub struct Listener {
     #[schemars(length(min = 1, max = 15), regex(pattern = "^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
     #[x_kube(validation = Rule::new("self != 'admin'").message("the name admin is reserved for the admin server"))]
@@ -30,6 +32,12 @@ pub struct Listener {
     /// `loadbalancer`, and `clusterip` for an ingress controller or gateway that forwards TCP.
     #[serde(default, rename = "type")]
     pub kind: ListenerType,
+    /// Encrypts the connections. With `{}`, the operator issues the certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<ListenerTls>,
+    /// How clients prove who they are. Default: all are `User:ANONYMOUS`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authentication: Option<Authentication>,
     /// Host name that brokers advertise to outside clients. `{nodeAddress}` and `{brokerId}` are replaced. Default: the
     /// address of the broker's node, load balancer or Service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -74,6 +82,25 @@ pub struct Listener {
 }
 
 impl Listener {
+    pub fn is_plaintext(&self) -> bool {
+        self.tls.is_none() && self.authentication.is_none()
+    }
+
+    /// Its SASL mechanism.
+    pub fn mechanism(&self) -> Option<&'static str> {
+        self.authentication.as_ref()?.kind.mechanism()
+    }
+
+    /// Its `security.protocol`.
+    pub fn protocol(&self) -> &'static str {
+        match (self.mechanism(), &self.tls) {
+            (None, None) => "PLAINTEXT",
+            (None, Some(_)) => "SSL",
+            (Some(_), None) => "SASL_PLAINTEXT",
+            (Some(_), Some(_)) => "SASL_SSL",
+        }
+    }
+
     /// One internal listener on Kafka's port.
     pub fn defaults() -> Vec<Listener> {
         vec![Listener { name: "internal".to_string(), port: 9092, ..Listener::default() }]

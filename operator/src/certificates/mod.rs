@@ -1,0 +1,82 @@
+//! The operator's certificate authorities, and the Secrets that they are kept in.
+
+mod authority;
+
+use k8s_openapi::api::core::v1::Secret;
+use kube::{Api, Client, ResourceExt};
+
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::Listener;
+pub use authority::{Authority, Issued, Usage, covers, der, expiry};
+
+/// The operator's user. The subject of a certificate cannot look like this.
+pub const OPERATOR_USER: &str = "chronik:operator";
+pub const CA_CERTIFICATE: &str = "ca.crt";
+pub const CA_KEY: &str = "ca.key";
+
+/// Each cluster has two authorities, so that no user's certificate is accepted from a broker or the operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    Cluster,
+    Clients,
+}
+
+impl Purpose {
+    pub fn name(self) -> &'static str {
+        match self {
+            Purpose::Cluster => "cluster",
+            Purpose::Clients => "clients",
+        }
+    }
+
+    /// The Secret with its key.
+    pub fn secret(self, cluster: &str) -> String {
+        format!("{cluster}-{}-ca", self.name())
+    }
+}
+
+/// The Secret with what clients trust. It has no keys.
+pub fn trust_secret(cluster: &str) -> String {
+    format!("{cluster}-trust")
+}
+
+/// The Secret with the files of the brokers and the operator.
+pub fn brokers_secret(cluster: &str) -> String {
+    format!("{cluster}-certificates")
+}
+
+/// The authority that signs the users of a cluster. `None` while it has none.
+pub async fn clients_authority(
+    client: &Client,
+    cluster: &ChronikCluster,
+) -> Result<Option<Authority>, kube::Error> {
+    let secret = read(client, cluster, &Purpose::Clients.secret(&cluster.name_any())).await?;
+    Ok(secret.and_then(|secret| Authority::load(text(&secret, CA_CERTIFICATE)?, text(&secret, CA_KEY)?).ok()))
+}
+
+/// The authorities that the clients of a listener trust, as PEM. Empty if it has no TLS, or a certificate for which the system's
+/// authorities have to do. `None` while its Secret is missing.
+pub async fn listener_trust(
+    client: &Client,
+    cluster: &ChronikCluster,
+    listener: &Listener,
+) -> Result<Option<String>, kube::Error> {
+    let Some(tls) = &listener.tls else { return Ok(Some(String::new())) };
+    let name = tls.secret_name.clone().unwrap_or_else(|| trust_secret(&cluster.name_any()));
+    let secret = read(client, cluster, &name).await?;
+    Ok(secret.map(|secret| text(&secret, CA_CERTIFICATE).unwrap_or_default().to_string()))
+}
+
+/// A Secret in the namespace of a cluster.
+pub async fn read(
+    client: &Client,
+    cluster: &ChronikCluster,
+    name: &str,
+) -> Result<Option<Secret>, kube::Error> {
+    Api::namespaced(client.clone(), &cluster.namespace().unwrap_or_default()).get_opt(name).await
+}
+
+/// The value of a key, unless it is empty.
+pub fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
+    str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok().filter(|text| !text.is_empty())
+}

@@ -1,0 +1,136 @@
+//! Encryption, authentication and authorization.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::KubeSchema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The certificate of a listener.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("!has(self.secretName) || !has(self.extraNames)")
+    .message("extraNames cannot be set with secretName: add them to the certificate in that Secret"))]
+pub struct ListenerTls {
+    /// A Secret with `tls.crt`, `tls.key` and optionally `ca.crt`, as from cert-manager. Default: the operator issues a certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
+    pub secret_name: Option<String>,
+    /// Host names and IP addresses for the certificate, besides the advertised and bootstrap addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32), inner(length(max = 253), regex(pattern = r"^(\*\.)?[-A-Za-z0-9.:]+$")))]
+    pub extra_names: Vec<String>,
+}
+
+/// How the clients of a listener prove who they are.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[x_kube(validation = Rule::new("(self.type == 'oauth') == has(self.oauth)").message("oauth must be set for type oauth, and only for it"))]
+pub struct Authentication {
+    /// By a password (`scram-sha-512`, `scram-sha-256`), a ChronikUser's certificate (`tls`), or a token (`oauth`).
+    #[serde(rename = "type")]
+    pub kind: AuthenticationType,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oauth: Option<OAuth>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum AuthenticationType {
+    #[serde(rename = "scram-sha-512")]
+    ScramSha512,
+    #[serde(rename = "scram-sha-256")]
+    ScramSha256,
+    Tls,
+    OAuth,
+}
+
+impl AuthenticationType {
+    /// Its SASL mechanism.
+    pub fn mechanism(self) -> Option<&'static str> {
+        match self {
+            AuthenticationType::ScramSha512 => Some("SCRAM-SHA-512"),
+            AuthenticationType::ScramSha256 => Some("SCRAM-SHA-256"),
+            AuthenticationType::OAuth => Some("OAUTHBEARER"),
+            AuthenticationType::Tls => None,
+        }
+    }
+}
+
+/// Which tokens are accepted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OAuth {
+    /// The claim `iss`.
+    #[schemars(length(min = 1, max = 1024))]
+    pub issuer: String,
+    /// What the claim `aud` must contain.
+    #[schemars(length(max = 1024), regex(pattern = "^[^, ][^,]*$"))]
+    pub audience: String,
+    /// The issuer's key set.
+    #[schemars(length(max = 1024), regex(pattern = "^https://[^@ ]+$"))]
+    pub jwks_url: String,
+    /// A Secret whose `ca.crt` is trusted for `jwksUrl`. Default: the authorities in the broker's image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
+    pub ca_secret_name: Option<String>,
+    /// The claim with the user's name. Default: `sub`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub user_claim: Option<String>,
+}
+
+/// What clients may do.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Authorization {
+    /// `acl`: only what access rules allow.
+    #[serde(default, rename = "type")]
+    pub kind: AuthorizationType,
+    /// Users that may do everything, such as `User:admin`, `User:CN=admin` or `User:ANONYMOUS`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64), inner(length(max = 512), regex(pattern = "^User:[^;]+$")))]
+    pub super_users: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum AuthorizationType {
+    #[default]
+    Acl,
+}
+
+/// The certificates that the operator issues.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Certificates {
+    /// How long new certificates of brokers and users are valid. They are renewed after two thirds of that.
+    #[schemars(range(min = 1, max = 825))]
+    pub validity_days: i32,
+    /// While the keys of the authorities are replaced: how long clients have to load their Secrets again, after each of two steps.
+    #[schemars(range(min = 0))]
+    pub key_overlap_seconds: i32,
+}
+
+impl Default for Certificates {
+    fn default() -> Self {
+        Certificates { validity_days: 365, key_overlap_seconds: 7 * 86_400 }
+    }
+}
+
+/// The state of a secured cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SecurityStatus {
+    /// TLS between brokers, on the broker that has the least: off, allowed, preferred or required.
+    pub peer_tls: String,
+    /// Whether the operator connects to its own listener, and not to a plaintext one.
+    pub uses_operator_listener: bool,
+    /// When the first of the brokers' certificates expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificates_expire_at: Option<Time>,
+    /// Identifies the current certificates. Missing until all running brokers have loaded them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loaded_revision: Option<String>,
+    /// The next step, while the keys of the authorities are replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_replacement: Option<String>,
+}
