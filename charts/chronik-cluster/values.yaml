@@ -96,12 +96,16 @@ walProfiles: {}
 defaultWalProfile: ""
 
 # -- Listeners for Kafka clients. At least one must be of type `internal`; the other types are `nodeport`, `loadbalancer`
-# and `clusterip`. Further fields: `hostTemplate`, `portTemplate`, `bootstrapNodePort`, `firstNodePort`,
+# and `clusterip`. Further fields: `tls`, `authentication`, `hostTemplate`, `portTemplate`, `bootstrapNodePort`, `firstNodePort`,
 # `bootstrapAnnotations`, `brokerAnnotations`, `loadBalancerClass`, `loadBalancerSourceRanges`, `networkPolicyPeers`.
 listeners:
   - name: internal
     port: 9092
     type: internal
+# -- Switches ACLs on unless it is empty: `{type: acl, superUsers: ["User:admin"]}`.
+authorization: {}
+# -- The certificates that the operator issues: `validityDays`, `keyOverlapSeconds`.
+certificates: {}
 
 # -- Broker settings, Kafka's and Chronik's own. Live settings are applied without a restart, all others
 # restart the brokers.
@@ -141,6 +145,9 @@ test:
   enabled: true
   # -- Image of the test pods. Default: `image` of this chart or, if not set, `localhost/chronik-broker:dev`.
   image: ""
+  # -- A Secret with a `client.properties` for the first internal listener, such as a ChronikUser's. Its user must be allowed
+  # everything on topics. Without it, there is no test if that listener is secured or ACLs are on.
+  userSecret: ""
   # -- Seconds during which the test writes records.
   seconds: 3
   # -- Timeout of each test pod, in seconds.

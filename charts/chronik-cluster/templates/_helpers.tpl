@@ -70,11 +70,26 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- printf "%s-bootstrap:%s" (include "chronik-cluster.name" .) (include "chronik-cluster.port" .) }}
 {{- end }}
 
+{{/* Not empty if `helm test` is enabled and can get in. */}}
+{{- define "chronik-cluster.hasTest" -}}
+{{- range .Values.listeners }}
+{{- if and $.Values.test.enabled (eq (int .port) (int (include "chronik-cluster.port" $))) }}
+{{- if or $.Values.test.userSecret (not (or (hasKey . "tls") .authentication $.Values.authorization)) }}true{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Common pod spec of the `helm test` pods. They conform to the pod security standard `restricted`. */}}
 {{- define "chronik-cluster.testPod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
 terminationGracePeriodSeconds: 5
+{{- with .Values.test.userSecret }}
+volumes:
+  - name: user
+    secret:
+      secretName: {{ . | quote }}
+{{- end }}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets:
   {{- toYaml . | nindent 2 }}
@@ -95,6 +110,14 @@ securityContext:
 image: {{ include "chronik-cluster.testImage" . | quote }}
 {{- with .Values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
+{{- end }}
+{{- if .Values.test.userSecret }}
+env:
+  - name: CHRONIK_COMMAND_CONFIG
+    value: /etc/kafka/client.properties
+volumeMounts:
+  - name: user
+    mountPath: /etc/kafka
 {{- end }}
 terminationMessagePolicy: FallbackToLogsOnError
 resources:

@@ -74,7 +74,7 @@ spec:
       {{- toYaml $pool | nindent 6 }}
     {{- end }}
     {{- end }}
-  {{- range $field, $value := pick .Values "rackLabel" "logLevel" "serviceAccountAnnotations" "onNodeLost" }}
+  {{- range $field, $value := pick .Values "rackLabel" "logLevel" "serviceAccountAnnotations" "onNodeLost" "authorization" "certificates" }}
   {{- if $value }}
   {{- dict $field $value | toYaml | nindent 2 }}
   {{- end }}

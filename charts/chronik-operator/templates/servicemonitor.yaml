@@ -57,9 +57,16 @@ spec:
       path: /metrics
       interval: {{ .Values.metrics.serviceMonitor.interval }}
       scrapeTimeout: {{ .Values.metrics.serviceMonitor.scrapeTimeout }}
+      # Secured brokers use HTTPS, each cluster with its own authority. A scrape sends no credentials.
+      tlsConfig:
+        insecureSkipVerify: true
       relabelings:
         - targetLabel: job
           replacement: chronik-broker
+        - sourceLabels: [__meta_kubernetes_pod_annotation_chronik_io_peer_tls]
+          regex: .+
+          targetLabel: __scheme__
+          replacement: https
         # The dashboard uses this label to distinguish clusters.
         - sourceLabels: [__meta_kubernetes_service_label_chronik_io_cluster]
           targetLabel: broker_cluster

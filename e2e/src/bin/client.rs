@@ -13,7 +13,7 @@ use chronik_client::Acks;
 use chronik_e2e::client::ledger::Ledger;
 use chronik_e2e::client::load::{self, Plan};
 use chronik_e2e::client::report::Report;
-use chronik_e2e::client::{smoke, verify};
+use chronik_e2e::client::{retry, smoke, verify};
 use clap::{Args, Parser, Subcommand};
 
 /// A Kafka client that checks every record
@@ -22,6 +22,9 @@ use clap::{Args, Parser, Subcommand};
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// A client.properties, which is read again for each new connection
+    #[arg(long, global = true, value_name = "FILE", env = "CHRONIK_COMMAND_CONFIG")]
+    command_config: Option<String>,
 }
 
 #[derive(Subcommand)]
@@ -116,7 +119,11 @@ fn acks(text: &str) -> Result<Acks, String> {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> ExitCode {
-    let result = match Cli::parse().command {
+    let cli = Cli::parse();
+    if let Some(file) = cli.command_config {
+        retry::PROPERTIES.get_or_init(|| file);
+    }
+    let result = match cli.command {
         Command::Load(args) => run_load(args).await,
         Command::Verify(args) => run_verify(args).await,
         Command::ProduceConsume(args) => run_smoke(args).await,

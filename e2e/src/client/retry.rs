@@ -1,11 +1,34 @@
 //! Classifies errors: whether a Kafka client retries after them, and whether the record may have been written anyway.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use chronik_broker::cli::ClientConfig;
 use chronik_client::{Client, ClientError, error_name};
 
 /// How long a call is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The `client.properties` of all connections of this process, if it has one.
+pub static PROPERTIES: OnceLock<String> = OnceLock::new();
+
+/// Connects with a `client.properties`.
+///
+/// # Errors
+/// Also if the file cannot be used.
+pub async fn connect_as(properties: &str, bootstrap: &str, timeout: Duration) -> Result<Client, ClientError> {
+    let transport = ClientConfig::read(properties).and_then(|config| config.transport(config.uses_tls));
+    let unusable =
+        |why| ClientError::Connect { address: bootstrap.to_owned(), source: std::io::Error::other(why) };
+    Client::connect_with(bootstrap, timeout, transport.map_err(unusable)?).await
+}
+
+async fn connect_once(bootstrap: &str, timeout: Duration) -> Result<Client, ClientError> {
+    match PROPERTIES.get() {
+        Some(file) => connect_as(file, bootstrap, timeout).await,
+        None => Client::connect(bootstrap, timeout).await,
+    }
+}
 
 /// Connects to `bootstrap`, with retries like an ordinary client: a Service that was just created may not work yet.
 ///
@@ -13,7 +36,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The error of the last attempt.
 pub async fn connect(bootstrap: &str, timeout: Duration) -> Result<Client, ClientError> {
     let bootstrap = bootstrap.to_owned();
-    retried(async move || Client::connect(&bootstrap, timeout).await).await
+    retried(async move || connect_once(&bootstrap, timeout).await).await
 }
 
 /// Repeats a call after retriable errors, like an ordinary client: leaders move, and brokers learn of a new topic one by one.
@@ -45,7 +68,7 @@ pub async fn connect_to_next(
     let mut servers: Vec<&str> = bootstrap.split(',').collect();
     let first = attempt % servers.len();
     servers.rotate_left(first);
-    Client::connect(&servers.join(","), timeout).await
+    connect_once(&servers.join(","), timeout).await
 }
 
 /// The consequences of an error for a producer.

@@ -13,6 +13,8 @@ mod pools;
 mod profiles;
 mod refusals;
 mod seccomp;
+mod securing;
+mod security;
 mod upgrade;
 mod waiting;
 
@@ -66,10 +68,10 @@ macro_rules! scenario {
 }
 
 /// How many of [`ALL`] the short run has.
-const SHORT: usize = 10;
+const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 15] = [
+pub const ALL: [Scenario; 17] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -79,11 +81,13 @@ pub const ALL: [Scenario; 15] = [
     scenario!(seccomp, "a container that may not use io_uring"),
     scenario!(hygiene, "examples, pod security, idle cost, names of metrics"),
     scenario!(deletion, "deleting in every order; old volumes serve old records"),
+    scenario!(security, "TLS, passwords and ACLs; strangers; new certificates under load"),
     scenario!(operations, "three brokers by helm: restarts, scaling and lost nodes, under load"),
     scenario!(growth, "one broker becomes three, and its topics get replicas; all pods deleted at once"),
     scenario!(pools, "roles and WAL volumes; a pool replaces another"),
     scenario!(waiting, "maintenance windows, too few brokers, and the kubectl plugin"),
     scenario!(fields, "load balancers, the pod template, default resources"),
+    scenario!(securing, "a running cluster is secured under load, and goes back"),
     scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),
 ];
 

@@ -31,7 +31,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.apply(&with(&good, "/spec/pools/0/storage/storageClassName", &json!("other"))).await?;
     stage.apply(&good).await?;
 
-    let clusters: [Case; 23] = [
+    let clusters: [Case; 28] = [
         ("/spec/pools/0/storage/size", "a volume cannot shrink", json!("5Gi")),
         ("/spec/pools/0/storage/size", "at least 1Gi", json!("10M")),
         ("/spec/pools/0/storage/walVolume", "walVolume cannot be added or removed", json!({"size": "1Gi"})),
@@ -62,6 +62,19 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
             "start in body should match",
             json!({"maintenanceWindows": [{"start": "25:00", "end": "02:00"}]}),
         ),
+        ("/spec/listeners/0/authentication", "needs encryption", json!({"type": "tls"})),
+        ("/spec/listeners/0/authentication", "oauth must be set", json!({"type": "oauth"})),
+        (
+            "/spec/listeners/0/tls",
+            "extraNames cannot be set",
+            json!({"secretName": "a", "extraNames": ["b"]}),
+        ),
+        (
+            "/spec/listeners/2",
+            "a secured cluster needs",
+            json!({"name": "operator", "port": 9000, "tls": {}}),
+        ),
+        ("/spec/config", "use authorization", json!({"authorizer.class.name": "a"})),
         ("/spec/nonsense", "unknown field", json!(true)),
     ];
     for (pointer, why, value) in &clusters {

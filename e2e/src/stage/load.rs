@@ -1,6 +1,6 @@
 //! Load on a cluster, from outside Kubernetes (through a node port) or from a pod (through the bootstrap Service).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -59,6 +59,16 @@ pub struct PodLoad {
 impl Stage {
     /// Starts a load from outside Kubernetes.
     pub async fn start_external_load(&self, name: &str, spec: &LoadSpec) -> Result<ExternalLoad> {
+        self.start_external_load_as(name, spec, None).await
+    }
+
+    /// The same with a `client.properties`.
+    pub async fn start_external_load_as(
+        &self,
+        name: &str,
+        spec: &LoadSpec,
+        properties: Option<&Path>,
+    ) -> Result<ExternalLoad> {
         let [until, ledger, log] =
             ["stop", "ledger", "log"].map(|kind| self.out.join(format!("{name}.{kind}")));
         for file in [&until, &ledger] {
@@ -68,6 +78,7 @@ impl Stage {
         let args = spec.args(&until.to_string_lossy(), &ledger.to_string_lossy());
         let child = Command::new(&self.client)
             .args(args)
+            .envs(properties.map(|file| ("CHRONIK_COMMAND_CONFIG", file)))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(stderr)
@@ -124,7 +135,7 @@ impl Stage {
     }
 
     /// Reads the records of a cluster back and compares them with a ledger.
-    pub async fn verify(&self, bootstrap: &str, ledger: &std::path::Path) -> Result<Report> {
+    pub async fn verify(&self, bootstrap: &str, ledger: &Path) -> Result<Report> {
         let ledger = ledger.to_string_lossy();
         let output = Command::new(&self.client)
             .args(["verify", "--bootstrap", bootstrap, "--ledger", &ledger])

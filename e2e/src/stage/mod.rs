@@ -96,6 +96,16 @@ impl Stage {
         output_of("kubectl", args, run("kubectl", args, None).await?)
     }
 
+    /// Runs kubectl with this on its standard input.
+    pub async fn kubectl_with_input(&self, args: &[&str], input: String) -> Result<String> {
+        output_of("kubectl", args, run("kubectl", args, Some(input)).await?)
+    }
+
+    /// One value of a Secret.
+    pub async fn secret(&self, namespace: &str, name: &str, key: &str) -> Result<String> {
+        decode_base64(text(&self.api.get("secret", namespace, name).await?, &format!("/data/{key}")))
+    }
+
     /// Runs helm.
     pub async fn helm(&self, args: &[&str]) -> Result<String> {
         output_of("helm", args, run("helm", args, None).await?)
@@ -103,9 +113,7 @@ impl Stage {
 
     /// `kubectl apply`.
     pub async fn apply(&self, manifest: &Value) -> Result<()> {
-        let args = ["apply", "-f", "-"];
-        output_of("kubectl", &args, run("kubectl", &args, Some(manifest.to_string())).await?)?;
-        Ok(())
+        self.kubectl_with_input(&["apply", "-f", "-"], manifest.to_string()).await.map(drop)
     }
 
     /// `kubectl apply` of a manifest that must be rejected, with an error that contains `why`.
@@ -310,8 +318,7 @@ impl Stage {
 
     /// Calls the broker's admin API with its token.
     pub async fn broker_admin(&self, namespace: &str, cluster: &str, path: &str) -> Result<Value> {
-        let secret = self.api.get("secret", namespace, &format!("{cluster}-admin-token")).await?;
-        let token = decode_base64(text(&secret, "/data/token"))?;
+        let token = self.secret(namespace, &format!("{cluster}-admin-token"), "token").await?;
         let address = self.admin_address(namespace, cluster).await?;
         let body = http_get(&address, path, Some(token.trim())).await?;
         Ok(serde_json::from_str(&body)?)

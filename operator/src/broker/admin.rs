@@ -9,16 +9,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_client::{Plaintext, Transport};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use rustls::pki_types::CertificateDer;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::net::TcpStream;
 
+use super::tls::OperatorTls;
 use crate::metrics::Metrics;
 pub use messages::*;
 
@@ -51,17 +54,26 @@ pub enum AdminError {
 pub struct Admin {
     address: SocketAddr,
     token: String,
+    tls: Option<Arc<OperatorTls>>,
     metrics: Arc<Metrics>,
 }
 
 impl Admin {
     /// `token`: the admin token from the cluster's Secret.
-    pub fn new(metrics: Arc<Metrics>, address: IpAddr, token: &str) -> Admin {
-        Admin::at(metrics, SocketAddr::new(address, ADMIN_PORT), token)
+    pub fn new(metrics: Arc<Metrics>, address: IpAddr, token: &str, tls: Option<Arc<OperatorTls>>) -> Admin {
+        Admin { tls, ..Admin::at(metrics, SocketAddr::new(address, ADMIN_PORT), token) }
     }
 
     pub fn at(metrics: Arc<Metrics>, address: SocketAddr, token: &str) -> Admin {
-        Admin { address, token: token.trim().to_string(), metrics }
+        Admin { address, token: token.trim().to_string(), tls: None, metrics }
+    }
+
+    /// The certificate that the admin server shows, if it is a trusted one.
+    pub async fn certificate(&self) -> Option<CertificateDer<'static>> {
+        let tls = self.tls.as_ref()?;
+        let connect = async { tls.connect(TcpStream::connect(self.address).await?).await };
+        let stream = tokio::time::timeout(CALL_TIMEOUT, connect).await.ok()?.ok()?;
+        stream.get_ref().1.peer_certificates()?.first().cloned()
     }
 
     pub async fn readiness(&self) -> Result<Readiness, AdminError> {
@@ -174,7 +186,9 @@ impl Admin {
         body: String,
     ) -> Result<(StatusCode, Bytes), AdminError> {
         let failed = |e: &dyn std::fmt::Display| AdminError::Http(self.address, e.to_string());
-        let stream = TcpStream::connect(self.address).await;
+        let transport: &dyn Transport = self.tls.as_deref().map_or(&Plaintext, |tls| tls);
+        let host = self.address.to_string();
+        let stream = async { transport.open(&host, TcpStream::connect(self.address).await?).await }.await;
         let stream = stream.map_err(|e| AdminError::Connect(self.address, e))?;
         let (mut sender, connection) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
@@ -184,7 +198,7 @@ impl Admin {
         let request = Request::builder()
             .method(method)
             .uri(path)
-            .header(HOST, self.address.to_string())
+            .header(HOST, host)
             .header(AUTHORIZATION, format!("Bearer {}", self.token))
             .header(CONTENT_TYPE, if path == LEASE { "application/json" } else { "application/yaml" })
             .body(Full::new(Bytes::from(body)))

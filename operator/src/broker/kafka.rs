@@ -18,11 +18,16 @@ use kube::ResourceExt;
 use thiserror::Error;
 
 pub use self::replicas::{Moving, Replicas};
+use super::tls::OperatorTls;
+use crate::certificates;
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::ListenerType;
 use crate::metrics::Metrics;
 
+/// The listener of a secured cluster that accepts only the operator.
+pub const OPERATOR_LISTENER: &str = "operator";
+pub const OPERATOR_PORT: i32 = 9646;
 /// Time limit for connecting, including the DNS lookup and the check of the cluster id.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for one read.
@@ -133,12 +138,26 @@ impl Topic {
     }
 }
 
-/// The address by which the operator connects to a cluster: the bootstrap Service, with the port of the first internal
-/// listener.
+/// The address by which the operator connects to a cluster: the bootstrap Service, with the port of its own or the first
+/// internal listener.
 pub fn bootstrap(cluster: &ChronikCluster, cluster_domain: &str) -> Option<String> {
     let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
     let (name, namespace) = (cluster.name_any(), cluster.namespace()?);
-    Some(format!("{name}-bootstrap.{namespace}.svc.{cluster_domain}:{}", listener.port))
+    let port = if uses_own_listener(cluster) { OPERATOR_PORT } else { listener.port };
+    Some(format!("{name}-bootstrap.{namespace}.svc.{cluster_domain}:{port}"))
+}
+
+fn uses_own_listener(cluster: &ChronikCluster) -> bool {
+    cluster.status.iter().flat_map(|status| &status.security).any(|security| security.uses_operator_listener)
+}
+
+async fn operator_tls(ctx: &Context, cluster: &ChronikCluster) -> Result<OperatorTls, String> {
+    let name = certificates::brokers_secret(&cluster.name_any());
+    match certificates::read(&ctx.client, cluster, &name).await {
+        Ok(Some(secret)) => OperatorTls::new(&secret),
+        Ok(None) => Err(format!("Secret {name} does not exist; see the conditions of the cluster")),
+        Err(e) => Err(format!("cannot read Secret {name}: {e}")),
+    }
 }
 
 /// A connection to a cluster.
@@ -154,7 +173,11 @@ impl Kafka {
         let address = address
             .ok_or_else(|| KafkaError::Unreachable("the cluster has no internal listener".to_string()))?;
         let id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
-        Kafka::connect(&ctx.metrics, &address, id).await
+        let tls = match uses_own_listener(cluster) {
+            true => Some(Arc::new(operator_tls(ctx, cluster).await.map_err(KafkaError::Unreachable)?)),
+            false => None,
+        };
+        Kafka::connect(&ctx.metrics, &address, id, tls).await
     }
 
     /// Connects to `address` (`host:port`). With `cluster_id`, brokers of another cluster count as unreachable.
@@ -162,9 +185,13 @@ impl Kafka {
         metrics: &Arc<Metrics>,
         address: &str,
         cluster_id: Option<&str>,
+        tls: Option<Arc<OperatorTls>>,
     ) -> Result<Kafka, KafkaError> {
         let work = async {
-            let mut client = Client::connect(address, CHANGE_TIMEOUT).await?;
+            let mut client = match tls {
+                Some(tls) => Client::connect_with(address, CHANGE_TIMEOUT, tls).await?,
+                None => Client::connect(address, CHANGE_TIMEOUT).await?,
+            };
             let found = client.cluster(Some(&[])).await?.id;
             Ok((client, found))
         };
@@ -306,7 +333,7 @@ mod tests {
     async fn a_refused_connection_is_reported_as_unreachable() {
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let metrics = Arc::new(Metrics::default());
-        let Err(error) = Kafka::connect(&metrics, &free.to_string(), None).await else {
+        let Err(error) = Kafka::connect(&metrics, &free.to_string(), None, None).await else {
             panic!("connected to a closed port")
         };
         assert!(matches!(&error, KafkaError::Unreachable(why) if why.contains("refused")), "{error}");

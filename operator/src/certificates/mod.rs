@@ -11,6 +11,8 @@ pub use authority::{Authority, Issued, Usage, covers, der, expiry};
 
 /// The operator's user. The subject of a certificate cannot look like this.
 pub const OPERATOR_USER: &str = "chronik:operator";
+/// Its certificate and key, in the brokers' Secret.
+pub const OPERATOR_FILE: &str = "operator.pem";
 pub const CA_CERTIFICATE: &str = "ca.crt";
 pub const CA_KEY: &str = "ca.key";
 
@@ -27,6 +29,11 @@ impl Purpose {
             Purpose::Cluster => "cluster",
             Purpose::Clients => "clients",
         }
+    }
+
+    /// The file with its certificates, in the brokers' Secret.
+    pub fn file(self) -> String {
+        format!("{}-ca.crt", self.name())
     }
 
     /// The Secret with its key.

@@ -1,6 +1,7 @@
 //! The observed state: Kubernetes objects, the responses of the brokers' admin API, and what they say about a pod.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
@@ -12,8 +13,11 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use crate::broker::admin::{Cluster, ClusterBroker, Identity, PostRestart, Readiness, SafetyCheck};
+use crate::broker::kafka::OPERATOR_LISTENER;
+use crate::broker::tls::OperatorTls;
 
 use super::names::{ADMIN_PORT_NAME, ADVERTISED, CONFIG_HASH, CONTAINER, without_config_file};
+use super::security::PeerTls;
 
 /// Everything that one reconciliation decides on.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +37,8 @@ pub struct Facts {
     pub storage_classes: Option<BTreeMap<String, StorageClass>>,
     /// The admin token.
     pub token: Option<String>,
+    /// For the brokers of a secured cluster.
+    pub tls: Option<Arc<OperatorTls>>,
     /// The responses of the brokers' admin API, by broker id. Brokers without an address are missing.
     pub answers: BTreeMap<i32, Answers>,
 }
@@ -109,9 +115,10 @@ pub struct PodFacts {
     pub node: Option<String>,
     pub revision: Option<String>,
     pub image: Option<String>,
-    /// Names and ports of its listeners.
+    /// Names and ports of its listeners for clients.
     pub listeners: Vec<(String, i32)>,
     pub config_hash: Option<String>,
+    pub peer_tls: PeerTls,
     pub terminating: bool,
     pub ready: bool,
     /// Whether the pod has its placement annotations. Without them, the broker serves no clients yet.
@@ -123,6 +130,7 @@ impl PodFacts {
     pub fn of(pod: &Pod) -> PodFacts {
         let spec = pod.spec.as_ref();
         let container = spec.and_then(|s| s.containers.iter().find(|c| c.name == CONTAINER));
+        let peer_tls = PeerTls::of(&pod.metadata);
         PodFacts {
             name: pod.name_any(),
             uid: pod.uid().unwrap_or_default(),
@@ -135,9 +143,12 @@ impl PodFacts {
                 .into_iter()
                 .flatten()
                 .filter_map(|port| Some((port.name.clone()?, port.container_port)))
-                .filter(|(name, _)| name != ADMIN_PORT_NAME)
+                .filter(|(name, _)| {
+                    name != ADMIN_PORT_NAME && !(peer_tls.is_on() && name == OPERATOR_LISTENER)
+                })
                 .collect(),
             config_hash: pod.annotations().get(CONFIG_HASH).cloned(),
+            peer_tls,
             terminating: pod.metadata.deletion_timestamp.is_some(),
             ready: condition(pod, "Ready").is_some_and(|(status, _, _)| status == "True"),
             placed: pod.annotations().get(ADVERTISED).is_some_and(|listeners| !listeners.is_empty()),

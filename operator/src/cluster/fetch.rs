@@ -153,16 +153,15 @@ pub async fn ask_brokers(
     names: &Names,
     facts: &Facts,
 ) -> BTreeMap<i32, Answers> {
-    let Some(token) = &facts.token else { return BTreeMap::new() };
     let asked = names::brokers(cluster).into_iter().filter_map(|(broker, pool)| {
-        let admin = admin(metrics, facts.pods.get(&names.pod(&pool.name, broker))?, token)?;
+        let admin = admin(metrics, facts.pods.get(&names.pod(&pool.name, broker))?, facts)?;
         Some(async move { (broker, ask_broker(&admin, broker).await) })
     });
     let mut answers: BTreeMap<i32, Answers> = join_all(asked).await.into_iter().collect();
     // For a broker that does not respond, ask another one whether it may be restarted.
     let other = names::brokers(cluster).into_iter().find_map(|(broker, pool)| {
         answers.get(&broker)?.identity.as_ref()?;
-        admin(metrics, facts.pods.get(&names.pod(&pool.name, broker))?, token)
+        admin(metrics, facts.pods.get(&names.pod(&pool.name, broker))?, facts)
     });
     if let Some(other) = other {
         for (broker, answers) in &mut answers {
@@ -176,11 +175,13 @@ pub async fn ask_brokers(
 
 /// A client for a broker's admin API, if its container is running. A pod that is being deleted is not called: nobody
 /// responds at its address once it is gone, and the new pod would have to wait until the calls have timed out.
-pub fn admin(metrics: &Arc<Metrics>, pod: &Pod, token: &str) -> Option<Admin> {
+pub fn admin(metrics: &Arc<Metrics>, pod: &Pod, facts: &Facts) -> Option<Admin> {
     let address: IpAddr = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
     let found = PodFacts::of(pod);
     let is_running = found.not_running.is_none() && !found.terminating;
-    is_running.then(|| Admin::new(metrics.clone(), address, token))
+    let token = facts.token.as_ref()?;
+    let tls = if found.peer_tls.is_on() { Some(facts.tls.clone()?) } else { None };
+    is_running.then(|| Admin::new(metrics.clone(), address, token, tls))
 }
 
 /// A starting broker also lists the steps that it has not reached. They would hide the one that it is waiting in.
@@ -220,10 +221,11 @@ mod tests {
     #[test]
     fn a_pod_that_is_being_deleted_is_not_called() {
         let metrics = Arc::new(Metrics::default());
+        let facts = Facts { token: Some("t".into()), ..Facts::default() };
         let mut running = pod(container(json!({"running": {}})));
-        assert!(admin(&metrics, &running, "t").is_some());
+        assert!(admin(&metrics, &running, &facts).is_some());
         running.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
-        assert!(admin(&metrics, &running, "t").is_none());
-        assert!(admin(&metrics, &pod(container(json!({"waiting": {"reason": "x"}}))), "t").is_none());
+        assert!(admin(&metrics, &running, &facts).is_none());
+        assert!(admin(&metrics, &pod(container(json!({"waiting": {"reason": "x"}}))), &facts).is_none());
     }
 }

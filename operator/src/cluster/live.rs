@@ -2,11 +2,13 @@
 //! owns all of these defaults: what it does not name is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use chronik_client::{ConfigEntry, ConfigSource, Resource};
 use chronik_core::metadata::config::MIN_IN_SYNC;
 
-use crate::broker::kafka::{Kafka, KafkaError};
+use crate::broker::kafka::{Kafka, KafkaError, OPERATOR_PORT};
+use crate::broker::tls::OperatorTls;
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::ListenerType;
@@ -14,6 +16,7 @@ use crate::crd::cluster::ListenerType;
 use super::address::host_port;
 use super::facts::{Facts, PodFacts};
 use super::names::Names;
+use super::security::uses_operator_listener;
 use super::settings::{Live, PROFILE_SETTING, built_in, profile_field};
 
 /// The changes of one request to the brokers, which applies all of them or none.
@@ -123,9 +126,9 @@ pub async fn apply(
     cluster_id: &str,
     wanted: &Live,
 ) -> Outcome {
-    let Some(address) = bootstrap_servers(cluster, names, facts) else { return Outcome::NotAsked };
+    let Some((address, tls)) = bootstrap_servers(cluster, names, facts) else { return Outcome::NotAsked };
     let result = async {
-        let mut kafka = Kafka::connect(&ctx.metrics, &address, Some(cluster_id)).await?;
+        let mut kafka = Kafka::connect(&ctx.metrics, &address, Some(cluster_id), tls).await?;
         let found = kafka.settings(&Resource::ClusterDefault).await?;
         let (mut settings, mut removals, mut altered) = (Vec::new(), Vec::new(), Vec::new());
         for step in steps(wanted, &found) {
@@ -152,9 +155,14 @@ fn describe((name, value): &(String, Option<String>)) -> String {
     }
 }
 
-/// The addresses of the ready brokers on the first internal listener. Brokers that have not just responded are left out:
-/// connecting to them would only take time.
-pub fn bootstrap_servers(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Option<String> {
+/// The addresses of the ready brokers on the operator's or the first internal listener, and its TLS. Brokers that have not just
+/// responded are left out: connecting to them would only take time.
+pub fn bootstrap_servers(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+) -> Option<(String, Option<Arc<OperatorTls>>)> {
+    let tls = if uses_operator_listener(cluster, facts) { Some(facts.tls.clone()?) } else { None };
     let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
     let brokers = super::names::brokers(cluster);
     let responds = |id: &i32| facts.answers.get(id).is_some_and(|answers| answers.identity.is_some());
@@ -164,10 +172,14 @@ pub fn bootstrap_servers(cluster: &ChronikCluster, names: &Names, facts: &Facts)
     let addresses = ready.filter_map(|pod| {
         // A pod that waits for its restart may still have another port.
         let own = PodFacts::of(pod).listeners.into_iter().find(|(name, _)| *name == listener.name);
-        Some(host_port(pod.status.as_ref()?.pod_ip.as_ref()?, own.map_or(listener.port, |(_, port)| port)))
+        let port = match tls {
+            Some(_) => PodFacts::of(pod).peer_tls.is_on().then_some(OPERATOR_PORT)?,
+            None => own.map_or(listener.port, |(_, port)| port),
+        };
+        Some(host_port(pod.status.as_ref()?.pod_ip.as_ref()?, port))
     });
     let addresses: Vec<String> = addresses.collect();
-    Some(addresses.join(",")).filter(|addresses| !addresses.is_empty())
+    (!addresses.is_empty()).then(|| (addresses.join(","), tls))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod placement;
 mod plan;
 mod reconcile;
 mod replacement;
+mod security;
 mod settings;
 mod status;
 mod storage;

@@ -32,6 +32,13 @@ pub const TEMPLATE_VERSION: &str = "chronik.io/template-version";
 pub const ADVERTISED: &str = "chronik.io/advertised-listeners";
 pub const RACK: &str = "chronik.io/rack";
 pub const BOOTSTRAP: &str = "chronik.io/bootstrap";
+/// On the pod template of a secured cluster: its stage of TLS between brokers.
+pub const PEER_TLS: &str = "chronik.io/peer-tls";
+/// On pods: changed so that the kubelet updates their certificates.
+pub const RELOAD: &str = "chronik.io/reload";
+/// On the ChronikCluster: requests, which the operator removes when it has taken them up.
+pub const RENEW: &str = "chronik.io/renew-certificates";
+pub const REPLACE_KEYS: &str = "chronik.io/replace-keys";
 /// On every applied object: the hash of the applied manifest.
 pub const APPLIED: &str = "chronik.io/applied";
 
@@ -47,6 +54,8 @@ pub const PEER_PORT: i32 = 9645;
 /// The file in the ConfigMap, and its directory in the container.
 pub const CONFIG_FILE: &str = "broker.yaml";
 pub const CONFIG_DIR: &str = "/etc/chronik/config";
+/// The directory with the certificates.
+pub const TLS_DIR: &str = "/etc/chronik/certificates";
 /// The key in the token's Secret.
 pub const TOKEN_KEY: &str = "token";
 

@@ -42,14 +42,15 @@ impl Observed<'_> {
     pub fn admin(&self) -> Option<Admin> {
         let (id, _) = self.facts.newest_view()?;
         let pod = self.facts.pods.get(&self.names.pod(&names::brokers(self.cluster).get(&id)?.name, id))?;
-        fetch::admin(self.metrics, pod, self.facts.token.as_ref()?)
+        fetch::admin(self.metrics, pod, self.facts)
     }
 
     pub async fn kafka(&self) -> Result<Kafka, KafkaError> {
         let address = live::bootstrap_servers(self.cluster, self.names, self.facts);
-        let address = address.ok_or_else(|| KafkaError::Unreachable("no broker is ready".to_string()))?;
+        let (address, tls) =
+            address.ok_or_else(|| KafkaError::Unreachable("no broker is ready".to_string()))?;
         let id = self.cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
-        Kafka::connect(self.metrics, &address, id).await
+        Kafka::connect(self.metrics, &address, id, tls).await
     }
 
     /// All brokers that run, or of which something is left, in the order of their ids.

@@ -2,16 +2,17 @@
 //! clients, its rack, and whether it may start with an empty disk. It is written as annotations on the pod, which the
 //! broker reads as files.
 //!
-//! This continues while a cluster is paused, because a rescheduled broker could not serve without it. A pod whose
-//! listeners differ from the spec keeps its annotations until it is replaced: it still listens on the old ports.
+//! This continues while a cluster is paused, because a rescheduled broker could not serve without it. A pod with a
+//! listener that the spec lacks keeps its annotations until it is replaced: it still listens on the old ports.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
+use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::Pool;
+use crate::crd::cluster::{Listener, Pool};
 
 use super::address;
 use super::facts::{Facts, PodFacts};
@@ -75,14 +76,15 @@ pub fn changes(
         let Some(pod) = facts.pods.get(&names.pod(&pool.name, broker)) else { continue };
         let found = PodFacts::of(pod);
         let Some(node) = found.node.as_ref().filter(|_| !found.terminating) else { continue };
-        if !listeners_match(cluster, &found) {
+        // It may lack a new listener for long, for example while the Secret of that is missing.
+        if own_listeners(cluster, &found).count() < found.listeners.len() {
             if !found.placed {
                 blocked.insert(broker, "its listeners no longer match those of the cluster".to_string());
             }
             continue;
         }
         let wanted = match facts.nodes.get(node) {
-            Some(node) => annotations(cluster, names, facts, broker, pool, node),
+            Some(node) => annotations(cluster, names, facts, broker, pool, node, &found),
             None => Err(format!("node {node} does not exist")),
         };
         let wanted = match wanted {
@@ -104,9 +106,17 @@ pub fn changes(
 
 /// Whether a pod's container has the ports of the cluster's listeners.
 pub fn listeners_match(cluster: &ChronikCluster, pod: &PodFacts) -> bool {
-    let wanted = cluster.spec.listeners.iter().map(|listener| (listener.name.as_str(), listener.port));
-    let has: Vec<(&str, i32)> = pod.listeners.iter().map(|(name, port)| (name.as_str(), *port)).collect();
-    wanted.clone().count() == has.len() && wanted.into_iter().all(|listener| has.contains(&listener))
+    let own = own_listeners(cluster, pod).count();
+    own == pod.listeners.len() && own == cluster.spec.listeners.len()
+}
+
+/// The listeners of the spec that a pod has.
+fn own_listeners<'a>(cluster: &'a ChronikCluster, pod: &PodFacts) -> impl Iterator<Item = &'a Listener> {
+    cluster
+        .spec
+        .listeners
+        .iter()
+        .filter(|listener| pod.listeners.contains(&(listener.name.clone(), listener.port)))
 }
 
 fn annotations(
@@ -116,11 +126,16 @@ fn annotations(
     broker: i32,
     pool: &Pool,
     node: &Node,
+    pod: &PodFacts,
 ) -> Result<BTreeMap<&'static str, String>, String> {
     let mut addresses = Vec::new();
-    for listener in &cluster.spec.listeners {
+    for listener in own_listeners(cluster, pod) {
         let address = address::advertised(names, facts, listener, pool, broker, node)?;
         addresses.push(format!("{}://{address}", listener.name.to_uppercase()));
+    }
+    if pod.peer_tls.is_on() {
+        let host = names.pod_host(&pool.name, broker);
+        addresses.push(format!("{}://{host}:{OPERATOR_PORT}", OPERATOR_LISTENER.to_uppercase()));
     }
     let label = cluster.spec.rack_label.as_deref().unwrap_or("topology.kubernetes.io/zone");
     let rack = node.labels().get(label).cloned().unwrap_or_default();

@@ -25,6 +25,7 @@ use super::members::{self, Members};
 use super::names::{self, CONFIG_FILE, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
 use super::observe::Observed;
 use super::plan::{self, ConfigVerdict, Decision, Lease};
+use super::security::{self, PeerTls};
 use super::status::{self, Blocker};
 use super::{fetch, live, old_listeners, placement, replacement, settings, storage, template, validate};
 
@@ -87,6 +88,7 @@ struct Outcome {
     lease: Option<LeaseStatus>,
     revision_unknown: bool,
     live: live::Outcome,
+    security: security::Outcome,
     unplaced: BTreeMap<i32, String>,
 }
 
@@ -114,10 +116,11 @@ async fn reconcile_cluster(
     names: Names,
 ) -> Result<Requeue, ReconcileError> {
     let read_at = Instant::now();
-    let facts = fetch::objects(ctx, &cluster, &names).await?;
+    let mut facts = fetch::objects(ctx, &cluster, &names).await?;
     let members = members::resolve(&mut cluster, &names, &facts);
-    let mut reconciler =
-        Reconciler { ctx, cluster, members, names, facts, read_at, outcome: Outcome::default() };
+    let security = security::maintain(ctx, &cluster, &names, &mut facts).await?;
+    let outcome = Outcome { security, ..Outcome::default() };
+    let mut reconciler = Reconciler { ctx, cluster, members, names, facts, read_at, outcome };
     // A new broker waits for its address. So this comes first: calls to other brokers may have to time out.
     reconciler.update_placement().await?;
     reconciler.ask_brokers().await?;
@@ -162,7 +165,15 @@ async fn report_failure(clusters: &Api<ChronikCluster>, cluster: &ChronikCluster
 impl Reconciler<'_> {
     /// Updates the placement of the pods. This continues while a cluster is paused.
     async fn update_placement(&mut self) -> Result<(), ReconcileError> {
-        let (changes, unplaced) = placement::changes(&self.cluster, &self.names, &self.facts);
+        let (mut changes, mut unplaced) = placement::changes(&self.cluster, &self.names, &self.facts);
+        // Clients give up on a broker whose certificate lacks the address that it advertises.
+        for (id, pool) in names::brokers(&self.cluster) {
+            let pod = self.names.pod(&pool.name, id);
+            if self.outcome.security.behind.contains(&pod) && changes.iter().any(|change| change.pod == pod) {
+                changes.retain(|change| change.pod != pod);
+                unplaced.insert(id, "it has not loaded its newest certificates yet".to_string());
+            }
+        }
         self.outcome.unplaced = unplaced;
         self.annotate_pods(changes).await
     }
@@ -195,11 +206,17 @@ impl Reconciler<'_> {
     /// Validates the spec and determines the cluster id. Returns why nothing can be applied, if so.
     async fn check_preconditions(&mut self) -> Result<Option<Blocker>, ReconcileError> {
         let mut problems = validate::problems(&self.cluster);
+        if PeerTls::wanted(&self.cluster, &self.facts).is_on() {
+            problems.extend(security::settings::problems(&self.cluster.spec));
+        }
         let reused =
             names::brokers(&self.cluster).into_keys().filter(|id| self.members.retired.contains_key(id));
         problems.extend(reused.map(|id| format!("broker id {id} is still being removed from another pool")));
         if !problems.is_empty() {
             return Ok(Some(Blocker { reason: "InvalidConfig", message: problems.join("; ") }));
+        }
+        if let Some(blocker) = self.outcome.security.blocker.take() {
+            return Ok(Some(blocker));
         }
         let blocked = |reason, message| Ok(Some(Blocker { reason, message }));
         if self.members.wanted.len() > 1
@@ -366,6 +383,7 @@ impl Reconciler<'_> {
             cluster_id: self.outcome.cluster_id.as_deref().unwrap_or_default(),
             image,
             disruptable,
+            peer_tls: PeerTls::wanted(&self.cluster, &self.facts),
             options: &self.ctx.options,
         }
     }
@@ -393,7 +411,10 @@ impl Reconciler<'_> {
         if !outdated && applied == Some(&objects.config) {
             return ConfigVerdict::NotNeeded;
         }
-        let Some(token) = &self.facts.token else { return ConfigVerdict::NotNeeded };
+        let config = match security::settings::without_files(&objects.config) {
+            Ok(config) => config,
+            Err(e) => return ConfigVerdict::Unknown(format!("{e:#}")),
+        };
         let image = self.image();
         let mut verdict = ConfigVerdict::NotNeeded;
         for (pod, found) in &pods {
@@ -402,8 +423,8 @@ impl Reconciler<'_> {
             if found.image.as_ref() != Some(&image) || found.terminating || is_behind {
                 continue;
             }
-            let Some(admin) = fetch::admin(&self.ctx.metrics, pod, token) else { continue };
-            verdict = match admin.check_config(&objects.config).await {
+            let Some(admin) = fetch::admin(&self.ctx.metrics, pod, &self.facts) else { continue };
+            verdict = match admin.check_config(&config).await {
                 Ok(answer) if answer.valid => return ConfigVerdict::Valid,
                 Ok(answer) => {
                     let errors = answer.errors.iter().map(|error| without_config_file(error));
@@ -491,6 +512,7 @@ impl Reconciler<'_> {
             cannot_grow: &outcome.cannot_grow,
             decision: &decision,
             lease: outcome.lease.as_ref(),
+            security: outcome.security.status.as_ref(),
             members: &self.members,
             revision_unknown: outcome.revision_unknown,
             live: &outcome.live,
@@ -514,6 +536,7 @@ impl Reconciler<'_> {
         }
         let settled = decision.operation().is_none_or(Operation::is_scheduled)
             && outcome.lease.is_none()
+            && outcome.security.behind.is_empty()
             && outcome.applied.waiting.is_empty()
             && !outcome.applied.sets_changed
             && !outcome.revision_unknown

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::crd::ChronikClusterSpec;
-use crate::crd::cluster::{Ack, Engine, ListenerType, Policy, Pool, WalProfile};
+use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
 pub const LIVE_SETTINGS: [&str; 45] = [
@@ -87,8 +87,8 @@ fn is_live(name: &str) -> bool {
 
 /// The settings in `broker.yaml`: those that the operator derives, and those of `spec.config` that need a restart.
 pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<String, String> {
-    let join_listeners = |write: &dyn Fn(&str, i32) -> String| {
-        let listeners = spec.listeners.iter().map(|l| write(&l.name.to_uppercase(), l.port));
+    let join_listeners = |write: &dyn Fn(&str, &Listener) -> String| {
+        let listeners = spec.listeners.iter().map(|l| write(&l.name.to_uppercase(), l));
         listeners.collect::<Vec<_>>().join(",")
     };
     let mut settings: BTreeMap<String, String> =
@@ -98,8 +98,8 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     settings.entry(SHUTDOWN.into()).or_insert_with(|| grace.saturating_mul(500).to_string());
     let mut derive = |name: &str, value: String| settings.insert(name.to_string(), value);
     derive("chronik.cluster.id", cluster_id.to_string());
-    derive("listeners", join_listeners(&|name, port| format!("{name}://0.0.0.0:{port}")));
-    derive("listener.security.protocol.map", join_listeners(&|name, _| format!("{name}:PLAINTEXT")));
+    derive("listeners", join_listeners(&|name, l| format!("{name}://0.0.0.0:{}", l.port)));
+    derive("listener.security.protocol.map", join_listeners(&|name, l| format!("{name}:{}", l.protocol())));
     if let Some(internal) = spec.listeners.iter().find(|l| l.kind == ListenerType::Internal) {
         derive("inter.broker.listener.name", internal.name.to_uppercase());
     }

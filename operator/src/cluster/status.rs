@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 use crate::crd::cluster::{
-    BrokerStatus, ChronikClusterStatus, Engine, LeaseStatus, Listener, ListenerStatus, Pool,
+    BrokerStatus, ChronikClusterStatus, Engine, LeaseStatus, Listener, ListenerStatus, Pool, SecurityStatus,
 };
 use crate::crd::{ChronikCluster, conditions};
 
@@ -43,6 +43,7 @@ pub struct Input<'a> {
     pub cannot_grow: &'a [String],
     pub decision: &'a Decision,
     pub lease: Option<&'a LeaseStatus>,
+    pub security: Option<&'a SecurityStatus>,
     pub members: &'a Members,
     /// Whether it is not known yet what some pod should run.
     pub revision_unknown: bool,
@@ -71,6 +72,7 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
         wal_engine: Some(engines.into_iter().collect::<Vec<_>>().join(", ")).filter(|e| !e.is_empty()),
         listeners: input.cluster.spec.listeners.iter().map(|one| listener(input, one)).collect(),
         operation: input.decision.operation().cloned(),
+        security: input.security.cloned(),
         lease: input.lease.cloned(),
         first_broker_id: old.first_broker_id.or(input.cluster_id.map(|_| names::first_broker(input.cluster))),
         default_resources: old.default_resources,

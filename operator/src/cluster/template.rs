@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::apply::same_quantities;
 use super::facts::{Facts, PodFacts, update_revision};
-use super::names::{self, Names, PEER_PORT, SPEC_HASH, TEMPLATE_VERSION};
+use super::names::{self, Names, PEER_PORT, PEER_TLS, SPEC_HASH, TEMPLATE_VERSION};
 use super::placement::Change;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
@@ -48,6 +48,7 @@ pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
     !is_same(TEMPLATE_VERSION)
         && is_same(SPEC_HASH)
         && is_same(RESTARTED_AT)
+        && is_same(PEER_TLS)
         && PodFacts::of(pod).not_running.is_none()
         && (accepts_peers || names::brokers(cluster).len() == 1)
 }

@@ -1,4 +1,4 @@
-{{- if .Values.test.enabled }}
+{{- if include "chronik-cluster.hasTest" . }}
 {{- $name := include "chronik-cluster.name" . }}
 {{- /* Two pods, one after the other. The first retries until the broker responds. The second runs only once, so that a
 retry cannot hide a failure. The broker's image has no shell; `chronik bench --verify` creates a topic, writes to it,

@@ -49,6 +49,43 @@ spec:
           spec:
             description: Desired state of the cluster.
             properties:
+              authorization:
+                description: 'Checks what clients may do. Default: everything.'
+                nullable: true
+                properties:
+                  superUsers:
+                    description: Users that may do everything, such as `User:admin`, `User:CN=admin` or `User:ANONYMOUS`.
+                    items:
+                      maxLength: 512
+                      pattern: ^User:[^;]+$
+                      type: string
+                    maxItems: 64
+                    type: array
+                  type:
+                    default: acl
+                    description: '`acl`: only what access rules allow.'
+                    enum:
+                    - acl
+                    type: string
+                type: object
+              certificates:
+                description: The certificates that the operator issues.
+                nullable: true
+                properties:
+                  keyOverlapSeconds:
+                    default: 604800
+                    description: 'While the keys of the authorities are replaced: how long clients have to load their Secrets again, after each of two steps.'
+                    format: int32
+                    minimum: 5.0
+                    type: integer
+                  validityDays:
+                    default: 365
+                    description: How long new certificates of brokers and users are valid. They are renewed after two thirds of that.
+                    format: int32
+                    maximum: 825.0
+                    minimum: 1.0
+                    type: integer
+                type: object
               config:
                 additionalProperties:
                   maxLength: 1024
@@ -61,6 +98,8 @@ spec:
                 x-kubernetes-validations:
                 - message: a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config
                   rule: self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.tls', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))
+                - message: 'authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener'
+                  rule: '!(''authorizer.class.name'' in self && self[''authorizer.class.name''] != '''') && !(''chronik.peer.tls'' in self)'
               defaultWalProfile:
                 description: 'WAL profile of topics that do not set one. Applied without a restart. Default: `high`.'
                 maxLength: 64
@@ -160,6 +199,60 @@ spec:
                 items:
                   description: A listener for Kafka clients, and the address that brokers advertise for it.
                   properties:
+                    authentication:
+                      description: 'How clients prove who they are. Default: all are `User:ANONYMOUS`.'
+                      nullable: true
+                      properties:
+                        oauth:
+                          description: Which tokens are accepted.
+                          nullable: true
+                          properties:
+                            audience:
+                              description: What the claim `aud` must contain.
+                              maxLength: 1024
+                              pattern: ^[^, ][^,]*$
+                              type: string
+                            caSecretName:
+                              description: A Secret whose `ca.crt` is trusted for `jwksUrl`. The broker's image has no authorities of its own.
+                              maxLength: 253
+                              pattern: ^[a-z0-9][-a-z0-9.]*$
+                              type: string
+                            issuer:
+                              description: The claim `iss`.
+                              maxLength: 1024
+                              minLength: 1
+                              type: string
+                            jwksUrl:
+                              description: The issuer's key set.
+                              maxLength: 1024
+                              pattern: ^https://[^@ ]+$
+                              type: string
+                            userClaim:
+                              description: 'The claim with the user''s name. Default: `sub`.'
+                              maxLength: 256
+                              minLength: 1
+                              nullable: true
+                              type: string
+                          required:
+                          - audience
+                          - caSecretName
+                          - issuer
+                          - jwksUrl
+                          type: object
+                        type:
+                          description: By a password (`scram-sha-512`, `scram-sha-256`), a ChronikUser's certificate (`tls`), or a token (`oauth`).
+                          enum:
+                          - scram-sha-512
+                          - scram-sha-256
+                          - tls
+                          - oauth
+                          type: string
+                      required:
+                      - type
+                      type: object
+                      x-kubernetes-validations:
+                      - message: oauth must be set for type oauth, and only for it
+                        rule: (self.type == 'oauth') == has(self.oauth)
                     bootstrapAnnotations:
                       additionalProperties:
                         type: string
@@ -291,6 +384,28 @@ spec:
                       nullable: true
                       pattern: ^[1-9][0-9]{0,4}( ?\+ ?\{brokerId\})?$
                       type: string
+                    tls:
+                      description: Encrypts the connections. With `{}`, the operator issues the certificate.
+                      nullable: true
+                      properties:
+                        extraNames:
+                          description: Host names and IP addresses for the certificate, besides the advertised and bootstrap addresses.
+                          items:
+                            maxLength: 253
+                            pattern: ^(\*\.)?[-A-Za-z0-9.:]+$
+                            type: string
+                          maxItems: 32
+                          type: array
+                        secretName:
+                          description: 'A Secret with `tls.crt`, `tls.key` and optionally `ca.crt`, as from cert-manager. Default: the operator issues a certificate.'
+                          maxLength: 253
+                          nullable: true
+                          pattern: ^[a-z0-9][-a-z0-9.]*$
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: 'extraNames cannot be set with secretName: add them to the certificate in that Secret'
+                        rule: '!has(self.secretName) || !has(self.extraNames)'
                     type:
                       default: internal
                       description: |-
@@ -313,6 +428,8 @@ spec:
                     rule: self.type != 'internal' || (!has(self.hostTemplate) && !has(self.portTemplate) && !has(self.brokerAnnotations))
                   - message: loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer
                     rule: self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))
+                  - message: 'authentication of type tls or oauth needs encryption: add `tls: {}` to the listener'
+                    rule: has(self.tls) || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])
                 maxItems: 8
                 minItems: 1
                 type: array
@@ -2316,6 +2433,8 @@ spec:
             x-kubernetes-validations:
             - message: defaultWalProfile must be low, medium, high, ultra or one of walProfiles
               rule: '!has(self.defaultWalProfile) || self.defaultWalProfile in [''low'', ''medium'', ''high'', ''ultra''] || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)'
+            - message: a secured cluster needs the listener names peer and operator and the ports 9645 and 9646 for itself
+              rule: '!(has(self.authorization) || self.listeners.exists(l, has(l.tls) || has(l.authentication))) || self.listeners.all(l, !(l.name in [''peer'', ''operator'']) && !(l.port in [9645, 9646]))'
           status:
             description: Observed state, as of the last reconciliation.
             nullable: true
@@ -2535,6 +2654,32 @@ spec:
                 description: Ready and total brokers, such as `3/3`.
                 nullable: true
                 type: string
+              security:
+                description: The state of a secured cluster.
+                nullable: true
+                properties:
+                  certificatesExpireAt:
+                    description: When the first of the brokers' certificates expires.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  keyReplacement:
+                    description: The next step, while the keys of the authorities are replaced.
+                    nullable: true
+                    type: string
+                  loadedRevision:
+                    description: Identifies the current certificates. Missing until all running brokers have loaded them.
+                    nullable: true
+                    type: string
+                  peerTls:
+                    default: ''
+                    description: 'TLS between brokers, on the broker that has the least: disabled, allowed, preferred or required.'
+                    type: string
+                  usesOperatorListener:
+                    default: false
+                    description: Whether the operator connects to its own listener, and not to a plaintext one.
+                    type: boolean
+                type: object
               walEngine:
                 description: 'WAL engine in use: io_uring or pwrite; both if brokers differ.'
                 nullable: true

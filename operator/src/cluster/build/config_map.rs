@@ -6,10 +6,14 @@ use k8s_openapi::api::core::v1::ConfigMap;
 
 use super::Input;
 use crate::cluster::names::CONFIG_FILE;
-use crate::cluster::settings;
+use crate::cluster::{security, settings};
 
 pub fn text(input: &Input<'_>) -> Result<String, serde_yaml::Error> {
-    serde_yaml::to_string(&settings::static_settings(&input.cluster.spec, input.cluster_id))
+    let mut settings = settings::static_settings(&input.cluster.spec, input.cluster_id);
+    if input.peer_tls.is_on() {
+        security::settings::add(&mut settings, &input.cluster.spec);
+    }
+    serde_yaml::to_string(&settings)
 }
 
 pub fn build(input: &Input<'_>, text: &str) -> ConfigMap {

@@ -21,6 +21,7 @@ use crate::context::Options;
 use crate::crd::ChronikCluster;
 
 use super::names::Names;
+use super::security::PeerTls;
 
 pub use access::token_secret;
 pub use disruption::build as disruption_budget;
@@ -35,6 +36,7 @@ pub struct Input<'a> {
     pub image: &'a str,
     /// Whether one broker may be evicted now.
     pub disruptable: bool,
+    pub peer_tls: PeerTls,
     pub options: &'a Options,
 }
 
@@ -56,9 +58,13 @@ pub struct Objects {
     pub stateful_sets: Vec<StatefulSet>,
 }
 
+pub fn config_hash(config: &str) -> String {
+    format!("{:016x}", crate::context::fnv(config.as_bytes()))
+}
+
 pub fn objects(input: &Input<'_>) -> Result<Objects, serde_yaml::Error> {
     let config = config_map::text(input)?;
-    let config_hash = format!("{:016x}", crate::context::fnv(config.as_bytes()));
+    let config_hash = config_hash(&config);
     let pools = input.cluster.spec.pools.iter();
     Ok(Objects {
         service_account: access::service_account(input),

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::Input;
 use crate::broker::admin::ADMIN_PORT;
+use crate::broker::kafka::OPERATOR_PORT;
 use crate::cluster::names::PEER_PORT;
 
 /// `None` if it is disabled.
@@ -39,6 +40,9 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
         }
         rules.push(rule(listener.port, from));
     }
+    // Tools in a broker's pod use it, too.
+    rules
+        .extend(input.peer_tls.is_on().then(|| rule(OPERATOR_PORT, vec![operator.clone(), brokers.clone()])));
     rules.push(rule(i32::from(ADMIN_PORT), vec![operator, metrics, brokers.clone()]));
     rules.push(rule(PEER_PORT, vec![brokers]));
     Some(NetworkPolicy {

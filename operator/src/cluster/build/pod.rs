@@ -15,15 +15,18 @@ use kube::api::ObjectMeta;
 
 use super::{Input, scheduling};
 use crate::broker::admin::ADMIN_PORT;
+use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
+use crate::certificates::brokers_secret;
 use crate::cluster::names::{
     ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA, PEER_PORT,
-    RACK, SPEC_HASH, TEMPLATE_VERSION, TOKEN_KEY, WAL, has_peer_port,
+    PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL, has_peer_port,
 };
 use crate::cluster::{settings, template};
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
 /// The user and group of the broker's image.
 const USER: i64 = 10001;
+const TLS_VOLUME: &str = "chronik-certificates";
 
 pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplateSpec {
     let spec = &input.cluster.spec;
@@ -39,6 +42,8 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
     annotations
         .insert(SPEC_HASH.to_string(), template::spec_hash(input.cluster, pool, input.image, config_hash));
     annotations.insert(TEMPLATE_VERSION.to_string(), template::VERSION.to_string());
+    annotations
+        .extend(input.peer_tls.is_on().then(|| (PEER_TLS.to_string(), input.peer_tls.name().to_string())));
     let custom = pool.pod_template.clone().unwrap_or_default();
     let selector = &pool.node_selector;
     PodTemplateSpec {
@@ -108,6 +113,7 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
         ..ContainerPort::default()
     };
     let mut ports: Vec<ContainerPort> = spec.listeners.iter().map(|l| port(&l.name, l.port)).collect();
+    ports.extend(input.peer_tls.is_on().then(|| port(OPERATOR_LISTENER, OPERATOR_PORT)));
     ports.push(port(ADMIN_PORT_NAME, i32::from(ADMIN_PORT)));
     // It has no name, since the named ports are those of the listeners.
     ports.extend(has_peer_port(input.cluster).then(|| ContainerPort { name: None, ..port("", PEER_PORT) }));
@@ -124,6 +130,7 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
         mount("admin", "/etc/chronik/admin", true),
         mount("placement", "/etc/chronik/placement", true),
     ]);
+    mounts.extend(input.peer_tls.is_on().then(|| mount(TLS_VOLUME, TLS_DIR, true)));
     mounts.extend(custom.volume_mounts.clone());
     let command = ["chronik", "broker", "--config", &format!("{CONFIG_DIR}/{CONFIG_FILE}")];
     Container {
@@ -139,8 +146,8 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
             .or_else(|| input.cluster.status.as_ref()?.default_resources.clone()),
         volume_mounts: Some(mounts),
         // The admin server already responds during log recovery, however long that takes.
-        liveness_probe: Some(probe("/livez", [10, 5, 6], custom.liveness_probe.as_ref())),
-        readiness_probe: Some(probe("/readyz?wait", [1, 2, 3], custom.readiness_probe.as_ref())),
+        liveness_probe: Some(probe(input, "/livez", [10, 5, 6], custom.liveness_probe.as_ref())),
+        readiness_probe: Some(probe(input, "/readyz?wait", [1, 2, 3], custom.readiness_probe.as_ref())),
         security_context: Some(container_security(custom)),
         termination_message_policy: Some("FallbackToLogsOnError".to_string()),
         ..Container::default()
@@ -175,6 +182,11 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
         set("CHRONIK_PEER_LISTENER", format!("0.0.0.0:{PEER_PORT}"));
         set("CHRONIK_PEER_ADVERTISED", format!("{host}:{PEER_PORT}"));
     }
+    // In the ConfigMap, these would change for a container that restarts in an old pod.
+    if input.peer_tls.is_on() {
+        set("CHRONIK_PEER_TLS", input.peer_tls.name().to_string());
+        set("CHRONIK_ADMIN_TLS", "true".to_string());
+    }
     if !pool.has_role(Role::Broker) {
         set("CHRONIK_CORDONED_LOG_DIRS", "*".to_string());
     }
@@ -191,12 +203,18 @@ fn variable(name: &str, path: &str) -> EnvVar {
     EnvVar { name: name.to_string(), value_from: Some(source), ..EnvVar::default() }
 }
 
-fn probe(path: &str, [period, timeout, failures]: [i32; 3], custom: Option<&ProbeTiming>) -> Probe {
+fn probe(
+    input: &Input<'_>,
+    path: &str,
+    [period, timeout, failures]: [i32; 3],
+    custom: Option<&ProbeTiming>,
+) -> Probe {
     let custom = custom.cloned().unwrap_or_default();
     Probe {
         http_get: Some(HTTPGetAction {
             path: Some(path.to_string()),
             port: IntOrString::String(ADMIN_PORT_NAME.to_string()),
+            scheme: input.peer_tls.is_on().then(|| "HTTPS".to_string()),
             ..HTTPGetAction::default()
         }),
         // Kubernetes does not store a 0.
@@ -221,7 +239,7 @@ fn volumes(input: &Input<'_>) -> Vec<Volume> {
         field_ref: Some(field(&format!("metadata.annotations['{annotation}']"))),
         ..DownwardAPIVolumeFile::default()
     });
-    vec![
+    let mut volumes = vec![
         Volume {
             config_map: Some(ConfigMapVolumeSource {
                 name: input.names.config(),
@@ -245,7 +263,15 @@ fn volumes(input: &Input<'_>) -> Vec<Volume> {
             }),
             ..volume("placement")
         },
-    ]
+    ];
+    if input.peer_tls.is_on() {
+        let secret_name = Some(brokers_secret(&input.names.cluster));
+        volumes.push(Volume {
+            secret: Some(SecretVolumeSource { secret_name, ..SecretVolumeSource::default() }),
+            ..volume(TLS_VOLUME)
+        });
+    }
+    volumes
 }
 
 fn key(name: &str) -> KeyToPath {

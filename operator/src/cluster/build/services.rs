@@ -7,6 +7,7 @@ use kube::api::ObjectMeta;
 
 use super::Input;
 use crate::broker::admin::ADMIN_PORT;
+use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::cluster::{address, names};
 use crate::crd::cluster::{Listener, ListenerType};
 
@@ -40,6 +41,12 @@ fn headless(input: &Input<'_>) -> Service {
 
 fn bootstrap(input: &Input<'_>) -> Service {
     let inside = input.cluster.spec.listeners.iter().filter(|l| l.kind == ListenerType::Internal);
+    // By its name, it leads only to the pods that have it already.
+    let target_port = Some(IntOrString::String(OPERATOR_LISTENER.to_string()));
+    let operator = input
+        .peer_tls
+        .is_on()
+        .then(|| ServicePort { target_port, ..named_port(OPERATOR_LISTENER, OPERATOR_PORT) });
     service(
         input.names.annotated(
             input.names.bootstrap(),
@@ -47,7 +54,7 @@ fn bootstrap(input: &Input<'_>) -> Service {
         ),
         ServiceSpec {
             type_: Some("ClusterIP".to_string()),
-            ports: Some(inside.map(port).collect()),
+            ports: Some(inside.map(port).chain(operator).collect()),
             selector: Some(input.names.selector()),
             ..ServiceSpec::default()
         },

@@ -26,6 +26,11 @@ pub fn small() -> ChronikCluster {
     named(spec)
 }
 
+/// Three brokers with every kind of security.
+pub fn secured() -> ChronikCluster {
+    named(serde_yaml::from_str(include_str!("../../../tests/secured-spec.yaml")).unwrap())
+}
+
 fn named(spec: ChronikClusterSpec) -> ChronikCluster {
     let mut cluster = ChronikCluster::new("demo", spec);
     let meta = cluster.meta_mut();
@@ -112,6 +117,7 @@ fn built(cluster: &ChronikCluster, disruptable: bool) -> (Names, Objects) {
     let names = Names::of(cluster, &options.cluster_domain);
     let image = cluster.spec.image.clone().unwrap_or_else(|| options.broker_image.clone());
     let objects = objects(&Input {
+        peer_tls: PeerTls::wanted(cluster, &Default::default()),
         cluster,
         names: &names,
         cluster_id: "AAAAAAAAAAAAAAAAAAAAAA",
@@ -179,6 +185,14 @@ fn golden_objects_of_several_pools() {
     golden("pools-network-policy", &objects.network_policy);
     golden("pools-stateful-sets", &objects.stateful_sets);
     assert_eq!(objects.disruption_budget, None);
+}
+
+#[test]
+fn golden_objects_of_a_secured_cluster() {
+    let objects = objects_of(&secured());
+    golden("secured-config-map", &objects.config_map);
+    golden("secured-network-policy", &objects.network_policy);
+    golden("secured-stateful-sets", &objects.stateful_sets);
 }
 
 #[test]

@@ -84,6 +84,7 @@ fn ready(pod: &mut Pod, is: bool) {
 impl Scenario {
     fn status(&self) -> ChronikClusterStatus {
         status(&Input {
+            security: None,
             now: self.now.clone(),
             cluster: &self.cluster,
             names: &Names::of(&self.cluster, "cluster.local"),

@@ -68,10 +68,9 @@ pub struct OAuth {
     /// The issuer's key set.
     #[schemars(length(max = 1024), regex(pattern = "^https://[^@ ]+$"))]
     pub jwks_url: String,
-    /// A Secret whose `ca.crt` is trusted for `jwksUrl`. Default: the authorities in the broker's image.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// A Secret whose `ca.crt` is trusted for `jwksUrl`. The broker's image has no authorities of its own.
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
-    pub ca_secret_name: Option<String>,
+    pub ca_secret_name: String,
     /// The claim with the user's name. Default: `sub`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
@@ -106,7 +105,7 @@ pub struct Certificates {
     #[schemars(range(min = 1, max = 825))]
     pub validity_days: i32,
     /// While the keys of the authorities are replaced: how long clients have to load their Secrets again, after each of two steps.
-    #[schemars(range(min = 0))]
+    #[schemars(range(min = 5))]
     pub key_overlap_seconds: i32,
 }
 
@@ -120,7 +119,7 @@ impl Default for Certificates {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct SecurityStatus {
-    /// TLS between brokers, on the broker that has the least: off, allowed, preferred or required.
+    /// TLS between brokers, on the broker that has the least: disabled, allowed, preferred or required.
     pub peer_tls: String,
     /// Whether the operator connects to its own listener, and not to a plaintext one.
     pub uses_operator_listener: bool,

@@ -22,6 +22,7 @@ fn now() -> Timestamp {
 
 fn pod(id: i32, revision: &str) -> PodFacts {
     PodFacts {
+        peer_tls: Default::default(),
         name: format!("demo-main-{id}"),
         uid: format!("uid-{id}-{revision}"),
         created: Some(now() - SignedDuration::from_hours(1)),

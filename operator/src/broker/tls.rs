@@ -1,0 +1,41 @@
+//! The operator's end of TLS with the brokers of one cluster.
+
+use chronik_client::{Opening, Stream, Transport};
+use chronik_tls::{Role, Settings, Tls, TlsStream};
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use tokio::net::TcpStream;
+
+use crate::certificates::{OPERATOR_FILE, Purpose, text};
+
+#[derive(Debug)]
+pub struct OperatorTls(Tls);
+
+impl OperatorTls {
+    /// From the Secret that the brokers mount.
+    pub fn new(secret: &Secret) -> Result<OperatorTls, String> {
+        let unusable = |why: String| format!("Secret {} cannot be used: {why}", secret.name_any());
+        let setting = |key: &str, file: &str| match text(secret, file) {
+            Some(text) => Ok((key.to_string(), text.to_string())),
+            None => Err(unusable(format!("it has no {file}"))),
+        };
+        let all = [
+            setting("ssl.keystore.key", OPERATOR_FILE)?,
+            setting("ssl.truststore.certificates", &Purpose::Cluster.file())?,
+        ];
+        Tls::new(Settings::new(&all.into(), ""), Role::Client)
+            .map(OperatorTls)
+            .map_err(|e| unusable(format!("{e:#}")))
+    }
+
+    /// No certificate has the addresses of pods. The authority signs only this cluster's brokers, so a name that all have will do.
+    pub async fn connect(&self, stream: TcpStream) -> std::io::Result<TlsStream> {
+        self.0.connect("localhost", stream).await
+    }
+}
+
+impl Transport for OperatorTls {
+    fn open<'a>(&'a self, _: &'a str, stream: TcpStream) -> Opening<'a> {
+        Box::pin(async { Ok(Box::new(self.connect(stream).await?) as Box<dyn Stream>) })
+    }
+}

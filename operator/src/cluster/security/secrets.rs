@@ -1,0 +1,295 @@
+//! Reads and writes the Secrets of a secured cluster, and sees to it that the brokers load them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use chronik_tls::{Role, Settings, Tls};
+use futures::future::join_all;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::api::{Api, PostParams};
+use kube::runtime::events::EventType;
+use kube::{Resource, ResourceExt};
+use serde_json::json;
+
+use super::files::{self, ADMIN, Files, issuer_file, listener_file};
+use super::keys::{Keys, Moment};
+use super::{PeerTls, uses_operator_listener};
+use crate::broker::tls::OperatorTls;
+use crate::certificates::{self, CA_CERTIFICATE, Purpose, brokers_secret, trust_secret};
+use crate::cluster::facts::{Facts, PodFacts};
+use crate::cluster::names::{CLUSTER_LABEL, Names, RELOAD, RENEW, REPLACE_KEYS};
+use crate::cluster::status::Blocker;
+use crate::cluster::{apply, fetch};
+use crate::context::Context;
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::{DeletionPolicy, SecurityStatus};
+
+/// How often a pod is touched while it has old files. The kubelet may learn of the pod's change before the Secret's.
+const TOUCH_SECONDS: i64 = 5;
+
+#[derive(Default)]
+pub struct Outcome {
+    /// `None` if the cluster is not secured.
+    pub status: Option<SecurityStatus>,
+    pub blocker: Option<Blocker>,
+    /// The pods that have not loaded the newest files.
+    pub behind: BTreeSet<String>,
+}
+
+/// Brings the Secrets up to date, and sets `facts.tls`. This goes on while a cluster is paused or its spec is invalid, since
+/// certificates expire then, too.
+pub async fn maintain(
+    ctx: &Context,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &mut Facts,
+) -> Result<Outcome, kube::Error> {
+    let is_in_use = PeerTls::present(facts).any(PeerTls::is_on);
+    if !is_in_use && (cluster.spec.paused || !cluster.spec.is_secured()) {
+        return Ok(Outcome::default());
+    }
+    let mut secrets = Secrets {
+        ctx,
+        cluster,
+        names,
+        api: fetch::api(&ctx.client, names),
+        now: Timestamp::now(),
+        status: cluster.status.as_ref().and_then(|status| status.security.clone()).unwrap_or_default(),
+        problems: Vec::new(),
+    };
+    let mut mounted = secrets.api.get_opt(&brokers_secret(&names.cluster)).await?;
+    match secrets.update(facts, mounted.as_ref(), is_in_use).await {
+        Ok(written) => mounted = Some(written),
+        // Also if Kubernetes refuses a Secret: new pods still need their addresses.
+        Err(e) => secrets.problems.push(format!("{e:#}")),
+    }
+    let files = content(mounted.as_ref());
+    match mounted.as_ref().map(OperatorTls::new).transpose() {
+        Ok(tls) => facts.tls = tls.map(Arc::new),
+        Err(why) => secrets.problems.push(why),
+    }
+    let mut behind = BTreeSet::new();
+    if facts.tls.is_some() && secrets.status.loaded_revision != files::revision(&files) {
+        behind = secrets.deliver(facts, &files).await?;
+        secrets.status.loaded_revision = files::revision(&files).filter(|_| behind.is_empty());
+    }
+    let Secrets { mut status, problems, .. } = secrets;
+    let own = files.iter().filter(|(file, _)| file.ends_with(".pem"));
+    status.certificates_expire_at = own.filter_map(|(_, text)| certificates::expiry(text)).min().map(Time);
+    status.peer_tls = PeerTls::present(facts).min().unwrap_or(PeerTls::Required).name().to_string();
+    status.uses_operator_listener = uses_operator_listener(cluster, facts);
+    let blocker =
+        (!problems.is_empty()).then(|| Blocker { reason: "SecretUnusable", message: problems.join("; ") });
+    Ok(Outcome { status: Some(status), blocker, behind })
+}
+
+struct Secrets<'a> {
+    ctx: &'a Context,
+    cluster: &'a ChronikCluster,
+    names: &'a Names,
+    api: Api<Secret>,
+    now: Timestamp,
+    status: SecurityStatus,
+    problems: Vec<String>,
+}
+
+impl Secrets<'_> {
+    /// Returns the brokers' Secret. It is written last, so that they never use a key that is not stored and published.
+    async fn update(&mut self, facts: &Facts, mounted: Option<&Secret>, is_in_use: bool) -> Result<Secret> {
+        let Secrets { cluster, names, now, .. } = *self;
+        let before = &content(mounted);
+        let cluster_keys = &self.authority(Purpose::Cluster, before, is_in_use).await?;
+        let clients_keys = &self.authority(Purpose::Clients, before, is_in_use).await?;
+        if self.is_requested(RENEW) || self.is_requested(REPLACE_KEYS) {
+            let clusters: Api<ChronikCluster> = fetch::api(&self.ctx.client, names);
+            let done = [RENEW, REPLACE_KEYS].into_iter().filter(|request| self.is_requested(request));
+            let removal = serde_json::Value::from_iter(done.map(|request| (request, ())));
+            apply::annotate(&clusters, &names.cluster, &cluster.uid().unwrap_or_default(), removal).await?;
+        }
+        self.status.key_replacement =
+            cluster_keys.next_step(self.overlap()).or(clients_keys.next_step(self.overlap()));
+        let (name, trust) =
+            (trust_secret(&names.cluster), [(CA_CERTIFICATE.into(), cluster_keys.trust())].into());
+        self.write(&name, self.read(&name).await?.as_ref(), &trust, true).await?;
+        let given = self.given(before).await;
+        let files = files::Input { cluster, names, facts, cluster_keys, clients_keys, before, now }
+            .complete(given)?;
+        let name = brokers_secret(&names.cluster);
+        let written = self.write(&name, mounted, &files, true).await?;
+        let changed = Vec::from_iter(
+            files.iter().filter(|(file, text)| before.get(*file) != Some(text)).map(|(file, _)| &**file),
+        );
+        if !changed.is_empty() {
+            self.event("CertificatesUpdated", format!("new in Secret {name}: {}", changed.join(", "))).await;
+        }
+        Ok(written)
+    }
+
+    async fn authority(&self, purpose: Purpose, mounted: &Files, is_in_use: bool) -> Result<Keys> {
+        let name = purpose.secret(&self.names.cluster);
+        let (found, trusted) = (self.read(&name).await?, mounted.get(&purpose.file()));
+        let mut keys = match &found {
+            Some(secret) => {
+                self.check_owner(secret)?;
+                let unusable = |e| anyhow!("Secret {name} cannot be used: {e:#}; restore or delete it");
+                Keys::read(&content(Some(secret))).map_err(unusable)?
+            }
+            None if is_in_use => {
+                ensure!(
+                    self.is_requested(REPLACE_KEYS),
+                    "Secret {name} is missing, so no certificate is renewed: restore it, or get new keys by annotating the cluster with {REPLACE_KEYS}=true"
+                );
+                Keys { old: trusted.cloned().unwrap_or_default(), ..Keys::default() }
+            }
+            None => Keys::default(),
+        };
+        let step = keys.advance(Moment {
+            now: self.now,
+            overlap: self.overlap(),
+            renewal_requested: self.is_requested(RENEW),
+            replacement_requested: self.is_requested(REPLACE_KEYS),
+            is_loaded: trusted == Some(&keys.trust())
+                && self.status.loaded_revision == files::revision(mounted),
+        })?;
+        // It stays with the volumes, so that clients also trust the cluster that adopts them.
+        let is_owned = self.cluster.spec.deletion_policy == DeletionPolicy::Delete;
+        self.write(&name, found.as_ref(), &keys.files(), is_owned).await?;
+        if let Some((reason, note)) = step {
+            self.event(reason, format!("the {} authority {note}", purpose.name())).await;
+        }
+        Ok(keys)
+    }
+
+    /// The files from the user's Secrets. They are copied, so that a bad or deleted one keeps no broker from starting.
+    async fn given(&mut self, before: &Files) -> Files {
+        let mut files = Files::new();
+        for listener in &self.cluster.spec.listeners {
+            let own = listener.tls.as_ref().and_then(|tls| tls.secret_name.as_ref());
+            let issuer =
+                listener.authentication.as_ref().and_then(|by| Some(&by.oauth.as_ref()?.ca_secret_name));
+            for (name, file, role) in
+                [(own, listener_file(listener), Role::Server), (issuer, issuer_file(listener), Role::Client)]
+            {
+                let Some(name) = name else { continue };
+                let text = self.read(name).await.and_then(|found| checked(found.as_ref(), role));
+                if let Err(e) = &text {
+                    self.problems.push(format!("listener {} cannot use Secret {name}: {e:#}; create or correct it, or name another one", listener.name));
+                }
+                files.extend(text.ok().or_else(|| before.get(&file).cloned()).map(|text| (file, text)));
+            }
+        }
+        files
+    }
+
+    /// Returns the pods that have other files. A change of such a pod makes its kubelet update them now, not in a minute.
+    async fn deliver(&self, facts: &Facts, files: &Files) -> Result<BTreeSet<String>, kube::Error> {
+        let wanted = files.get(ADMIN).and_then(|text| certificates::der(text));
+        let has_files = |pod: PodFacts| pod.peer_tls.is_on() && pod.node.is_some() && !pod.terminating;
+        let pods = Vec::from_iter(facts.pods.values().filter(|pod| has_files(PodFacts::of(pod))));
+        let served = join_all(
+            pods.iter().map(|pod| async { fetch::admin(&self.ctx.metrics, pod, facts)?.certificate().await }),
+        )
+        .await;
+        let mark = format!(
+            "{}-{}",
+            files::revision(files).unwrap_or_default(),
+            self.now.as_second() / TOUCH_SECONDS
+        );
+        let (api, mut behind) = (fetch::api::<Pod>(&self.ctx.client, self.names), BTreeSet::new());
+        for (pod, served) in pods.iter().zip(served) {
+            if served == wanted {
+                continue;
+            }
+            if pod.annotations().get(RELOAD) != Some(&mark) {
+                apply::annotate(&api, &pod.name_any(), &pod.uid().unwrap_or_default(), json!({RELOAD: mark}))
+                    .await?;
+            }
+            behind.insert(pod.name_any());
+        }
+        Ok(behind)
+    }
+
+    async fn read(&self, name: &str) -> Result<Option<Secret>> {
+        self.api
+            .get_opt(name)
+            .await
+            .map_err(|e| anyhow!("cannot read Secret {name}: {}", apply::error_message(&e)))
+    }
+
+    /// Fails if the Secret has changed since it was read, so that no key is overwritten.
+    async fn write(
+        &self,
+        name: &str,
+        found: Option<&Secret>,
+        files: &Files,
+        is_owned: bool,
+    ) -> Result<Secret> {
+        let metadata = self.names.metadata(name.to_string());
+        let mut secret =
+            found.cloned().unwrap_or_else(|| Secret { metadata: metadata.clone(), ..Secret::default() });
+        self.check_owner(&secret)?;
+        secret.metadata.owner_references = metadata.owner_references.filter(|_| is_owned);
+        secret.data = Some(
+            files.iter().map(|(file, text)| (file.clone(), ByteString(text.clone().into_bytes()))).collect(),
+        );
+        let written = match found {
+            Some(found) if *found == secret => Ok(secret),
+            Some(_) => self.api.replace(name, &PostParams::default(), &secret).await,
+            None => self.api.create(&PostParams::default(), &secret).await,
+        };
+        written.map_err(|e| anyhow!("cannot write Secret {name}: {}", apply::error_message(&e)))
+    }
+
+    fn check_owner(&self, secret: &Secret) -> Result<()> {
+        let is_ours = secret.labels().get(CLUSTER_LABEL) == Some(&self.names.cluster)
+            && secret.owner_references().iter().all(|owner| owner.kind == ChronikCluster::kind(&()));
+        ensure!(
+            is_ours,
+            "Secret {} already exists, and does not belong to this cluster: give one of them another name",
+            secret.name_any()
+        );
+        Ok(())
+    }
+
+    fn is_requested(&self, annotation: &str) -> bool {
+        self.cluster.annotations().get(annotation).is_some_and(|value| value == "true")
+    }
+
+    fn overlap(&self) -> SignedDuration {
+        SignedDuration::from_secs(
+            self.cluster.spec.certificates.unwrap_or_default().key_overlap_seconds.into(),
+        )
+    }
+
+    async fn event(&self, reason: &str, note: String) {
+        self.ctx.event(&self.cluster.object_ref(&()), EventType::Normal, reason, note).await;
+    }
+}
+
+fn content(secret: Option<&Secret>) -> Files {
+    let data = secret.into_iter().flat_map(|secret| secret.data.iter().flatten());
+    data.map(|(file, bytes)| (file.clone(), String::from_utf8_lossy(&bytes.0).into_owned())).collect()
+}
+
+/// A server's certificate and key, or a client's authorities, if a broker can load them.
+pub(super) fn checked(secret: Option<&Secret>, role: Role) -> Result<String> {
+    let secret = secret.context("it does not exist")?;
+    let parts: &[_] = match role {
+        Role::Client => &[(CA_CERTIFICATE, "ssl.truststore.certificates")],
+        _ => &[("tls.crt", "ssl.keystore.certificate.chain"), ("tls.key", "ssl.keystore.key")],
+    };
+    let mut settings = Files::new();
+    for (key, setting) in parts {
+        let text = certificates::text(secret, key).filter(|text| text.contains("-----BEGIN "));
+        settings.insert(
+            setting.to_string(),
+            format!("{}\n", text.with_context(|| format!("it has no {key} in PEM"))?.trim()),
+        );
+    }
+    Tls::new(Settings::new(&settings, ""), role)?;
+    Ok(settings.into_values().collect())
+}

@@ -1,0 +1,126 @@
+//! The broker settings of a secured cluster.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::jiff::Timestamp;
+
+use super::files::{ADMIN, OPERATOR_NAME, PEER, issuer_file, listener_file};
+use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
+use crate::certificates::{Authority, OPERATOR_USER, Purpose, Usage};
+use crate::cluster::names::{PEER_PORT, TLS_DIR};
+use crate::crd::ChronikClusterSpec;
+use crate::crd::cluster::AuthenticationType;
+
+const KEYSTORE: &str = "ssl.keystore.location";
+const TRUSTSTORE: &str = "ssl.truststore.location";
+/// The keys for TLS and SASL that no field owns.
+const TUNABLE: [&str; 5] = [
+    "ssl.cipher.suites",
+    "ssl.enabled.protocols",
+    "sasl.server.max.receive.size",
+    "sasl.oauthbearer.clock.skew.seconds",
+    "sasl.oauthbearer.jwks.endpoint.refresh.ms",
+];
+
+/// Adds to the settings that every cluster has.
+pub fn add(settings: &mut BTreeMap<String, String>, spec: &ChronikClusterSpec) {
+    let own = OPERATOR_LISTENER.to_uppercase();
+    *settings.entry("listeners".into()).or_default() += &format!(",{own}://0.0.0.0:{OPERATOR_PORT}");
+    *settings.entry("listener.security.protocol.map".into()).or_default() += &format!(",{own}:SSL");
+    if let Some(authorization) = &spec.authorization {
+        let users = [&[format!("User:{OPERATOR_USER}")], &authorization.super_users[..]].concat();
+        settings.insert(
+            "authorizer.class.name".into(),
+            "org.apache.kafka.metadata.authorizer.StandardAuthorizer".into(),
+        );
+        settings.insert("super.users".into(), users.join(";"));
+    }
+    let path = |file: &str| format!("{TLS_DIR}/{file}");
+    let mut set = |listener: &str, key: &str, value: &str| {
+        settings.insert(format!("listener.name.{listener}.{key}"), value.to_string());
+    };
+    set("admin", KEYSTORE, &path(ADMIN));
+    for listener in ["peer", OPERATOR_LISTENER] {
+        set(listener, KEYSTORE, &path(PEER));
+        set(listener, TRUSTSTORE, &path(&Purpose::Cluster.file()));
+    }
+    set(OPERATOR_LISTENER, "ssl.client.auth", "required");
+    set(
+        OPERATOR_LISTENER,
+        "ssl.principal.mapping.rules",
+        &format!("RULE:^CN={OPERATOR_NAME}$/{OPERATOR_USER}/"),
+    );
+    for listener in &spec.listeners {
+        let mut set = |key: &str, value: &str| set(&listener.name, key, value);
+        if listener.tls.is_some() {
+            set(KEYSTORE, &path(&listener_file(listener)));
+        }
+        let Some(authentication) = &listener.authentication else { continue };
+        if let Some(mechanism) = listener.mechanism() {
+            set("sasl.enabled.mechanisms", mechanism);
+        } else {
+            set("ssl.client.auth", "required");
+            set(TRUSTSTORE, &path(&Purpose::Clients.file()));
+        }
+        let Some(oauth) = &authentication.oauth else { continue };
+        set("sasl.oauthbearer.jwks.endpoint.url", &oauth.jwks_url);
+        set("sasl.oauthbearer.expected.issuer", &oauth.issuer);
+        set("sasl.oauthbearer.expected.audience", &oauth.audience);
+        set("sasl.oauthbearer.sub.claim.name", oauth.user_claim.as_deref().unwrap_or("sub"));
+        let module = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
+        set(
+            "sasl.jaas.config",
+            &format!("{module} required {TRUSTSTORE}=\"{}\";", path(&issuer_file(listener))),
+        );
+    }
+}
+
+/// A `broker.yaml` for a running broker to check, which may not have the files yet. A worthless certificate stands in for all.
+pub fn without_files(config: &str) -> anyhow::Result<String> {
+    if !config.contains(TLS_DIR) {
+        return Ok(config.to_string());
+    }
+    let mut settings: BTreeMap<String, String> = serde_yaml::from_str(config)?;
+    settings.retain(|_, value| !value.contains(TLS_DIR));
+    let (now, usage) = (Timestamp::now(), Usage::Server(&[]));
+    let authority = Authority::new(now)?;
+    let issued = authority.issue("check", usage, 1, now)?;
+    settings.insert("ssl.keystore.key".into(), issued.key);
+    settings.insert("ssl.keystore.certificate.chain".into(), issued.certificate);
+    settings.insert("ssl.truststore.certificates".into(), authority.own().certificate.clone());
+    Ok(serde_yaml::to_string(&settings)?)
+}
+
+/// What a spec must not have while its cluster is secured.
+pub fn problems(spec: &ChronikClusterSpec) -> Vec<String> {
+    let is_owned = |key: &&String| {
+        let key = key.trim().to_lowercase();
+        let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
+        let key = of_listener.map_or(&*key, |(_, key)| key);
+        key == "super.users"
+            || (key.split('.').any(|part| matches!(part, "ssl" | "sasl")) && !TUNABLE.contains(&key))
+    };
+    let owned = spec.config.keys().filter(is_owned);
+    let mut problems = Vec::from_iter(owned.map(|key| {
+        format!(
+            "remove {key} from spec.config: in a secured cluster, it follows from listeners and authorization"
+        )
+    }));
+    for listener in &spec.listeners {
+        let name = &listener.name;
+        if ["peer", OPERATOR_LISTENER].contains(&&**name)
+            || [PEER_PORT, OPERATOR_PORT].contains(&listener.port)
+        {
+            problems.push(format!(
+                "a secured cluster needs the name or port of listener {name} for itself: change it"
+            ));
+        }
+        // It would let everybody in.
+        if listener.tls.is_none()
+            && listener.authentication.as_ref().is_some_and(|by| by.kind == AuthenticationType::Tls)
+        {
+            problems.push(format!("listener {name} asks for certificates: add `tls: {{}}` to it"));
+        }
+    }
+    problems
+}
