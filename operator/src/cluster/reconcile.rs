@@ -169,7 +169,10 @@ impl Reconciler<'_> {
         // Clients give up on a broker whose certificate lacks the address that it advertises.
         for (id, pool) in names::brokers(&self.cluster) {
             let pod = self.names.pod(&pool.name, id);
-            if self.outcome.security.behind.contains(&pod) && changes.iter().any(|change| change.pod == pod) {
+            let gets_address = changes
+                .iter()
+                .any(|change| change.pod == pod && change.annotations.contains_key(names::ADVERTISED));
+            if gets_address && self.outcome.security.behind.contains(&pod) {
                 changes.retain(|change| change.pod != pod);
                 unplaced.insert(id, "it has not loaded its newest certificates yet".to_string());
             }

@@ -47,9 +47,11 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     let mut problems: Vec<Problem> = Vec::new();
     if let Some(Blocker { reason, message }) = input.blocker {
         problems.push(match *reason {
-            "InvalidConfig" | "StorageClassMissing" | "ClusterIdUnknown" | "ImageTooOld" => {
-                Problem::severe(reason, message)
-            }
+            "InvalidConfig"
+            | "StorageClassMissing"
+            | "ClusterIdUnknown"
+            | "ImageTooOld"
+            | "SecretUnusable" => Problem::severe(reason, message),
             _ => Problem::passing(reason, message),
         });
     }
