@@ -1,0 +1,203 @@
+- apiVersion: apps/v1
+  kind: StatefulSet
+  metadata:
+    labels:
+      app.kubernetes.io/component: broker
+      app.kubernetes.io/instance: demo
+      app.kubernetes.io/managed-by: chronik-operator
+      app.kubernetes.io/name: chronik
+      chronik.io/cluster: demo
+      chronik.io/pool: main
+    name: demo-main
+    namespace: shop
+    ownerReferences:
+    - apiVersion: chronik.io/v1alpha1
+      controller: true
+      kind: ChronikCluster
+      name: demo
+      uid: 11111111-2222-3333-4444-555555555555
+  spec:
+    ordinals:
+      start: 0
+    persistentVolumeClaimRetentionPolicy:
+      whenDeleted: Retain
+      whenScaled: Retain
+    podManagementPolicy: Parallel
+    replicas: 3
+    selector:
+      matchLabels:
+        app.kubernetes.io/instance: demo
+        app.kubernetes.io/name: chronik
+        chronik.io/cluster: demo
+        chronik.io/pool: main
+    serviceName: demo-brokers
+    template:
+      metadata:
+        annotations:
+          chronik.io/config-hash: 5784cc91521b23fd
+          chronik.io/peer-tls: required
+          chronik.io/spec-hash: da29f3d70bd9d384
+          chronik.io/template-version: '1'
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: main
+      spec:
+        affinity:
+          podAntiAffinity:
+            requiredDuringSchedulingIgnoredDuringExecution:
+            - labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: demo
+                  app.kubernetes.io/name: chronik
+                  chronik.io/cluster: demo
+              topologyKey: kubernetes.io/hostname
+        automountServiceAccountToken: false
+        containers:
+        - command:
+          - chronik
+          - broker
+          - --config
+          - /etc/chronik/config/broker.yaml
+          env:
+          - name: CHRONIK_BROKER_ID
+            valueFrom:
+              fieldRef:
+                fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          - name: CHRONIK_PLACEMENT_NODE
+            valueFrom:
+              fieldRef:
+                fieldPath: spec.nodeName
+          - name: CHRONIK_WAL_DIR
+            value: /var/lib/chronik/data/wal
+          - name: CHRONIK_PEER_LISTENER
+            value: 0.0.0.0:9645
+          - name: CHRONIK_PEER_ADVERTISED
+            value: demo-main-$(CHRONIK_BROKER_ID).demo-brokers.shop.svc.cluster.local:9645
+          - name: CHRONIK_PEER_TLS
+            value: required
+          - name: CHRONIK_ADMIN_TLS
+            value: 'true'
+          image: localhost/chronik-broker:dev
+          livenessProbe:
+            failureThreshold: 6
+            httpGet:
+              path: /livez
+              port: admin
+              scheme: HTTPS
+            periodSeconds: 10
+            timeoutSeconds: 5
+          name: broker
+          ports:
+          - containerPort: 9092
+            name: internal
+            protocol: TCP
+          - containerPort: 9094
+            name: outside
+            protocol: TCP
+          - containerPort: 9095
+            name: tokens
+            protocol: TCP
+          - containerPort: 9646
+            name: operator
+            protocol: TCP
+          - containerPort: 9644
+            name: admin
+            protocol: TCP
+          - containerPort: 9645
+            protocol: TCP
+          readinessProbe:
+            failureThreshold: 3
+            httpGet:
+              path: /readyz?wait
+              port: admin
+              scheme: HTTPS
+            periodSeconds: 1
+            timeoutSeconds: 2
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+          - mountPath: /var/lib/chronik
+            name: data
+          - mountPath: /etc/chronik/config
+            name: config
+            readOnly: true
+          - mountPath: /etc/chronik/admin
+            name: admin
+            readOnly: true
+          - mountPath: /etc/chronik/placement
+            name: placement
+            readOnly: true
+          - mountPath: /etc/chronik/certificates
+            name: chronik-certificates
+            readOnly: true
+        enableServiceLinks: false
+        securityContext:
+          fsGroup: 10001
+          fsGroupChangePolicy: OnRootMismatch
+          runAsGroup: 10001
+          runAsNonRoot: true
+          runAsUser: 10001
+          seccompProfile:
+            type: RuntimeDefault
+        serviceAccountName: demo-brokers
+        terminationGracePeriodSeconds: 120
+        volumes:
+        - configMap:
+            items:
+            - key: broker.yaml
+              path: broker.yaml
+            name: demo-config
+          name: config
+        - name: admin
+          secret:
+            items:
+            - key: token
+              path: token
+            secretName: demo-admin-token
+        - downwardAPI:
+            items:
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/advertised-listeners']
+              path: advertised-listeners
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/rack']
+              path: rack
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/bootstrap']
+              path: bootstrap
+          name: placement
+        - name: chronik-certificates
+          secret:
+            secretName: demo-certificates
+    updateStrategy:
+      type: OnDelete
+    volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        annotations:
+          chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
+        labels:
+          app.kubernetes.io/component: broker
+          app.kubernetes.io/instance: demo
+          app.kubernetes.io/managed-by: chronik-operator
+          app.kubernetes.io/name: chronik
+          chronik.io/cluster: demo
+          chronik.io/pool: main
+        name: data
+      spec:
+        accessModes:
+        - ReadWriteOnce
+        resources:
+          requests:
+            storage: 10Gi
