@@ -95,8 +95,9 @@ walProfiles: {}
 # -- WAL profile of topics that do not set one. Applied without a restart. Default: `high`.
 defaultWalProfile: ""
 
-# -- Listeners for Kafka clients. At least one must be of type `internal`; the other types are `nodeport`, `loadbalancer`
-# and `clusterip`. Further fields: `tls`, `authentication`, `hostTemplate`, `portTemplate`, `bootstrapNodePort`, `firstNodePort`,
+# -- Listeners for Kafka clients. At least one must be of type `internal`; the other types are `nodeport`, `loadbalancer`,
+# `clusterip`, `ingress` and `route`. Further fields: `tls`, `authentication`, `bootstrapHost`, `ingressClassName`,
+# `hostTemplate`, `portTemplate`, `bootstrapNodePort`, `firstNodePort`,
 # `bootstrapAnnotations`, `brokerAnnotations`, `loadBalancerClass`, `loadBalancerSourceRanges`, `networkPolicyPeers`.
 listeners:
   - name: internal

@@ -9,6 +9,7 @@ mod hygiene;
 mod install;
 mod mending;
 mod operations;
+mod passthrough;
 mod pools;
 mod profiles;
 mod refusals;
@@ -71,7 +72,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 17] = [
+pub const ALL: [Scenario; 18] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -87,6 +88,7 @@ pub const ALL: [Scenario; 17] = [
     scenario!(pools, "roles and WAL volumes; a pool replaces another"),
     scenario!(waiting, "maintenance windows, too few brokers, and the kubectl plugin"),
     scenario!(fields, "load balancers, the pod template, default resources"),
+    scenario!(passthrough, "listeners of the types ingress and route"),
     scenario!(securing, "a running cluster is secured under load, and goes back"),
     scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),
 ];

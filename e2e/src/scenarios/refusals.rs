@@ -31,7 +31,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.apply(&with(&good, "/spec/pools/0/storage/storageClassName", &json!("other"))).await?;
     stage.apply(&good).await?;
 
-    let clusters: [Case; 28] = [
+    let clusters: [Case; 29] = [
         ("/spec/pools/0/storage/size", "a volume cannot shrink", json!("5Gi")),
         ("/spec/pools/0/storage/size", "at least 1Gi", json!("10M")),
         ("/spec/pools/0/storage/walVolume", "walVolume cannot be added or removed", json!({"size": "1Gi"})),
@@ -51,7 +51,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         ("/spec/listeners/0/type", "must be of type internal", json!("nodeport")),
         ("/spec/listeners/1/port", "share a port", json!(9092)),
         ("/spec/config", "derives from other fields", json!({"chronik.peer.listener": "0.0.0.0:9000"})),
-        ("/spec/listeners/0/portTemplate", "of type nodeport, loadbalancer or clusterip", json!("9100")),
+        ("/spec/listeners/0/portTemplate", "cannot be set for listeners of type internal", json!("9100")),
         ("/spec/listeners/0/firstNodePort", "for listeners of type nodeport", json!(32100)),
         ("/spec/listeners/1/portTemplate", "portTemplate in body should match", json!("{brokerId}*2")),
         ("/spec/listeners/1/loadBalancerClass", "for listeners of type loadbalancer", json!("cloud")),
@@ -75,6 +75,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
             json!({"name": "operator", "port": 9000, "tls": {}}),
         ),
         ("/spec/config", "use authorization", json!({"authorizer.class.name": "a"})),
+        ("/spec/listeners/1/type", "needs tls, bootstrapHost", json!("ingress")),
         ("/spec/nonsense", "unknown field", json!(true)),
     ];
     for (pointer, why, value) in &clusters {

@@ -12,6 +12,7 @@ use crate::crd::cluster::{Listener, ListenerType, Pool};
 
 pub const BROKER_ID: &str = "{brokerId}";
 const NODE_ADDRESS: &str = "{nodeAddress}";
+const HTTPS_PORT: i32 = 443;
 
 /// `host:port` of a broker on this node, or why it has none yet.
 pub fn advertised(
@@ -26,7 +27,9 @@ pub fn advertised(
     let host = match (listener.kind, &listener.host_template) {
         (ListenerType::Internal, _) => names.pod_host(&pool.name, broker),
         (ListenerType::Nodeport, _) | (_, Some(_)) => templated_host(listener, broker, node)?,
-        (ListenerType::Clusterip, None) => names.service_host(&service),
+        (ListenerType::Clusterip | ListenerType::Ingress | ListenerType::Route, None) => {
+            names.service_host(&service)
+        }
         (ListenerType::Loadbalancer, None) => load_balancer(facts, &service).ok_or_else(|| {
             format!(
                 "the load balancer of Service {service} has no address yet; see the Events of that Service"
@@ -38,6 +41,7 @@ pub fn advertised(
         (None, ListenerType::Nodeport) => {
             node_port(facts, &service).ok_or_else(|| format!("Service {service} has no node port yet"))?
         }
+        (None, ListenerType::Ingress | ListenerType::Route) => HTTPS_PORT,
         (None, _) => listener.port,
     };
     Ok(host_port(&host, port))
@@ -63,6 +67,10 @@ pub fn bootstrap(
             placed
                 .filter_map(|(id, _, node)| Some(host_port(&templated_host(listener, id, node).ok()?, port)))
                 .collect()
+        }
+        ListenerType::Ingress | ListenerType::Route => {
+            [host_port(listener.bootstrap_host.as_ref()?, templated_port(listener, 0).unwrap_or(HTTPS_PORT))]
+                .into()
         }
         // Only the user knows where a proxy offers the bootstrap Service.
         ListenerType::Nodeport | ListenerType::Clusterip => placed
@@ -153,6 +161,7 @@ mod tests {
                 json!({"type": "loadbalancer", "hostTemplate": "b{brokerId}.org", "portTemplate": "443"}),
                 "b7.org:443",
             ),
+            (json!({"type": "ingress", "hostTemplate": "b{brokerId}.org"}), "b7.org:443"),
             (json!({"type": "clusterip"}), "demo-out-7.shop.svc.local:9094"),
             (
                 json!({"type": "clusterip", "hostTemplate": "gate", "portTemplate": "9100 + {brokerId}"}),

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
@@ -15,10 +16,10 @@ use serde_json::{Value, json};
 use crate::crd::cluster::DeletionPolicy;
 use crate::crd::{ChronikCluster, FIELD_MANAGER};
 
-use super::build::{self, Objects};
+use super::build::{self, Objects, Route};
 use super::facts::Facts;
 use super::fetch::api;
-use super::names::{APPLIED, CLUSTER_LABEL, Names, RETRIED};
+use super::names::{APPLIED, CLUSTER_LABEL, EXPOSED_BY, Names, RETRIED};
 use super::storage::{self, Plan, Recreate};
 
 /// The result of applying the objects of a cluster.
@@ -81,11 +82,19 @@ impl Apply<'_> {
         let mut outcome = Outcome::default();
         self.ensure_admin_token(&mut outcome).await;
         self.apply_object(&mut outcome, &objects.service_account).await;
-        if !withhold_config {
+        if !withhold_config && self.delete_stale_passthrough(&mut outcome, objects).await {
             for service in
                 objects.services.iter().filter(|service| !objects.kept_services.contains(&service.name_any()))
             {
                 self.apply_object(&mut outcome, service).await;
+            }
+            // A kept Service has no mark, by which they would be deleted again.
+            let is_due = |name: String| !objects.kept_services.contains(&name);
+            for ingress in objects.ingresses.iter().filter(|one| is_due(one.name_any())) {
+                self.apply_object(&mut outcome, ingress).await;
+            }
+            for route in objects.routes.iter().filter(|one| is_due(one.name_any())) {
+                self.apply_object(&mut outcome, route).await;
             }
             // A restarted broker would wait for the missing objects, so running brokers are left as they are.
             if outcome.refused.is_empty() && outcome.waiting.is_empty() {
@@ -259,6 +268,25 @@ impl Apply<'_> {
         }
     }
 
+    /// Deletes the Ingresses and Routes that are no longer wanted. Returns whether their Services, by which they are found, may change.
+    async fn delete_stale_passthrough(&self, outcome: &mut Outcome, objects: &Objects) -> bool {
+        let refused = outcome.refused.len();
+        for (name, live) in
+            self.facts.services.iter().filter(|(name, _)| !objects.kept_services.contains(name))
+        {
+            match live.annotations().get(EXPOSED_BY).map(String::as_str) {
+                Some("Ingress") if objects.ingresses.iter().all(|one| one.name_any() != *name) => {
+                    self.delete_named::<Ingress>(outcome, name).await
+                }
+                Some("Route") if objects.routes.iter().all(|one| one.name_any() != *name) => {
+                    self.delete_named::<Route>(outcome, name).await
+                }
+                _ => (),
+            }
+        }
+        outcome.refused.len() == refused
+    }
+
     /// Deletes the Services of listeners and brokers that were removed.
     async fn delete_stale_services(&self, outcome: &mut Outcome, objects: &Objects) {
         let stale = self.facts.services.values().filter(|found| {
@@ -298,9 +326,17 @@ impl Apply<'_> {
             self.apply_object(outcome, desired).await;
             return;
         }
-        let name = self.names.brokers();
-        match api::<K>(self.client, self.names).get_opt(&name).await {
+        self.delete_named::<K>(outcome, &self.names.brokers()).await;
+    }
+
+    async fn delete_named<K>(&self, outcome: &mut Outcome, name: &str)
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    {
+        match api::<K>(self.client, self.names).get_opt(name).await {
             Ok(Some(found)) if self.owns(&found) => self.delete(outcome, &found).await,
+            // Only OpenShift knows Routes.
+            Err(Error::Api(status)) if status.code == 404 => (),
             Ok(_) => (),
             Err(e) => outcome.refused.push(format!("{} {name}: {}", K::kind(&()), error_message(&e))),
         }

@@ -39,6 +39,8 @@ pub const RELOAD: &str = "chronik.io/reload";
 /// On the ChronikCluster: requests, which the operator removes when it has taken them up.
 pub const RENEW: &str = "chronik.io/renew-certificates";
 pub const REPLACE_KEYS: &str = "chronik.io/replace-keys";
+/// On Services: the kind of the object with the same name that leads to it, Ingress or Route. So those need not be listed.
+pub const EXPOSED_BY: &str = "chronik.io/exposed-by";
 /// On every applied object: the hash of the applied manifest.
 pub const APPLIED: &str = "chronik.io/applied";
 

@@ -259,6 +259,12 @@ spec:
                       description: Annotations of the bootstrap Service. Internal listeners share one.
                       maxProperties: 32
                       type: object
+                    bootstrapHost:
+                      description: Host name of the bootstrap Ingress or Route.
+                      maxLength: 253
+                      nullable: true
+                      pattern: ^[a-z0-9][-a-z0-9.]*$
+                      type: string
                     bootstrapNodePort:
                       description: 'Node port of the bootstrap Service. Default: assigned by Kubernetes.'
                       format: int32
@@ -289,6 +295,10 @@ spec:
                       minLength: 1
                       nullable: true
                       pattern: ^(([-A-Za-z0-9.]|\{nodeAddress\}|\{brokerId\})+|[0-9A-Fa-f]*:[0-9A-Fa-f:]*:[0-9A-Fa-f:.]*)$
+                      type: string
+                    ingressClassName:
+                      description: The class of the Ingresses, if it is not the default one.
+                      nullable: true
                       type: string
                     loadBalancerClass:
                       description: The implementation of the load balancers, if it is not the default one.
@@ -380,7 +390,9 @@ spec:
                       - message: port 9644 is reserved for the admin server
                         rule: self != 9644
                     portTemplate:
-                      description: 'Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker''s Service.'
+                      description: |-
+                        Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker's Service, or 443 for
+                        `ingress` and `route`.
                       nullable: true
                       pattern: ^[1-9][0-9]{0,4}( ?\+ ?\{brokerId\})?$
                       type: string
@@ -410,12 +422,14 @@ spec:
                       default: internal
                       description: |-
                         `internal`: for clients in the Kubernetes cluster. The others have a Service of that type for each broker: `nodeport`,
-                        `loadbalancer`, and `clusterip` for an ingress controller or gateway that forwards TCP.
+                        `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add such an object, which passes TLS through.
                       enum:
                       - internal
                       - nodeport
                       - loadbalancer
                       - clusterip
+                      - ingress
+                      - route
                       type: string
                   required:
                   - name
@@ -424,12 +438,16 @@ spec:
                   x-kubernetes-validations:
                   - message: bootstrapNodePort and firstNodePort can only be set for listeners of type nodeport
                     rule: self.type == 'nodeport' || (!has(self.bootstrapNodePort) && !has(self.firstNodePort))
-                  - message: hostTemplate, portTemplate and brokerAnnotations can only be set for listeners of type nodeport, loadbalancer or clusterip
+                  - message: hostTemplate, portTemplate and brokerAnnotations cannot be set for listeners of type internal
                     rule: self.type != 'internal' || (!has(self.hostTemplate) && !has(self.portTemplate) && !has(self.brokerAnnotations))
                   - message: loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer
                     rule: self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))
                   - message: 'authentication of type tls or oauth needs encryption: add `tls: {}` to the listener'
                     rule: has(self.tls) || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])
+                  - message: a listener of type ingress or route needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}
+                    rule: '!(self.type in [''ingress'', ''route'']) || (has(self.tls) && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains(''{brokerId}'') && !self.hostTemplate.contains(''{nodeAddress}''))'
+                  - message: ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress and route
+                    rule: self.type == 'ingress' || (!has(self.ingressClassName) && (self.type == 'route' || !has(self.bootstrapHost)))
                 maxItems: 8
                 minItems: 1
                 type: array
@@ -2606,6 +2624,8 @@ spec:
                       - nodeport
                       - loadbalancer
                       - clusterip
+                      - ingress
+                      - route
                       type: string
                   required:
                   - name

@@ -4,6 +4,7 @@ mod access;
 mod config_map;
 mod disruption;
 mod network;
+mod passthrough;
 mod pod;
 mod scheduling;
 mod services;
@@ -14,7 +15,7 @@ pub mod tests;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
-use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::context::Options;
@@ -25,6 +26,7 @@ use super::security::PeerTls;
 
 pub use access::token_secret;
 pub use disruption::build as disruption_budget;
+pub use passthrough::Route;
 pub use pod::default_resources;
 
 /// Everything that the objects depend on.
@@ -52,6 +54,8 @@ pub struct Objects {
     pub services: Vec<Service>,
     /// Existing Services that are neither changed nor deleted yet.
     pub kept_services: Vec<String>,
+    pub ingresses: Vec<Ingress>,
+    pub routes: Vec<Route>,
     pub network_policy: Option<NetworkPolicy>,
     pub disruption_budget: Option<PodDisruptionBudget>,
     /// One for each pool, in the same order.
@@ -71,6 +75,8 @@ pub fn objects(input: &Input<'_>) -> Result<Objects, serde_yaml::Error> {
         config_map: config_map::build(input, &config),
         services: services::build(input),
         kept_services: Vec::new(),
+        ingresses: passthrough::ingresses(input),
+        routes: passthrough::routes(input),
         network_policy: network::build(input),
         disruption_budget: disruption::build(input),
         stateful_sets: pools.map(|pool| stateful_set::build(input, pool, &config_hash)).collect(),

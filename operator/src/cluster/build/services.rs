@@ -1,6 +1,8 @@
 //! The Services: headless for the brokers' DNS names, bootstrap for clients inside Kubernetes, and for each other
 //! listener a bootstrap Service and one for each broker.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ObjectMeta;
@@ -65,7 +67,7 @@ fn bootstrap(input: &Input<'_>) -> Service {
 fn outside_bootstrap(input: &Input<'_>, listener: &Listener) -> Service {
     let name = input.names.listener_bootstrap(&listener.name);
     service(
-        input.names.annotated(name, listener.bootstrap_annotations.clone()),
+        input.names.annotated(name, marked(listener, listener.bootstrap_annotations.clone())),
         ServiceSpec {
             selector: Some(input.names.selector()),
             ..outside(listener, listener.bootstrap_node_port)
@@ -77,14 +79,15 @@ fn outside_bootstrap(input: &Input<'_>, listener: &Listener) -> Service {
 fn outside_broker(input: &Input<'_>, listener: &Listener, broker: i32, pod: &str) -> Service {
     let mut selector = input.names.selector();
     selector.insert("statefulset.kubernetes.io/pod-name".to_string(), pod.to_string());
-    let mut annotations = listener.broker_annotations.clone();
-    annotations
-        .values_mut()
-        .for_each(|value| *value = value.replace(address::BROKER_ID, &broker.to_string()));
+    let annotations = marked(listener, broker_annotations(listener, broker));
     service(
         input.names.annotated(input.names.listener_broker(&listener.name, broker), annotations),
         ServiceSpec {
-            external_traffic_policy: (listener.kind != ListenerType::Clusterip).then(|| "Local".to_string()),
+            external_traffic_policy: matches!(
+                listener.kind,
+                ListenerType::Nodeport | ListenerType::Loadbalancer
+            )
+            .then(|| "Local".to_string()),
             publish_not_ready_addresses: Some(true),
             selector: Some(selector),
             ..outside(listener, address::fixed_node_port(input.cluster, listener, broker))
@@ -92,11 +95,31 @@ fn outside_broker(input: &Input<'_>, listener: &Listener, broker: i32, pod: &str
     )
 }
 
+pub fn broker_annotations(listener: &Listener, broker: i32) -> BTreeMap<String, String> {
+    let mut annotations = listener.broker_annotations.clone();
+    annotations
+        .values_mut()
+        .for_each(|value| *value = value.replace(address::BROKER_ID, &broker.to_string()));
+    annotations
+}
+
+fn marked(listener: &Listener, mut annotations: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let kind = match listener.kind {
+        ListenerType::Ingress => "Ingress",
+        ListenerType::Route => "Route",
+        _ => return annotations,
+    };
+    annotations.insert(names::EXPOSED_BY.to_string(), kind.to_string());
+    annotations
+}
+
 fn outside(listener: &Listener, node_port: Option<i32>) -> ServiceSpec {
     let kind = match listener.kind {
         ListenerType::Nodeport => "NodePort",
         ListenerType::Loadbalancer => "LoadBalancer",
-        ListenerType::Internal | ListenerType::Clusterip => "ClusterIP",
+        ListenerType::Internal | ListenerType::Clusterip | ListenerType::Ingress | ListenerType::Route => {
+            "ClusterIP"
+        }
     };
     ServiceSpec {
         type_: Some(kind.to_string()),

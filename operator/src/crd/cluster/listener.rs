@@ -15,11 +15,15 @@ use super::{Authentication, ListenerTls, without_descriptions};
 #[x_kube(validation = Rule::new("self.type == 'nodeport' || (!has(self.bootstrapNodePort) && !has(self.firstNodePort))")
     .message("bootstrapNodePort and firstNodePort can only be set for listeners of type nodeport"))]
 #[x_kube(validation = Rule::new("self.type != 'internal' || (!has(self.hostTemplate) && !has(self.portTemplate) && !has(self.brokerAnnotations))")
-    .message("hostTemplate, portTemplate and brokerAnnotations can only be set for listeners of type nodeport, loadbalancer or clusterip"))]
+    .message("hostTemplate, portTemplate and brokerAnnotations cannot be set for listeners of type internal"))]
 #[x_kube(validation = Rule::new("self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))")
     .message("loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer"))]
 #[x_kube(validation = Rule::new("has(self.tls) || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])")
     .message("authentication of type tls or oauth needs encryption: add `tls: {}` to the listener"))]
+#[x_kube(validation = Rule::new("!(self.type in ['ingress', 'route']) || (has(self.tls) && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains('{brokerId}') && !self.hostTemplate.contains('{nodeAddress}'))")
+    .message("a listener of type ingress or route needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}"))]
+#[x_kube(validation = Rule::new("self.type == 'ingress' || (!has(self.ingressClassName) && (self.type == 'route' || !has(self.bootstrapHost)))")
+    .message("ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress and route"))]
 pub struct Listener {
     #[schemars(length(min = 1, max = 15), regex(pattern = "^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
     #[x_kube(validation = Rule::new("self != 'admin'").message("the name admin is reserved for the admin server"))]
@@ -29,7 +33,7 @@ pub struct Listener {
     #[x_kube(validation = Rule::new("self != 9644").message("port 9644 is reserved for the admin server"))]
     pub port: i32,
     /// `internal`: for clients in the Kubernetes cluster. The others have a Service of that type for each broker: `nodeport`,
-    /// `loadbalancer`, and `clusterip` for an ingress controller or gateway that forwards TCP.
+    /// `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add such an object, which passes TLS through.
     #[serde(default, rename = "type")]
     pub kind: ListenerType,
     /// Encrypts the connections. With `{}`, the operator issues the certificate.
@@ -48,10 +52,18 @@ pub struct Listener {
         )
     )]
     pub host_template: Option<String>,
-    /// Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker's Service.
+    /// Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker's Service, or 443 for
+    /// `ingress` and `route`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}( ?\+ ?\{brokerId\})?$"))]
     pub port_template: Option<String>,
+    /// Host name of the bootstrap Ingress or Route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
+    pub bootstrap_host: Option<String>,
+    /// The class of the Ingresses, if it is not the default one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress_class_name: Option<String>,
     /// Node port of the bootstrap Service. Default: assigned by Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
@@ -119,4 +131,8 @@ pub enum ListenerType {
     Loadbalancer,
     /// Reached through a proxy that forwards TCP to a Service for each broker.
     Clusterip,
+    /// Reached through an Ingress for each broker.
+    Ingress,
+    /// Reached through an OpenShift Route for each broker.
+    Route,
 }
