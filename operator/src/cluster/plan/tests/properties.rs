@@ -104,8 +104,8 @@ impl History {
 }
 
 /// The first failure. `PROPTEST_CASES` asks for more histories.
-fn search(bug: Bug, max_shrink_iters: u32) -> Option<String> {
-    let cases = Config::default().cases.max(1000);
+fn search(bug: Bug, cases: u32, max_shrink_iters: u32) -> Option<String> {
+    let cases = Config::default().cases.max(cases);
     let config = Config { cases, max_shrink_iters, failure_persistence: None, ..Config::default() };
     let histories = (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300));
     let result = TestRunner::new(config).run(&histories, |(replicas, events)| {
@@ -116,7 +116,7 @@ fn search(bug: Bug, max_shrink_iters: u32) -> Option<String> {
 
 #[test]
 fn no_step_does_harm_and_every_operation_ends() {
-    assert_eq!(search(|_, _| (), 2000), None);
+    assert_eq!(search(|_, _| (), 1000, 2000), None);
 }
 
 #[test]
@@ -151,7 +151,8 @@ fn planted_bugs_are_caught() {
         ("never ends", |b, _| b.claims.iter_mut().for_each(|claim| claim.lost_with.clear())),
     ];
     for (harm, bug) in bugs {
-        let failure = search(bug, 0).unwrap_or_default();
+        // The search ends at the first failure, which for some bugs takes hundreds of histories.
+        let failure = search(bug, 20_000, 0).unwrap_or_default();
         assert!(failure.contains(harm), "{harm}: {failure:.300}");
     }
 }
