@@ -13,6 +13,7 @@ use crate::crd::cluster::AuthenticationType;
 
 const KEYSTORE: &str = "ssl.keystore.location";
 const TRUSTSTORE: &str = "ssl.truststore.location";
+const OAUTH_MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
 /// The keys for TLS and SASL that no field owns.
 const TUNABLE: [&str; 5] = [
     "ssl.cipher.suites",
@@ -67,10 +68,9 @@ pub fn add(settings: &mut BTreeMap<String, String>, spec: &ChronikClusterSpec) {
         set("sasl.oauthbearer.expected.issuer", &oauth.issuer);
         set("sasl.oauthbearer.expected.audience", &oauth.audience);
         set("sasl.oauthbearer.sub.claim.name", oauth.user_claim.as_deref().unwrap_or("sub"));
-        let module = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
         set(
             "sasl.jaas.config",
-            &format!("{module} required {TRUSTSTORE}=\"{}\";", path(&issuer_file(listener))),
+            &format!("{OAUTH_MODULE} required {TRUSTSTORE}=\"{}\";", path(&issuer_file(listener))),
         );
     }
 }
@@ -81,13 +81,17 @@ pub fn without_files(config: &str) -> anyhow::Result<String> {
         return Ok(config.to_string());
     }
     let mut settings: BTreeMap<String, String> = serde_yaml::from_str(config)?;
-    settings.retain(|_, value| !value.contains(TLS_DIR));
     let (now, usage) = (Timestamp::now(), Usage::Server(&[]));
     let authority = Authority::new(now)?;
     let issued = authority.issue("check", usage, 1, now)?;
+    let trust = authority.own().certificate.replace('\n', " ");
+    for login in settings.values_mut().filter(|value| value.starts_with(OAUTH_MODULE)) {
+        *login = format!("{OAUTH_MODULE} required ssl.truststore.certificates=\"{trust}\";");
+    }
+    settings.retain(|_, value| !value.contains(TLS_DIR));
     settings.insert("ssl.keystore.key".into(), issued.key);
     settings.insert("ssl.keystore.certificate.chain".into(), issued.certificate);
-    settings.insert("ssl.truststore.certificates".into(), authority.own().certificate.clone());
+    settings.insert("ssl.truststore.certificates".into(), trust);
     Ok(serde_yaml::to_string(&settings)?)
 }
 
