@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use super::Figures;
 use crate::client::retry::connect_as;
 use crate::stage::api::{condition, text};
-use crate::stage::cluster::{Cluster, LIMIT};
+use crate::stage::cluster::{Change, Cluster, LIMIT};
 use crate::stage::load::LoadSpec;
 use crate::stage::traffic::apply_topics;
 use crate::stage::wait::{s, until};
@@ -50,6 +50,9 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     if stage.full {
         own_certificate(cluster).await?;
         cluster.still_runs(&before).await?;
+        cluster.change(Change::Config).await?;
+        cluster.wait_replaced(&before).await?;
+        cluster.wait_ready().await?;
     }
     stage.delete_namespace(NAMESPACE).await
 }
