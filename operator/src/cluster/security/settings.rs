@@ -84,14 +84,13 @@ pub fn without_files(config: &str) -> anyhow::Result<String> {
     let (now, usage) = (Timestamp::now(), Usage::Server(&[]));
     let authority = Authority::new(now)?;
     let issued = authority.issue("check", usage, 1, now)?;
-    // Each on one line: a line of base64 that ends in `=` would look like a property.
     let trust = authority.own().certificate.replace('\n', " ");
     for login in settings.values_mut().filter(|value| value.starts_with(OAUTH_MODULE)) {
         *login = format!("{OAUTH_MODULE} required ssl.truststore.certificates=\"{trust}\";");
     }
     settings.retain(|_, value| !value.contains(TLS_DIR));
-    settings.insert("ssl.keystore.key".into(), issued.key.replace('\n', " "));
-    settings.insert("ssl.keystore.certificate.chain".into(), issued.certificate.replace('\n', " "));
+    settings.insert("ssl.keystore.key".into(), issued.key);
+    settings.insert("ssl.keystore.certificate.chain".into(), issued.certificate);
     settings.insert("ssl.truststore.certificates".into(), trust);
     Ok(serde_yaml::to_string(&settings)?)
 }
