@@ -5,6 +5,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod context;
 pub mod crd;
+pub mod dependent;
 pub mod http;
 pub mod leader;
 pub mod metrics;

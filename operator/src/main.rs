@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use chronik_operator::context::{Context, Options};
+use chronik_operator::crd::ChronikTopic;
 use chronik_operator::http::Server;
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
-use chronik_operator::{cluster, plugin, seccomp, topic, unwatched};
+use chronik_operator::{cluster, dependent, plugin, seccomp, unwatched};
 use clap::{Args, Parser, Subcommand};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -177,7 +178,7 @@ async fn lead_and_reconcile(
     let ctx = Arc::new(Context::new(client, options, metrics.clone()));
     let mut controllers = JoinSet::new();
     controllers.spawn(cluster::run(ctx.clone()));
-    controllers.spawn(topic::run(ctx.clone()));
+    controllers.spawn(dependent::run::<ChronikTopic>(ctx.clone()));
     controllers.spawn(unwatched::run(ctx));
     let lost = async {
         match &mut leader {

@@ -10,8 +10,6 @@ use futures::StreamExt;
 use futures::stream::select_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
-use kube::api::Api;
-use kube::core::NamespaceResourceScope;
 use kube::runtime::controller::{self, Action, Config, Controller};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::utils::Backoff;
@@ -19,7 +17,7 @@ use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use crate::context::Context;
+use crate::context::{Context, scoped};
 use crate::crd::{ChronikCluster, conditions};
 
 use super::names::CLUSTER_LABEL;
@@ -92,16 +90,6 @@ fn controller_of(client: &Client, namespace: Option<&str>) -> Controller<Chronik
         .watches(scoped::<PersistentVolumeClaim>(client, namespace), labelled.clone(), of_cluster)
         .watches(scoped::<Service>(client, namespace), labelled.clone(), of_cluster)
         .watches(scoped::<ConfigMap>(client, namespace), labelled, of_cluster)
-}
-
-fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
-where
-    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
-{
-    match namespace {
-        Some(namespace) => Api::namespaced(client.clone(), namespace),
-        None => Api::all(client.clone()),
-    }
 }
 
 /// The cluster that an object's label refers to.

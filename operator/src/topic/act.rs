@@ -3,19 +3,17 @@
 use chronik_client::Resource as KafkaResource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Patch, PatchParams};
 use kube::runtime::events::EventType;
-use kube::{Resource, ResourceExt};
-use serde_json::json;
 
-use super::decide::{Action, Decision, Observed, Reason, Verdict, rejected};
-use super::facts::{Difference, FINALIZER, topic_name};
+use super::Scope;
+use super::decide::{Action, Decision, Observed, rejected};
+use super::facts::{Difference, topic_name};
 use super::fetch::Observation;
 use super::status::status;
-use super::{Scope, TopicError, plural};
 use crate::broker::kafka::KafkaError;
 use crate::crd::topic::{AdoptionPolicy, ChronikTopicStatus};
-use crate::crd::{ChronikTopic, FIELD_MANAGER, conditions};
+use crate::crd::{ChronikTopic, conditions};
+use crate::dependent::{Reason, ReconcileError, Verdict, plural};
 
 /// The result of a decision's actions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,17 +41,21 @@ impl Work {
 }
 
 /// Carries out a decision.
-pub async fn carry_out(scope: &Scope, work: &mut Work, decision: &Decision) -> Result<Outcome, TopicError> {
+pub async fn carry_out(
+    scope: &Scope,
+    work: &mut Work,
+    decision: &Decision,
+) -> Result<Outcome, ReconcileError> {
     let mut refused: Option<Verdict> = None;
     for action in &decision.actions {
         match action {
-            Action::AddFinalizer => set_finalizer(scope, &mut work.object, true).await?,
-            Action::RemoveFinalizer => set_finalizer(scope, &mut work.object, false).await?,
+            Action::AddFinalizer => scope.set_finalizer(&mut work.object, true).await?,
+            Action::RemoveFinalizer => scope.set_finalizer(&mut work.object, false).await?,
             Action::AllowDeletion { why } => {
                 if let Some(why) = why {
                     scope.record_event(&work.object, EventType::Normal, "TopicKept", why).await;
                 }
-                set_finalizer(scope, &mut work.object, false).await?;
+                scope.set_finalizer(&mut work.object, false).await?;
                 return Ok(Outcome::Released);
             }
             action => {
@@ -79,7 +81,11 @@ pub async fn carry_out(scope: &Scope, work: &mut Work, decision: &Decision) -> R
 /// Marks the topic as being created. If the response gets lost, a topic that matches the spec is then recognized as
 /// created by this object. With `adoptionPolicy: Never` the mark has to be stored first; otherwise the topic would be
 /// adopted anyway.
-async fn announce_creation(scope: &Scope, work: &mut Work, decision: &Decision) -> Result<(), TopicError> {
+async fn announce_creation(
+    scope: &Scope,
+    work: &mut Work,
+    decision: &Decision,
+) -> Result<(), ReconcileError> {
     let (verdict, observed) = (&decision.verdict, decision.observed.as_ref());
     if work.object.spec.adoption_policy == AdoptionPolicy::Never {
         return update_status(scope, work, verdict, observed).await;
@@ -203,57 +209,18 @@ fn describe(change: &Difference) -> String {
     format!("{} from {} to {}", change.setting, text(&change.found), text(&change.wanted))
 }
 
-/// Adds or removes the finalizer. Fails if the object has changed since it was read.
-async fn set_finalizer(scope: &Scope, object: &mut ChronikTopic, wanted: bool) -> Result<(), TopicError> {
-    let mut finalizers: Vec<String> = object.finalizers().to_vec();
-    finalizers.retain(|f| f != FINALIZER);
-    if wanted {
-        finalizers.push(FINALIZER.to_string());
-    }
-    let patch = json!({ "metadata": {
-        "finalizers": finalizers, "resourceVersion": object.resource_version(), "uid": object.uid(),
-    } });
-    let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PatchParams::default() };
-    match scope.api(object).patch(&object.name_any(), &params, &Patch::Merge(&patch)).await {
-        Ok(patched) => object.metadata = patched.metadata,
-        // The object was already deleted.
-        Err(kube::Error::Api(status)) if status.code == 404 && !wanted => {}
-        Err(error) => return Err(error.into()),
-    }
-    Ok(())
-}
-
 /// Updates the status if it has changed.
 pub async fn update_status(
     scope: &Scope,
     work: &mut Work,
     verdict: &Verdict,
     observed: Option<&Observed>,
-) -> Result<(), TopicError> {
+) -> Result<(), ReconcileError> {
     let new = status(&work.object, verdict, observed, &Time(Timestamp::now()));
     if work.stored_status.as_ref() != Some(&new) {
-        patch_status(scope, &work.object, &new).await?;
+        scope.patch_status(&work.object, &new).await?;
         work.stored_status = Some(new.clone());
     }
     work.object.status = Some(new);
     Ok(())
-}
-
-async fn patch_status(
-    scope: &Scope,
-    object: &ChronikTopic,
-    status: &ChronikTopicStatus,
-) -> Result<(), TopicError> {
-    let patch = json!({
-        "apiVersion": ChronikTopic::api_version(&()),
-        "kind": ChronikTopic::kind(&()),
-        "metadata": { "name": object.name_any(), "uid": object.uid() },
-        "status": status,
-    });
-    let params = PatchParams::apply(FIELD_MANAGER).force();
-    match scope.api(object).patch_status(&object.name_any(), &params, &Patch::Apply(&patch)).await {
-        // The object was deleted in the meantime.
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        other => other.map(drop).map_err(TopicError::from),
-    }
 }

@@ -7,13 +7,15 @@ use chronik_client::{Refusal, ResponseError};
 use chronik_core::metadata::config::MIN_IN_SYNC;
 
 use super::facts::{
-    ClusterFacts, ClusterView, Difference, Facts, PROFILE_SETTING, ParentDeletion, TopicFacts, differences,
-    has_finalizer, is_being_deleted, topic_name, wanted_settings, wants_finalizer,
+    Difference, Facts, PROFILE_SETTING, TopicFacts, differences, topic_name, wanted_settings, wants_finalizer,
 };
 use super::replicas;
 use crate::broker::kafka::Topic;
 use crate::crd::topic::{AdoptionPolicy, ChronikTopicStatus, ReassignmentStatus, TopicDeletionPolicy};
 use crate::crd::{ChronikTopic, conditions};
+use crate::dependent::{
+    ClusterFacts, ClusterView, ParentDeletion, Reason, Verdict, has_finalizer, is_being_deleted,
+};
 
 /// One step towards the wanted state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,76 +58,6 @@ pub enum Action {
     Delete {
         id: String,
     },
-}
-
-/// The reason of the condition Ready.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Reason {
-    Synced,
-    /// The topic is being created. This is written to the status first: if the response gets lost, the topic is
-    /// recognized as created by this object.
-    Creating,
-    /// Changes are being applied.
-    Applying,
-    ClusterMissing,
-    ClusterNotReady,
-    ClusterPaused,
-    UnknownWalProfile,
-    TopicExists,
-    Conflict,
-    TooManyPartitions,
-    Reassigning,
-    TooFewBrokers,
-    TooFewInSync,
-    FeatureLevelTooLow,
-    Refused,
-    BrokerUnreachable,
-}
-
-impl Reason {
-    pub fn name(self) -> &'static str {
-        match self {
-            Reason::Synced => "Synced",
-            Reason::Creating => "Creating",
-            Reason::Applying => "Applying",
-            Reason::ClusterMissing => "ClusterMissing",
-            Reason::ClusterNotReady => "ClusterNotReady",
-            Reason::ClusterPaused => "ClusterPaused",
-            Reason::UnknownWalProfile => "UnknownWalProfile",
-            Reason::TopicExists => "TopicExists",
-            Reason::Conflict => "Conflict",
-            Reason::TooManyPartitions => "TooManyPartitions",
-            Reason::Reassigning => "Reassigning",
-            Reason::TooFewBrokers => "TooFewBrokers",
-            Reason::TooFewInSync => "TooFewInSync",
-            Reason::FeatureLevelTooLow => "FeatureLevelTooLow",
-            Reason::Refused => "Refused",
-            Reason::BrokerUnreachable => "BrokerUnreachable",
-        }
-    }
-
-    /// Whether the brokers could not be queried, so that the last known state of the topic may still be true.
-    pub fn is_unobserved(self) -> bool {
-        use Reason::{BrokerUnreachable, ClusterMissing, ClusterNotReady};
-        matches!(self, ClusterMissing | ClusterNotReady | BrokerUnreachable)
-    }
-}
-
-/// Reason and message of the conditions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
-    pub reason: Reason,
-    pub message: String,
-}
-
-impl Verdict {
-    pub fn new(reason: Reason, message: impl Into<String>) -> Verdict {
-        Verdict { reason, message: message.into() }
-    }
-
-    pub fn is_ready(&self) -> bool {
-        self.reason == Reason::Synced
-    }
 }
 
 /// The observed topic, for the status.
@@ -181,7 +113,7 @@ fn decide_update(object: &ChronikTopic, facts: &Facts) -> Decision {
         let why = format!("the topic {name} is already managed by the older ChronikTopic {other}");
         return Decision::wait(Reason::Conflict, why).with_observed(Observed::default());
     }
-    let cluster = match ready_cluster(object, facts) {
+    let cluster = match facts.cluster.ready(&object.spec.cluster_ref.name) {
         Ok(cluster) => cluster,
         Err(verdict) => return Decision { actions: Vec::new(), verdict, observed: None },
     };
@@ -194,24 +126,6 @@ fn decide_update(object: &ChronikTopic, facts: &Facts) -> Decision {
             update_topic(object, cluster, topic, Vec::new())
         }
         TopicFacts::Found(topic) => adopt_topic(object, cluster, topic),
-    }
-}
-
-/// The cluster, if its brokers can be queried.
-fn ready_cluster<'a>(object: &ChronikTopic, facts: &'a Facts) -> Result<&'a ClusterView, Verdict> {
-    let name = &object.spec.cluster_ref.name;
-    match &facts.cluster {
-        ClusterFacts::Missing => {
-            let why = format!("ChronikCluster {name} does not exist in this namespace");
-            Err(Verdict::new(Reason::ClusterMissing, why))
-        }
-        ClusterFacts::BeingDeleted => {
-            Err(Verdict::new(Reason::ClusterNotReady, format!("the cluster {name} is being deleted")))
-        }
-        ClusterFacts::Found(view) => match &view.ready {
-            Err(why) => Err(Verdict::new(Reason::ClusterNotReady, why)),
-            Ok(()) => Ok(view),
-        },
     }
 }
 

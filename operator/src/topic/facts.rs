@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::metadata::config::MIN_IN_SYNC;
-use kube::{Resource, ResourceExt};
+use kube::ResourceExt;
 
 use crate::broker::kafka::Topic;
+use crate::crd::ChronikTopic;
 use crate::crd::topic::TopicDeletionPolicy;
-use crate::crd::{ChronikCluster, ChronikTopic, conditions};
+use crate::dependent::{ClusterFacts, ParentDeletion};
 
 /// The topic setting that selects the WAL profile.
 pub const PROFILE_SETTING: &str = "chronik.wal.profile";
-
-/// The built-in WAL profiles.
-pub const BUILT_IN_PROFILES: [&str; 4] = ["high", "low", "medium", "ultra"];
 
 /// Set on objects with `deletionPolicy: Delete`, so that the operator can delete the topic first.
 pub const FINALIZER: &str = "chronik.io/topic";
@@ -29,33 +27,6 @@ pub struct Facts {
     pub topic: TopicFacts,
 }
 
-/// The ChronikCluster that the object refers to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClusterFacts {
-    Missing,
-    BeingDeleted,
-    Found(ClusterView),
-}
-
-/// The properties of a cluster that matter for its topics.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterView {
-    /// `Err`: why the brokers cannot be queried yet.
-    pub ready: Result<(), String>,
-    /// Whether `spec.paused` is set, so that nothing may be changed.
-    pub paused: bool,
-    /// All WAL profiles, including the built-in ones.
-    pub profiles: BTreeSet<String>,
-}
-
-/// What is being deleted together with an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ParentDeletion {
-    Namespace,
-    /// The CustomResourceDefinition of ChronikTopic.
-    Crd,
-}
-
 /// The topic, as the brokers report it.
 #[derive(Clone, Debug)]
 pub enum TopicFacts {
@@ -69,81 +40,13 @@ pub enum TopicFacts {
     Found(Topic),
 }
 
-impl ClusterView {
-    pub fn of(cluster: &ChronikCluster) -> ClusterFacts {
-        if cluster.meta().deletion_timestamp.is_some() {
-            return ClusterFacts::BeingDeleted;
-        }
-        let built_in = BUILT_IN_PROFILES.into_iter().map(str::to_string);
-        ClusterFacts::Found(ClusterView {
-            ready: ready(cluster),
-            paused: cluster.spec.paused,
-            profiles: built_in.chain(cluster.spec.wal_profiles.keys().cloned()).collect(),
-        })
-    }
-}
-
-/// The brokers are only queried if the cluster has its id and its status says that some of them work. Otherwise each topic of
-/// a cluster that is down would run into a timeout.
-fn ready(cluster: &ChronikCluster) -> Result<(), String> {
-    let name = cluster.name_any();
-    let Some(status) = &cluster.status else {
-        return Err(format!("the cluster {name} has not been started yet"));
-    };
-    if status.cluster_id.is_none() {
-        return Err(format!("the cluster {name} has no id yet"));
-    }
-    // One partition that lacks replicas makes the cluster unavailable. That must stop neither the other topics, nor the change
-    // of `minInSyncReplicas` that ends it.
-    let has_broker = status.brokers.iter().any(|broker| broker.phase == "Ready");
-    if has_broker || ["Available", "Ready"].iter().any(|kind| conditions::is_true(&status.conditions, kind)) {
-        return Ok(());
-    }
-    let ready = status.conditions.iter().find(|c| c.type_ == "Ready");
-    Err(match ready {
-        Some(c) if c.message.is_empty() => format!("the cluster {name} is not ready: {}", c.reason),
-        Some(c) => format!("the cluster {name} is not ready: {}: {}", c.reason, c.message),
-        None => format!("the cluster {name} is not ready"),
-    })
-}
-
 /// The name of the Kafka topic.
 pub fn topic_name(object: &ChronikTopic) -> String {
     object.spec.topic_name.clone().unwrap_or_else(|| object.name_any())
 }
 
-pub fn has_finalizer(object: &ChronikTopic) -> bool {
-    object.finalizers().iter().any(|f| f == FINALIZER)
-}
-
 pub fn wants_finalizer(object: &ChronikTopic) -> bool {
     object.spec.deletion_policy == TopicDeletionPolicy::Delete
-}
-
-pub fn is_being_deleted(object: &ChronikTopic) -> bool {
-    object.meta().deletion_timestamp.is_some()
-}
-
-/// The name of the object that manages the topic instead of this one. Of several objects for the same topic, the oldest
-/// one manages it; if they were created in the same second, the first one by name. An object that is being deleted
-/// still counts, because its deletion may delete the topic.
-pub fn conflicting_object<'a>(
-    object: &ChronikTopic,
-    others: impl IntoIterator<Item = &'a ChronikTopic>,
-) -> Option<String> {
-    // An object without a creation time counts as the youngest.
-    let order = |o: &ChronikTopic| {
-        let created = o.meta().creation_timestamp.as_ref().map(|t| t.0);
-        (created.is_none(), created, o.name_any())
-    };
-    let same = |other: &&ChronikTopic| {
-        other.namespace() == object.namespace()
-            && other.name_any() != object.name_any()
-            && other.spec.cluster_ref == object.spec.cluster_ref
-            && topic_name(other) == topic_name(object)
-    };
-    let first = others.into_iter().filter(same).map(order).min()?;
-    (first < order(object)).then_some(first.2)
 }
 
 /// The topic settings that the object asks for, including the WAL profile.

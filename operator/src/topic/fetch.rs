@@ -1,19 +1,13 @@
 //! Reads the observed state of a topic. Changes nothing.
 
-use k8s_openapi::api::core::v1::Namespace;
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::core::CustomResourceExt;
-use kube::{Api, Resource, ResourceExt};
-use tracing::debug;
-
+use super::Scope;
 use super::decide::owned_id;
-use super::facts::{
-    ClusterFacts, ClusterView, Facts, ParentDeletion, TopicFacts, conflicting_object, has_finalizer,
-    is_being_deleted, topic_name, wants_finalizer,
-};
-use super::{Scope, TopicError};
+use super::facts::{Facts, TopicFacts, topic_name, wants_finalizer};
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::crd::{ChronikCluster, ChronikTopic};
+use crate::dependent::{
+    ClusterFacts, ClusterView, ParentDeletion, ReconcileError, has_finalizer, is_being_deleted,
+};
 
 /// The observed state, and the connection to the brokers.
 pub struct Observation {
@@ -21,49 +15,25 @@ pub struct Observation {
     kafka: Option<Kafka>,
 }
 
-/// Reads the object from the API server, because the cache may lag behind the operator's own writes. `None`: it was
-/// deleted, or another object has taken its name.
-pub async fn object(scope: &Scope, cached: &ChronikTopic) -> Result<Option<ChronikTopic>, TopicError> {
-    let found = not_found_is_none(scope.api(cached).get_opt(&cached.name_any()).await)?;
-    Ok(found.filter(|object| object.uid() == cached.uid()))
-}
-
 /// Reads everything that a decision needs.
-pub async fn observe(scope: &Scope, object: &ChronikTopic) -> Result<Observation, TopicError> {
+pub async fn observe(scope: &Scope, object: &ChronikTopic) -> Result<Observation, ReconcileError> {
     let deletes_topic = is_being_deleted(object) && has_finalizer(object) && wants_finalizer(object);
-    let conflicting_object = match deletes_topic {
-        // The cache may be outdated, which is not acceptable before a topic is deleted.
-        true => conflicting_object(object, &scope.api(object).list(&Default::default()).await?.items),
-        false => conflicting_object(object, scope.store.state().iter().map(|other| &**other)),
-    };
     let mut observation = Observation {
         facts: Facts {
             cluster: ClusterFacts::Missing,
-            conflicting_object,
-            parent_deletion: if deletes_topic { parent_deletion(scope, object).await } else { None },
+            conflicting_object: scope.conflict(object, deletes_topic).await?,
+            parent_deletion: if deletes_topic { scope.parent_deletion(object).await } else { None },
             topic: TopicFacts::Unknown,
         },
         kafka: None,
     };
-    let clusters: Api<ChronikCluster> =
-        Api::namespaced(scope.ctx.client.clone(), &object.namespace().unwrap_or_default());
-    let cluster = not_found_is_none(clusters.get_opt(&object.spec.cluster_ref.name).await)?;
-    if let Some(cluster) = cluster {
+    if let Some(cluster) = scope.cluster(object).await? {
         observation.facts.cluster = ClusterView::of(&cluster);
         if needs_brokers(object, &observation.facts) {
             observation.connect(scope, object, &cluster).await;
         }
     }
     Ok(observation)
-}
-
-/// Converts a 404 response to `None`. kube's `get_opt` only does so if the response is a Status object, which it is not
-/// if the CRD itself does not exist any more.
-fn not_found_is_none<K>(found: Result<Option<K>, kube::Error>) -> Result<Option<K>, kube::Error> {
-    match found {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        other => other,
-    }
 }
 
 /// Whether the decision depends on what the brokers report.
@@ -112,32 +82,6 @@ fn topic_facts(answer: Result<TopicFacts, KafkaError>) -> TopicFacts {
         Ok(facts) => facts,
         Err(KafkaError::Unreachable(why)) => TopicFacts::Unreachable(why),
         Err(KafkaError::Refused(refusal)) => TopicFacts::Refused(refusal.to_string()),
-    }
-}
-
-/// Whether the namespace or the CRD of the object is being deleted. If that cannot be read, assume that they are not:
-/// the object then waits, and its conditions report it.
-async fn parent_deletion(scope: &Scope, object: &ChronikTopic) -> Option<ParentDeletion> {
-    let client = &scope.ctx.client;
-    let namespaces: Api<Namespace> = Api::all(client.clone());
-    let namespace = object.namespace().unwrap_or_default();
-    if is_deleted(namespaces.get_opt(&namespace).await, "namespace") {
-        return Some(ParentDeletion::Namespace);
-    }
-    let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
-    let crd = crds.get_opt(ChronikTopic::crd_name()).await;
-    is_deleted(crd, "CRD").then_some(ParentDeletion::Crd)
-}
-
-/// Whether an object was deleted, or is being deleted.
-fn is_deleted<K: Resource>(found: Result<Option<K>, kube::Error>, what: &str) -> bool {
-    match found {
-        Ok(Some(object)) => object.meta().deletion_timestamp.is_some(),
-        Ok(None) => true,
-        Err(error) => {
-            debug!(%error, "cannot read the {what} of a topic that is being deleted");
-            false
-        }
     }
 }
 

@@ -3,11 +3,10 @@
 use chronik_client::readable;
 use chronik_core::metadata::config::MIN_IN_SYNC;
 
-use super::decide::{Reason, Verdict};
 use super::facts::Difference;
-use super::plural;
 use crate::broker::kafka::{Moving, Replicas, Topic};
 use crate::crd::ChronikTopic;
+use crate::dependent::{Reason, Verdict, plural};
 
 /// `spec.replicas`, if a partition will have another number even after the moves in progress.
 fn unmet(object: &ChronikTopic, topic: &Topic) -> Option<i32> {

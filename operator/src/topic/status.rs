@@ -2,10 +2,11 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::decide::{Observed, Reason, Verdict, was_creating};
+use super::decide::{Observed, was_creating};
 use super::facts::topic_name;
 use crate::crd::topic::ChronikTopicStatus;
 use crate::crd::{ChronikTopic, conditions};
+use crate::dependent::{Reason, Verdict};
 
 /// The status of an object after a decision. Without `observed`, the last known state of the topic is kept.
 pub fn status(
@@ -42,10 +43,4 @@ pub fn status(
         conditions::set(&mut status.conditions, now, generation, "Synced", ready, reason, &verdict.message);
     }
     status
-}
-
-/// The reason of the condition Ready.
-pub fn ready_reason(status: Option<&ChronikTopicStatus>) -> Option<&str> {
-    let ready = status?.conditions.iter().find(|c| c.type_ == "Ready")?;
-    Some(&ready.reason)
 }

@@ -7,8 +7,9 @@ use super::*;
 use crate::crd::cluster::BrokerStatus;
 use crate::crd::cluster::ChronikClusterStatus;
 use crate::crd::{ChronikCluster, ChronikClusterSpec};
-use crate::topic::decide::{Observed, Verdict};
-use crate::topic::facts::{Difference, conflicting_object};
+use crate::dependent::{Verdict, conflicting_object};
+use crate::topic::decide::Observed;
+use crate::topic::facts::Difference;
 
 fn actions(object: &ChronikTopic, facts: &Facts) -> Vec<Action> {
     decide(object, facts).actions

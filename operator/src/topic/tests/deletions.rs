@@ -1,7 +1,7 @@
 //! Decisions for objects that are being deleted: when the topic is deleted, when it is kept, and when to wait.
 
 use super::*;
-use crate::topic::facts::ParentDeletion;
+use crate::dependent::ParentDeletion;
 
 fn deleted_object() -> ChronikTopic {
     being_deleted(managing(object(|spec| spec.deletion_policy = TopicDeletionPolicy::Delete), "t-1"))

@@ -14,17 +14,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 
-use super::decide::{Action, Decision, Reason, decide, owned_id};
-use super::facts::{
-    BUILT_IN_PROFILES, ClusterFacts, ClusterView, FINALIZER, Facts, PROFILE_SETTING, TopicFacts,
-    is_being_deleted,
-};
+use super::decide::{Action, Decision, decide, owned_id};
+use super::facts::{FINALIZER, Facts, PROFILE_SETTING, TopicFacts};
 use super::status::status;
 use crate::broker::kafka::{Moving, Replicas, Topic};
 use crate::crd::topic::{
     AdoptionPolicy, ChronikTopicSpec, ChronikTopicStatus, ClusterRef, TopicDeletionPolicy,
 };
 use crate::crd::{ChronikTopic, conditions};
+use crate::dependent::{BUILT_IN_PROFILES, ClusterFacts, ClusterView, Reason, is_being_deleted};
 
 pub fn time(second: i64) -> Time {
     Time(Timestamp::from_second(second).unwrap())

@@ -3,7 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::topic::facts::{ParentDeletion, differences};
+use crate::dependent::ParentDeletion;
+use crate::topic::facts::differences;
 
 /// Values that are equal to the brokers, and others.
 fn settings() -> impl Strategy<Value = BTreeMap<String, String>> {

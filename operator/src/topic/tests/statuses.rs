@@ -1,8 +1,8 @@
 //! Tests of the computed status.
 
 use super::*;
-use crate::topic::decide::{Observed, Verdict};
-use crate::topic::status::ready_reason;
+use crate::dependent::{Dependent, Verdict};
+use crate::topic::decide::Observed;
 
 fn condition(status: &ChronikTopicStatus, kind: &str) -> (String, String, i64) {
     let found = status.conditions.iter().find(|c| c.type_ == kind).unwrap();
@@ -30,7 +30,10 @@ fn the_status_contains_everything_that_was_observed() {
     assert_eq!((written.partitions, written.wal_profile.as_deref()), (Some(3), Some("low")));
     assert_eq!(condition(&written, "Ready"), ("True".into(), "Synced".into(), 5));
     assert_eq!(condition(&written, "Synced"), ("True".into(), "Synced".into(), 5));
-    assert_eq!(ready_reason(Some(&written)), Some("Synced"));
+    assert_eq!(
+        ChronikTopic { status: Some(written.clone()), ..Default::default() }.ready_reason(),
+        Some("Synced")
+    );
 }
 
 #[test]

@@ -1,67 +1,61 @@
-//! Triggers the reconciliation of topics: on changes of the ChronikTopic and of its cluster, and when another object
-//! for the same topic is deleted.
+//! Triggers the reconciliation of an object: on changes of itself and of its cluster, and when another object for the same
+//! topic or user is deleted.
 //!
 //! Each watch has its own backoff, and none of them ends the queue: if the CRD of ChronikCluster is deleted, its watch
-//! fails permanently, but topics still have to be reconciled so that they can be deleted. `kube::runtime::Controller`
+//! fails permanently, but objects still have to be reconciled so that they can be deleted. `kube::runtime::Controller`
 //! has one backoff for all of its watches, so the queue is built here and passed to `kube::runtime::applier`.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::hash::Hash;
 
-use futures::{Stream, StreamExt, stream};
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use kube::runtime::reflector::store::Writer;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::runtime::{WatchStreamExt, reflector};
-use kube::{Api, Resource, ResourceExt};
+use kube::{Client, Resource, ResourceExt};
 use tracing::warn;
 
-use super::facts::{ClusterFacts, ClusterView, topic_name};
-use crate::crd::{ChronikCluster, ChronikTopic};
-
-type Topics = Vec<ObjectRef<ChronikTopic>>;
+use super::facts::declare_same;
+use super::{ClusterFacts, ClusterView, Dependent};
+use crate::context::scoped;
+use crate::crd::ChronikCluster;
 
 /// The queue of objects to reconcile. It also fills the store.
-pub fn queue(
-    topics: Api<ChronikTopic>,
-    clusters: Api<ChronikCluster>,
-    writer: Writer<ChronikTopic>,
-    store: &Store<ChronikTopic>,
-) -> impl Stream<Item = Result<ObjectRef<ChronikTopic>, Infallible>> + Send + 'static {
-    let config = watcher::Config::default;
-    let own = reflector(writer, watcher(topics, config())).default_backoff();
-    let others = watcher(clusters, config()).default_backoff();
+pub fn queue<K: Dependent>(
+    client: &Client,
+    namespace: Option<&str>,
+    writer: Writer<K>,
+) -> BoxStream<'static, Result<ObjectRef<K>, Infallible>> {
+    let (config, store) = (watcher::Config::default, writer.as_reader());
+    let own = reflector(writer, watcher(scoped(client, namespace), config())).default_backoff();
+    let others = watcher(scoped(client, namespace), config()).default_backoff();
 
     let (mut known, in_store) = (Fingerprints::default(), store.clone());
-    let own = own.map(move |event| match relevant_change(event, &mut known, topic_fingerprint) {
-        Some(Change::Updated(topic)) => vec![ObjectRef::from_obj(&topic)],
-        Some(Change::Deleted(topic)) => topics_where(&in_store, |other| shares_topic(&topic, other)),
-        None => Topics::new(),
+    let own = own.map(move |event| match relevant_change(event, &mut known, own_fingerprint) {
+        Some(Change::Updated(object)) => vec![ObjectRef::from_obj(&object)],
+        Some(Change::Deleted(object)) => objects_where(&in_store, |other| declare_same(&object, other)),
+        None => Vec::new(),
     });
     let (mut known, in_store) = (Fingerprints::default(), store.clone());
     let others = others.map(move |event| match relevant_change(event, &mut known, cluster_fingerprint) {
         Some(Change::Updated(cluster) | Change::Deleted(cluster)) => {
-            topics_where(&in_store, |topic| refers_to(topic, &cluster))
+            objects_where(&in_store, |object| refers_to(object, &cluster))
         }
-        None => Topics::new(),
+        None => Vec::new(),
     });
-    stream::select(own, others).flat_map(stream::iter).map(Ok)
+    stream::select(own, others).flat_map(stream::iter).map(Ok).boxed()
 }
 
-fn topics_where(store: &Store<ChronikTopic>, condition: impl Fn(&ChronikTopic) -> bool) -> Topics {
+fn objects_where<K: Dependent>(store: &Store<K>, condition: impl Fn(&K) -> bool) -> Vec<ObjectRef<K>> {
     let all = store.state();
-    all.iter().filter(|topic| condition(topic)).map(|topic| ObjectRef::from_obj(&**topic)).collect()
+    all.iter().filter(|object| condition(object)).map(|object| ObjectRef::from_obj(&**object)).collect()
 }
 
-fn refers_to(topic: &ChronikTopic, cluster: &ChronikCluster) -> bool {
-    topic.namespace() == cluster.namespace() && topic.spec.cluster_ref.name == cluster.name_any()
-}
-
-fn shares_topic(one: &ChronikTopic, other: &ChronikTopic) -> bool {
-    one.namespace() == other.namespace()
-        && one.spec.cluster_ref == other.spec.cluster_ref
-        && topic_name(one) == topic_name(other)
+fn refers_to(object: &impl Dependent, cluster: &ChronikCluster) -> bool {
+    object.namespace() == cluster.namespace() && object.cluster() == cluster.name_any()
 }
 
 /// A change that triggers a reconciliation.
@@ -105,12 +99,12 @@ fn relevant_change<K: Resource<DynamicType = ()>, P: Hash + Eq>(
     }
 }
 
-type TopicFingerprint = (Option<String>, Option<i64>, bool, Vec<String>);
+type OwnFingerprint = (Option<String>, Option<i64>, bool, Vec<String>);
 
-fn topic_fingerprint(topic: &ChronikTopic) -> TopicFingerprint {
-    let meta = topic.meta();
+fn own_fingerprint(object: &impl Resource) -> OwnFingerprint {
+    let meta = object.meta();
     let being_deleted = meta.deletion_timestamp.is_some();
-    (meta.uid.clone(), meta.generation, being_deleted, topic.finalizers().to_vec())
+    (meta.uid.clone(), meta.generation, being_deleted, object.finalizers().to_vec())
 }
 
 type ClusterFingerprint = (Option<String>, Option<i64>, Option<String>, bool);
@@ -125,10 +119,11 @@ fn cluster_fingerprint(cluster: &ChronikCluster) -> ClusterFingerprint {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::crd::ChronikTopic;
     use crate::topic::tests::{being_deleted, managing, object, time};
 
-    fn is_update(event: Event<ChronikTopic>, known: &mut Fingerprints<TopicFingerprint>) -> bool {
-        matches!(relevant_change(Ok(event), known, topic_fingerprint), Some(Change::Updated(_)))
+    fn is_update(event: Event<ChronikTopic>, known: &mut Fingerprints<OwnFingerprint>) -> bool {
+        matches!(relevant_change(Ok(event), known, own_fingerprint), Some(Change::Updated(_)))
     }
 
     #[test]
@@ -141,7 +136,7 @@ mod tests {
         spec.metadata.generation = Some(2);
         assert!(is_update(Event::Apply(spec.clone()), &mut known));
         assert!(is_update(Event::Apply(being_deleted(spec.clone())), &mut known));
-        let deleted = relevant_change(Ok(Event::Delete(spec.clone())), &mut known, topic_fingerprint);
+        let deleted = relevant_change(Ok(Event::Delete(spec.clone())), &mut known, own_fingerprint);
         assert_eq!(deleted, Some(Change::Deleted(spec.clone())));
         assert!(is_update(Event::Apply(spec), &mut known), "another object with its name");
     }
@@ -192,7 +187,7 @@ mod tests {
         assert!(refers_to(&topic, &cluster));
         let mut twin = object(|spec| spec.topic_name = Some("orders".to_string()));
         twin.metadata.name = Some("twin".to_string());
-        assert!(shares_topic(&topic, &twin));
-        assert!(!shares_topic(&topic, &object(|spec| spec.topic_name = Some("returns".to_string()))));
+        assert!(declare_same(&topic, &twin));
+        assert!(!declare_same(&topic, &object(|spec| spec.topic_name = Some("returns".to_string()))));
     }
 }

@@ -1,0 +1,72 @@
+//! What `ChronikTopic` and `ChronikUser` share: each declares something in a cluster, and is reconciled over the Kafka protocol.
+
+mod controller;
+mod facts;
+mod scope;
+mod triggers;
+mod verdict;
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::core::NamespaceResourceScope;
+use kube::{CustomResourceExt, Resource};
+use serde::de::DeserializeOwned;
+use thiserror::Error;
+
+pub use self::controller::run;
+pub use self::facts::{
+    BUILT_IN_PROFILES, ClusterFacts, ClusterView, ParentDeletion, conflicting_object, has_finalizer,
+    is_being_deleted,
+};
+pub use self::scope::Scope;
+pub use self::verdict::{Reason, Verdict, plural};
+use crate::metrics::Metrics;
+
+/// A kind of object that depends on a ChronikCluster.
+pub trait Dependent:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+    + CustomResourceExt
+    + Clone
+    + Debug
+    + DeserializeOwned
+    + Send
+    + Sync
+    + 'static
+{
+    /// What it declares, for logs and metrics.
+    const NOUN: &'static str;
+    const FINALIZER: &'static str;
+
+    /// The name of its ChronikCluster.
+    fn cluster(&self) -> &str;
+
+    /// The name of what it declares, as the brokers know it.
+    fn managed_name(&self) -> String;
+
+    fn conditions(&self) -> &[Condition];
+
+    /// Sets the metric with the number of objects.
+    fn count(metrics: &Metrics, ready: i64, not_ready: i64);
+
+    /// One reconciliation, including the status. `None`: the object can be deleted now.
+    fn reconcile(
+        self,
+        scope: &Scope<Self>,
+    ) -> impl Future<Output = Result<Option<Verdict>, ReconcileError>> + Send;
+
+    /// The reason of the condition Ready.
+    fn ready_reason(&self) -> Option<&str> {
+        Some(&self.conditions().iter().find(|c| c.type_ == "Ready")?.reason)
+    }
+}
+
+/// Why an object could not be reconciled.
+#[derive(Debug, Error)]
+pub enum ReconcileError {
+    #[error(transparent)]
+    Kube(#[from] kube::Error),
+    #[error("reconciling took longer than {} s", .0.as_secs())]
+    Timeout(Duration),
+}

@@ -1,0 +1,79 @@
+//! What the conditions of an object say.
+
+/// The reason of the condition Ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Reason {
+    Synced,
+    /// The topic is being created. This is written to the status first: if the response gets lost, the topic is
+    /// recognized as created by this object.
+    Creating,
+    /// Changes are being applied.
+    Applying,
+    ClusterMissing,
+    ClusterNotReady,
+    ClusterPaused,
+    UnknownWalProfile,
+    TopicExists,
+    Conflict,
+    TooManyPartitions,
+    Reassigning,
+    TooFewBrokers,
+    TooFewInSync,
+    FeatureLevelTooLow,
+    Refused,
+    BrokerUnreachable,
+}
+
+impl Reason {
+    pub fn name(self) -> &'static str {
+        match self {
+            Reason::Synced => "Synced",
+            Reason::Creating => "Creating",
+            Reason::Applying => "Applying",
+            Reason::ClusterMissing => "ClusterMissing",
+            Reason::ClusterNotReady => "ClusterNotReady",
+            Reason::ClusterPaused => "ClusterPaused",
+            Reason::UnknownWalProfile => "UnknownWalProfile",
+            Reason::TopicExists => "TopicExists",
+            Reason::Conflict => "Conflict",
+            Reason::TooManyPartitions => "TooManyPartitions",
+            Reason::Reassigning => "Reassigning",
+            Reason::TooFewBrokers => "TooFewBrokers",
+            Reason::TooFewInSync => "TooFewInSync",
+            Reason::FeatureLevelTooLow => "FeatureLevelTooLow",
+            Reason::Refused => "Refused",
+            Reason::BrokerUnreachable => "BrokerUnreachable",
+        }
+    }
+
+    /// Whether the brokers could not be queried, so that the last known state may still be true.
+    pub fn is_unobserved(self) -> bool {
+        use Reason::{BrokerUnreachable, ClusterMissing, ClusterNotReady};
+        matches!(self, ClusterMissing | ClusterNotReady | BrokerUnreachable)
+    }
+}
+
+/// Reason and message of the conditions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    pub reason: Reason,
+    pub message: String,
+}
+
+impl Verdict {
+    pub fn new(reason: Reason, message: impl Into<String>) -> Verdict {
+        Verdict { reason, message: message.into() }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.reason == Reason::Synced
+    }
+}
+
+/// A number with its noun.
+pub fn plural(count: i32, what: &str) -> String {
+    match count {
+        1 => format!("1 {what}"),
+        _ => format!("{count} {what}s"),
+    }
+}
