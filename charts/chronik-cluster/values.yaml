@@ -141,6 +141,10 @@ networkPolicy:
 # `topicName`, `partitions`, `replicas`, `minInSyncReplicas`, `walProfile`, `config`, `deletionPolicy`, `adoptionPolicy`.
 topics: {}
 
+# -- Users, by name. The ChronikUser and its Secret are named `CLUSTER-NAME`. Fields are those of its `spec`: `userName`,
+# `authentication`, `acls`, `quotas`.
+users: {}
+
 test:
   # -- Enable `helm test`.
   enabled: true

@@ -1,4 +1,4 @@
-//! The Kubernetes operator: reconciles `ChronikCluster` and `ChronikTopic` resources.
+//! The Kubernetes operator: reconciles `ChronikCluster`, `ChronikTopic` and `ChronikUser` resources.
 
 pub mod broker;
 pub mod certificates;
@@ -13,3 +13,4 @@ pub mod plugin;
 pub mod seccomp;
 pub mod topic;
 pub mod unwatched;
+pub mod user;

@@ -1,4 +1,4 @@
-//! `chronik-operator`: command line, leader election, and the controllers for clusters and topics. Under the name
+//! `chronik-operator`: command line, leader election, and the controllers for clusters, topics and users. Under the name
 //! `kubectl-chronik`, the plugin for kubectl.
 
 use std::future::Future;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use chronik_operator::context::{Context, Options};
-use chronik_operator::crd::ChronikTopic;
+use chronik_operator::crd::{ChronikTopic, ChronikUser};
 use chronik_operator::http::Server;
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
 
-/// Kubernetes operator for Chronik clusters and topics.
+/// Kubernetes operator for Chronik clusters, topics and users.
 #[derive(Parser)]
 #[command(name = "chronik-operator", version, about, args_conflicts_with_subcommands = true)]
 struct Cli {
@@ -179,6 +179,7 @@ async fn lead_and_reconcile(
     let mut controllers = JoinSet::new();
     controllers.spawn(cluster::run(ctx.clone()));
     controllers.spawn(dependent::run::<ChronikTopic>(ctx.clone()));
+    controllers.spawn(dependent::run::<ChronikUser>(ctx.clone()));
     controllers.spawn(unwatched::run(ctx));
     let lost = async {
         match &mut leader {

@@ -25,6 +25,7 @@ pub struct Metrics {
     reconcile_seconds: Family<Labels, Histogram>,
     clusters: Family<Labels, Gauge>,
     topics: Family<Labels, Gauge>,
+    users: Family<Labels, Gauge>,
     broker_calls: Family<Labels, Counter>,
     pods_deleted: Family<Labels, Counter>,
 }
@@ -38,6 +39,7 @@ impl Default for Metrics {
             reconcile_seconds: Family::new_with_constructor(|| Histogram::new(SECONDS)),
             clusters: Family::default(),
             topics: Family::default(),
+            users: Family::default(),
             broker_calls: Family::default(),
             pods_deleted: Family::default(),
         };
@@ -60,6 +62,7 @@ impl Metrics {
         registry.register("reconcile_seconds", "Duration of reconciles", self.reconcile_seconds.clone());
         registry.register("clusters", "ChronikCluster objects by state", self.clusters.clone());
         registry.register("topics", "ChronikTopic objects by state", self.topics.clone());
+        registry.register("users", "ChronikUser objects by state", self.users.clone());
         registry.register("broker_calls", "Calls to brokers by result", self.broker_calls.clone());
         registry.register("pods_deleted", "Brokers' pods deleted, by reason", self.pods_deleted.clone());
     }
@@ -68,7 +71,7 @@ impl Metrics {
         self.leader.set(i64::from(is_leader));
     }
 
-    /// Counts a reconcile. `kind` is `cluster` or `topic`; `result` is `ok`, `waiting` or `error`.
+    /// Counts a reconcile. `kind` is `cluster`, `topic` or `user`; `result` is `ok`, `waiting` or `error`.
     pub fn reconciled(&self, kind: &'static str, result: &'static str, took: Duration) {
         self.reconciles.get_or_create(&vec![("kind", kind), ("result", result)]).inc();
         self.reconcile_seconds.get_or_create(&vec![("kind", kind)]).observe(took.as_secs_f64());
@@ -82,6 +85,11 @@ impl Metrics {
     pub fn topics(&self, ready: i64, not_ready: i64) {
         self.topics.get_or_create(&vec![("state", "ready")]).set(ready);
         self.topics.get_or_create(&vec![("state", "not_ready")]).set(not_ready);
+    }
+
+    pub fn users(&self, ready: i64, not_ready: i64) {
+        self.users.get_or_create(&vec![("state", "ready")]).set(ready);
+        self.users.get_or_create(&vec![("state", "not_ready")]).set(not_ready);
     }
 
     /// Counts a call to a broker. `result` is `ok`, `refused` or `unreachable`.

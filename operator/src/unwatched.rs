@@ -16,7 +16,8 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::crd::{ChronikCluster, ChronikTopic, FIELD_MANAGER, conditions};
+use crate::crd::{ChronikCluster, ChronikTopic, ChronikUser, FIELD_MANAGER, conditions};
+use crate::dependent::Dependent;
 
 /// How long another operator has time to write a status.
 const GRACE: SignedDuration = SignedDuration::from_secs(20);
@@ -32,10 +33,10 @@ pub async fn run(ctx: Arc<Context>) {
             cluster.status.as_ref().is_some_and(|status| !status.conditions.is_empty())
         };
         let clusters = report(&ctx, has_conditions).await;
-        let has_conditions =
-            |topic: &ChronikTopic| topic.status.as_ref().is_some_and(|status| !status.conditions.is_empty());
+        let topics = report(&ctx, |topic: &ChronikTopic| !topic.conditions().is_empty()).await;
+        let users = report(&ctx, |user: &ChronikUser| !user.conditions().is_empty()).await;
         // An installation with its own RBAC rules may not allow this. Watched namespaces do not depend on it.
-        if let Err(e) = clusters.and(report(&ctx, has_conditions).await) {
+        if let Err(e) = clusters.and(topics).and(users) {
             tracing::debug!("cannot report objects outside of the watched namespaces: {e}");
         }
         tokio::time::sleep(INTERVAL).await;

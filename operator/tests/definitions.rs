@@ -76,7 +76,7 @@ fn every_schema_has_a_type() {
             }
         }
     }
-    for kind in 0..2 {
+    for kind in 0..3 {
         walk("spec", &schema(kind)["properties"]["spec"]);
         walk("status", &schema(kind)["properties"]["status"]);
     }

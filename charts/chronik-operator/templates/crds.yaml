@@ -1,6 +1,6 @@
 {{- if .Values.crds.install }}
 {{- /* The files are generated from the operator's Rust types. The annotation keeps the CRDs, and with them every
-cluster and topic, when the chart is uninstalled. */}}
+cluster, topic and user, when the chart is uninstalled. */}}
 {{- range $path, $_ := .Files.Glob "files/crds/*.yaml" }}
 {{- $crd := $.Files.Get $path | fromYaml }}
 {{- $labels := include "chronik-operator.labels" $ | fromYaml }}

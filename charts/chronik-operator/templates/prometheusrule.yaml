@@ -45,6 +45,14 @@ spec:
           annotations:
             summary: "{{ "{{ $value }}" }} Chronik topic(s) are not ready."
             description: "Run `kubectl get chroniktopics -A` to find them. The message of the condition Ready gives the reason."
+        - alert: ChronikUserNotReady
+          expr: sum by (namespace) (chronik_operator_users{state="not_ready"}) > 0
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $value }}" }} Chronik user(s) are not ready."
+            description: "Run `kubectl get chronikusers -A` to find them. The message of the condition Ready gives the reason."
         - alert: ChronikPodsReplacedAgainAndAgain
           expr: sum by (namespace) (increase(chronik_operator_pods_deleted_total{reason="broken"}[1h])) > 3
           labels:

@@ -24,10 +24,10 @@ rules:
   # To detect that the CRD itself is being deleted: finalizers must not block that.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames: [chronikclusters.chronik.io, chroniktopics.chronik.io]
+    resourceNames: [chronikclusters.chronik.io, chroniktopics.chronik.io, chronikusers.chronik.io]
     verbs: [get]
   {{- if .Values.watchNamespaces }}
-  # When a namespace is deleted, the operator's Role in it may go before the topics do. The operator must still be able
+  # When a namespace is deleted, the operator's Role in it may go before topics and users do. The operator must still be able
   # to remove their finalizers.
   - apiGroups: [chronik.io]
     resources: [chroniktopics]
@@ -35,6 +35,12 @@ rules:
   - apiGroups: [chronik.io]
     resources: [chroniktopics/status, chroniktopics/finalizers]
     verbs: [get, update, patch]
+  - apiGroups: [chronik.io]
+    resources: [chronikusers]
+    verbs: [get, list, watch, patch]
+  - apiGroups: [chronik.io]
+    resources: [chronikusers/status]
+    verbs: [patch]
   - apiGroups: [chronik.io]
     resources: [chronikclusters]
     verbs: [get, list, watch]
@@ -161,7 +167,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [chronik.io]
-    resources: [chronikclusters, chroniktopics]
+    resources: [chronikclusters, chroniktopics, chronikusers]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -174,6 +180,6 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [chronik.io]
-    resources: [chronikclusters, chroniktopics]
+    resources: [chronikclusters, chroniktopics, chronikusers]
     verbs: [create, update, patch, delete, deletecollection]
 {{- end }}

@@ -40,7 +40,8 @@ pub const SYSTEM: &str = "chronik-system";
 /// The operator's Helm release.
 pub const OPERATOR: &str = "chronik-operator";
 /// The CRDs that its chart installs.
-pub const CRDS: [&str; 2] = ["chroniktopics.chronik.io", "chronikclusters.chronik.io"];
+pub const CRDS: [&str; 3] =
+    ["chronikusers.chronik.io", "chroniktopics.chronik.io", "chronikclusters.chronik.io"];
 /// Prefix of the directories with diagnostics of a failure.
 pub const FAILED: &str = "failed-";
 /// Time limit for kubectl and helm.
@@ -203,9 +204,12 @@ impl Stage {
         self.helm(&args).await.map(|_| ())
     }
 
-    /// Deletes the CRDs, with all clusters and topics.
+    /// Deletes the CRDs, with all clusters, topics and users.
     pub async fn delete_crds(&self) -> Result<()> {
-        self.kubectl(&[["delete", "crd"].as_slice(), &CRDS, &["--wait=false"]].concat()).await?;
+        self.kubectl(
+            &[["delete", "crd"].as_slice(), &CRDS, &["--wait=false", "--ignore-not-found"]].concat(),
+        )
+        .await?;
         for crd in CRDS {
             self.wait_deleted("", "crd", crd, s(90)).await?;
         }
@@ -281,7 +285,8 @@ impl Stage {
         self.wait_condition_of("chroniktopic", namespace, name, ("Ready", "False", reason), limit).await
     }
 
-    async fn wait_condition_of(
+    /// Waits until a condition of an object has this status and reason for its latest spec.
+    pub async fn wait_condition_of(
         &self,
         kind: &str,
         namespace: &str,

@@ -5,6 +5,7 @@
 
 mod members;
 mod replicas;
+mod users;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,6 +19,7 @@ use kube::ResourceExt;
 use thiserror::Error;
 
 pub use self::replicas::{Moving, Replicas};
+pub use self::users::{Account, principal};
 use super::tls::OperatorTls;
 use crate::certificates;
 use crate::context::Context;

@@ -11,9 +11,11 @@ pub mod cluster;
 pub mod conditions;
 mod settings;
 pub mod topic;
+pub mod user;
 
 pub use cluster::{ChronikCluster, ChronikClusterSpec, ChronikClusterStatus};
 pub use topic::{ChronikTopic, ChronikTopicSpec, ChronikTopicStatus};
+pub use user::ChronikUser;
 
 /// The field manager of everything this operator applies.
 pub const FIELD_MANAGER: &str = "chronik-operator";
@@ -22,10 +24,11 @@ pub const FIELD_MANAGER: &str = "chronik-operator";
 pub const COPIES: [&str; 2] = ["crds", "charts/chronik-operator/files/crds"];
 
 /// The CustomResourceDefinitions as YAML, by file name.
-pub fn definitions() -> Result<[(&'static str, String); 2], serde_yaml::Error> {
+pub fn definitions() -> Result<[(&'static str, String); 3], serde_yaml::Error> {
     Ok([
         ("chronikclusters.chronik.io.yaml", yaml(&ChronikCluster::crd())?),
         ("chroniktopics.chronik.io.yaml", yaml(&ChronikTopic::crd())?),
+        ("chronikusers.chronik.io.yaml", yaml(&ChronikUser::crd())?),
     ])
 }
 

@@ -152,7 +152,8 @@ fn requeue_delay(reason: Reason, resync: Duration) -> Duration {
         | Reason::Applying
         | Reason::Reassigning
         | Reason::TooFewBrokers
-        | Reason::TooFewInSync => SHORT_DELAY.min(resync),
+        | Reason::TooFewInSync
+        | Reason::SecretMissing => SHORT_DELAY.min(resync),
         Reason::Refused | Reason::Conflict | Reason::FeatureLevelTooLow => LONG_DELAY.min(resync),
         _ => resync,
     }

@@ -24,6 +24,9 @@ pub use self::scope::Scope;
 pub use self::verdict::{Reason, Verdict, plural};
 use crate::metrics::Metrics;
 
+/// Each new value of this annotation asks for new credentials. The Secret has the last one that was served.
+pub const RENEW: &str = "chronik.io/renew";
+
 /// A kind of object that depends on a ChronikCluster.
 pub trait Dependent:
     Resource<Scope = NamespaceResourceScope, DynamicType = ()>
@@ -38,6 +41,8 @@ pub trait Dependent:
     /// What it declares, for logs and metrics.
     const NOUN: &'static str;
     const FINALIZER: &'static str;
+    /// Whether it has a Secret of the same name, which is made from the Secrets of its cluster.
+    const HAS_SECRET: bool = false;
 
     /// The name of its ChronikCluster.
     fn cluster(&self) -> &str;

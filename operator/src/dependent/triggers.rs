@@ -11,6 +11,8 @@ use std::hash::Hash;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use k8s_openapi::api::core::v1::Secret;
+use kube::core::PartialObjectMeta;
 use kube::runtime::reflector::store::Writer;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher::{self, Event, watcher};
@@ -19,7 +21,8 @@ use kube::{Client, Resource, ResourceExt};
 use tracing::warn;
 
 use super::facts::declare_same;
-use super::{ClusterFacts, ClusterView, Dependent};
+use super::{ClusterFacts, ClusterView, Dependent, RENEW};
+use crate::cluster::names::CLUSTER_LABEL;
 use crate::context::scoped;
 use crate::crd::ChronikCluster;
 
@@ -46,7 +49,19 @@ pub fn queue<K: Dependent>(
         }
         None => Vec::new(),
     });
-    stream::select(own, others).flat_map(stream::iter).map(Ok).boxed()
+    // Only the metadata of labelled Secrets is transferred, and none is kept.
+    let secrets = K::HAS_SECRET.then(|| {
+        let api = scoped::<PartialObjectMeta<Secret>>(client, namespace);
+        watcher(api, config().labels(CLUSTER_LABEL)).default_backoff().touched_objects()
+    });
+    let secrets = stream::iter(secrets).flatten().map(move |secret| match secret {
+        Ok(secret) => objects_where(&store, |object| depends_on(object, &secret)),
+        Err(error) => {
+            warn!(kind = "Secret", %error, "a watch failed, retrying");
+            Vec::new()
+        }
+    });
+    stream::select(stream::select(own, others), secrets).flat_map(stream::iter).map(Ok).boxed()
 }
 
 fn objects_where<K: Dependent>(store: &Store<K>, condition: impl Fn(&K) -> bool) -> Vec<ObjectRef<K>> {
@@ -56,6 +71,12 @@ fn objects_where<K: Dependent>(store: &Store<K>, condition: impl Fn(&K) -> bool)
 
 fn refers_to(object: &impl Dependent, cluster: &ChronikCluster) -> bool {
     object.namespace() == cluster.namespace() && object.cluster() == cluster.name_any()
+}
+
+fn depends_on<K: Dependent>(object: &K, secret: &impl Resource) -> bool {
+    let is_shared = secret.owner_references().iter().all(|owner| owner.kind != K::kind(&()))
+        && secret.labels().get(CLUSTER_LABEL).is_some_and(|cluster| cluster == object.cluster());
+    object.namespace() == secret.namespace() && (is_shared || object.name_any() == secret.name_any())
 }
 
 /// A change that triggers a reconciliation.
@@ -99,12 +120,18 @@ fn relevant_change<K: Resource<DynamicType = ()>, P: Hash + Eq>(
     }
 }
 
-type OwnFingerprint = (Option<String>, Option<i64>, bool, Vec<String>);
+type OwnFingerprint = (Option<String>, Option<i64>, bool, Vec<String>, Option<String>);
 
 fn own_fingerprint(object: &impl Resource) -> OwnFingerprint {
     let meta = object.meta();
     let being_deleted = meta.deletion_timestamp.is_some();
-    (meta.uid.clone(), meta.generation, being_deleted, object.finalizers().to_vec())
+    (
+        meta.uid.clone(),
+        meta.generation,
+        being_deleted,
+        object.finalizers().to_vec(),
+        object.annotations().get(RENEW).cloned(),
+    )
 }
 
 type ClusterFingerprint = (Option<String>, Option<i64>, Option<String>, bool);

@@ -1,5 +1,7 @@
 //! What the conditions of an object say.
 
+use crate::broker::kafka::KafkaError;
+
 /// The reason of the condition Ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reason {
@@ -20,6 +22,12 @@ pub enum Reason {
     TooFewBrokers,
     TooFewInSync,
     FeatureLevelTooLow,
+    ReservedName,
+    InvalidRule,
+    AuthorizationDisabled,
+    NoListener,
+    SecretMissing,
+    SecretTaken,
     Refused,
     BrokerUnreachable,
 }
@@ -41,6 +49,12 @@ impl Reason {
             Reason::TooFewBrokers => "TooFewBrokers",
             Reason::TooFewInSync => "TooFewInSync",
             Reason::FeatureLevelTooLow => "FeatureLevelTooLow",
+            Reason::ReservedName => "ReservedName",
+            Reason::InvalidRule => "InvalidRule",
+            Reason::AuthorizationDisabled => "AuthorizationDisabled",
+            Reason::NoListener => "NoListener",
+            Reason::SecretMissing => "SecretMissing",
+            Reason::SecretTaken => "SecretTaken",
             Reason::Refused => "Refused",
             Reason::BrokerUnreachable => "BrokerUnreachable",
         }
@@ -67,6 +81,15 @@ impl Verdict {
 
     pub fn is_ready(&self) -> bool {
         self.reason == Reason::Synced
+    }
+}
+
+impl From<KafkaError> for Verdict {
+    fn from(error: KafkaError) -> Verdict {
+        match error {
+            KafkaError::Unreachable(why) => Verdict::new(Reason::BrokerUnreachable, why),
+            KafkaError::Refused(refusal) => Verdict::new(Reason::Refused, refusal.to_string()),
+        }
     }
 }
 

@@ -1,0 +1,157 @@
+//! The Secret of a user: whose it is, when its credential is replaced, and what it contains.
+
+use anyhow::{Result, anyhow};
+use chronik_core::security::users::ScramMechanism;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::Timestamp;
+use kube::{Resource, ResourceExt};
+
+use super::facts::{SecretFacts, Source};
+use super::{properties, wanted};
+use crate::certificates::{CA_CERTIFICATE, Issued, Usage, text};
+use crate::cluster::names::CLUSTER_LABEL;
+use crate::crd::{ChronikUser, FIELD_MANAGER};
+use crate::dependent::{Dependent, RENEW};
+
+pub const PASSWORD: &str = "password";
+pub const CERTIFICATE: &str = "tls.crt";
+const KEY: &str = "tls.key";
+/// An annotation with the cluster and the user that a Secret is for.
+const USER: &str = "chronik.io/user";
+
+enum Credential {
+    Password(String),
+    Certificate(Issued),
+}
+
+/// Why a Secret has to be written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    NoCredential,
+    Requested,
+    PasswordChanged,
+    CertificateDue,
+    /// The credential stays.
+    Outdated,
+}
+
+/// Whether the operator may write a Secret. One that was restored from a backup has lost its owner, but not its annotation.
+pub fn is_own(object: &ChronikUser, secret: &Secret) -> bool {
+    match secret.owner_references() {
+        [] => secret.annotations().get(USER) == Some(&mark(object)),
+        owners => owners.iter().any(|owner| Some(&owner.uid) == object.metadata.uid.as_ref()),
+    }
+}
+
+fn mark(object: &ChronikUser) -> String {
+    format!("{}/{}", object.cluster(), object.managed_name())
+}
+
+/// Changes with the password. Unlike a hash, it does not help those who can read the status to guess that.
+pub fn revision(secret: &Secret) -> String {
+    format!("{}/{}", secret.uid().unwrap_or_default(), secret.resource_version().unwrap_or_default())
+}
+
+/// `None`: the Secret is as it should be.
+pub fn difference(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Option<Cause> {
+    match kept(object, facts, now) {
+        Ok(credential) => (facts.stored != Some(with(object, facts, &credential))).then_some(Cause::Outdated),
+        Err(cause) => Some(cause),
+    }
+}
+
+/// The Secret as it should be, if necessary with a new credential.
+pub fn next(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result<Secret> {
+    let credential = match (kept(object, facts, now), &facts.source) {
+        (Ok(credential), _) => credential,
+        (_, Source::RandomPassword) => Credential::Password(random_text()?),
+        (_, Source::GivenPassword(password)) => Credential::Password(password.clone()),
+        (_, Source::Authority { authority, validity_days }) => Credential::Certificate(authority.issue(
+            &wanted::name(object),
+            Usage::Client,
+            *validity_days,
+            now,
+        )?),
+    };
+    Ok(with(object, facts, &credential))
+}
+
+/// 128 random bits in base 36. As a salt, that looks like those which the brokers invent for unknown users.
+pub fn random_text() -> Result<String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|e| anyhow!("no random numbers: {e}"))?;
+    let rests = std::iter::successors(Some(u128::from_le_bytes(bytes)), |rest| {
+        Some(rest / 36).filter(|rest| *rest > 0)
+    });
+    let digits: Vec<char> = rests.filter_map(|rest| char::from_digit((rest % 36) as u32, 36)).collect();
+    Ok(digits.iter().rev().collect())
+}
+
+/// The stored credential, or why it cannot stay.
+fn kept(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result<Credential, Cause> {
+    let stored = facts.stored.as_ref().ok_or(Cause::NoCredential)?;
+    let value = |key| text(stored, key).map(str::to_string).ok_or(Cause::NoCredential);
+    let request = object.annotations().get(RENEW);
+    match &facts.source {
+        Source::GivenPassword(given) if *given == value(PASSWORD)? => Ok(Credential::Password(given.clone())),
+        Source::GivenPassword(_) => Err(Cause::PasswordChanged),
+        _ if request.is_some() && request != stored.annotations().get(RENEW) => Err(Cause::Requested),
+        Source::RandomPassword => value(PASSWORD).map(Credential::Password),
+        Source::Authority { authority, .. } => {
+            let issued = Issued { certificate: value(CERTIFICATE)?, key: value(KEY)? };
+            match authority.is_due(&issued.certificate, &wanted::name(object), now) {
+                true => Err(Cause::CertificateDue),
+                false => Ok(Credential::Certificate(issued)),
+            }
+        }
+    }
+}
+
+/// Keeps the labels and annotations of others, and the `resourceVersion`: a write fails if the Secret has changed since.
+fn with(object: &ChronikUser, facts: &SecretFacts, credential: &Credential) -> Secret {
+    let mut secret = facts.stored.clone().unwrap_or_default();
+    secret.metadata.name = Some(object.name_any());
+    if secret.owner_references().is_empty() {
+        secret.owner_references_mut().extend(object.controller_owner_ref(&()));
+    }
+    secret.labels_mut().insert(CLUSTER_LABEL.into(), object.cluster().into());
+    secret.labels_mut().insert("app.kubernetes.io/managed-by".into(), FIELD_MANAGER.into());
+    secret.annotations_mut().insert(USER.into(), mark(object));
+    if let Some(request) = object.annotations().get(RENEW) {
+        secret.annotations_mut().insert(RENEW.into(), request.clone());
+    }
+
+    let (name, jaas);
+    let mut settings =
+        Vec::from_iter(facts.bootstrap.as_deref().map(|servers| ("bootstrap.servers", servers)));
+    settings.push(("security.protocol", facts.protocol));
+    let mut data = settings.clone();
+    match credential {
+        Credential::Password(password) => {
+            name = wanted::name(object);
+            jaas = properties::jaas(&name, password);
+            let mechanism = wanted::mechanism(object).map_or("", ScramMechanism::name);
+            let sasl = [("sasl.mechanism", mechanism), ("sasl.jaas.config", &jaas)];
+            settings.extend(sasl);
+            data.extend(sasl);
+            data.extend([("username", name.as_str()), (PASSWORD, password)]);
+        }
+        Credential::Certificate(Issued { certificate, key }) => {
+            settings.extend([
+                ("ssl.keystore.type", "PEM"),
+                ("ssl.keystore.certificate.chain", certificate),
+                ("ssl.keystore.key", key),
+            ]);
+            data.extend([(CERTIFICATE, certificate.as_str()), (KEY, key)]);
+        }
+    }
+    if let Some(trust) = &facts.trust {
+        settings.extend([("ssl.truststore.type", "PEM"), ("ssl.truststore.certificates", trust)]);
+        data.push((CA_CERTIFICATE, trust));
+    }
+    let file = properties::file(&settings);
+    data.push(("client.properties", &file));
+    secret.data = Some(data.into_iter().map(|(key, value)| (key.into(), ByteString(value.into()))).collect());
+    secret
+}
