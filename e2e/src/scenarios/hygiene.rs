@@ -170,6 +170,8 @@ async fn charts(stage: &Stage, figures: &Figures) -> Result<()> {
             json!({"restart": {"requestedAt": "2026-01-01T00:00:00Z"}, "config": {"num.partitions": 3, "log.retention.bytes": 10_000_000_000_i64, "auto.create.topics.enable": false},
                 "walProfiles": {"bulk": {"policy": "hybrid"}}, "defaultWalProfile": "bulk",
                 "networkPolicy": {"metricsFrom": {"team": "kafka"}},
+                "users": {"bare": {}, "shop": {"authentication": {"type": "tls"}, "quotas": {"producerByteRate": 10_000_000_000_i64},
+                    "acls": [{"resource": {"type": "topic", "name": "*"}, "operations": ["Read"]}]}},
                 "topics": {"orders": {"partitions": 3, "config": {"segment.bytes": "2097152"}}},
                 "listeners": [{"name": "internal", "port": 9092, "type": "internal"},
                     {"name": "outside", "port": 9094, "type": "nodeport"}]}),

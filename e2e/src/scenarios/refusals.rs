@@ -102,9 +102,38 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.apply(&with(&topic, "/spec/partitions", &json!(4))).await?;
     figures.add(format!(
         "{} invalid manifests rejected, each with the reason",
-        clusters.len() + topics.len() + 1
+        clusters.len() + topics.len() + 1 + users(stage).await?
     ));
     stage.delete_namespace(NAMESPACE).await
+}
+
+/// Returns the number of cases.
+async fn users(stage: &Stage) -> Result<usize> {
+    let rule = json!({"resource": {"type": "topic", "name": "a"}, "operations": ["Read", "Write"]});
+    let user = manifest::user(
+        NAMESPACE,
+        "good",
+        "user",
+        &json!({"authentication": {"type": "tls"}, "acls": [rule]}),
+    );
+    stage.apply(&user).await?;
+    let cases: &[Case] = &[
+        ("/metadata/name", "at most 64 characters", json!("a".repeat(65))),
+        ("/metadata/name", "reserved for the Secrets", json!("good-trust")),
+        ("/spec/userName", "userName cannot change", json!("another")),
+        ("/spec/userName", "the name of one user", json!("*")),
+        ("/spec/userName", "letters, digits", json!("CN=admin")),
+        ("/spec/authentication/type", "authentication cannot change", json!("scram-sha-512")),
+        ("/spec/authentication/passwordFrom", "cannot be set for type tls", json!({"name": "a", "key": "b"})),
+        ("/spec/acls/0/resource/type", "a group has only", json!("group")),
+        ("/spec/acls/0/resource", "need a name", json!({"type": "topic"})),
+        ("/spec/acls/0/resource/name", "not a pattern", json!("app*")),
+        ("/spec/acls/0/host", "host names never match", json!("localhost")),
+    ];
+    for (pointer, why, value) in cases {
+        stage.apply_rejected(&with(&user, pointer, value), why).await?;
+    }
+    Ok(cases.len())
 }
 
 /// Returns the manifest with one field changed, or with one item appended to a list.

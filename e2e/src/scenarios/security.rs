@@ -1,5 +1,7 @@
 //! A secured cluster keeps strangers out, and changes its certificates under load without a restart.
 
+mod users;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -29,6 +31,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let cluster = Cluster { stage, namespace: NAMESPACE, name: "secure" };
     create(cluster, figures).await?;
     strangers(cluster).await?;
+    let users = users::Users::create(cluster).await?;
     let (before, bootstrap) = (cluster.instances().await?, cluster.bootstrap("outside").await?);
     let spec = LoadSpec { bootstrap, topic: TOPIC.to_owned(), rate: 1000, acks: "all", idempotent: true };
     let load = stage
@@ -46,6 +49,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let was_dropped = report.errors.keys().any(|error| error.starts_with("connect"));
     ensure!(report.is_good() && !was_dropped, "{report}");
     figures.add(format!("load over SASL_SSL: {report}"));
+    users.check(figures).await?;
     cluster.still_runs(&before).await?;
     if stage.full {
         own_certificate(cluster).await?;

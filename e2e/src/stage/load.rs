@@ -107,7 +107,12 @@ impl Stage {
     /// Runs the client in a pod until it exits, and returns its output.
     pub async fn client_in_pod(&self, namespace: &str, name: &str, args: &[&str]) -> Result<String> {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-        self.apply(&manifest::client_pod(namespace, name, &args)).await?;
+        self.run_pod(namespace, name, &manifest::client_pod(namespace, name, &args)).await
+    }
+
+    /// The same for any pod.
+    pub async fn run_pod(&self, namespace: &str, name: &str, pod: &serde_json::Value) -> Result<String> {
+        self.apply(pod).await?;
         let (phase, log) = self.wait_pod_finished(namespace, name, s(90)).await?;
         ensure!(phase == "Succeeded", "{namespace}/{name} {phase}: {log}");
         self.kubectl(&["-n", namespace, "delete", "pod", name, "--wait=false"]).await?;

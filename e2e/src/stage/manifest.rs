@@ -97,6 +97,13 @@ pub fn topic(namespace: &str, cluster: &str, name: &str, spec: &Value) -> Value 
     topic
 }
 
+/// A user of a cluster.
+pub fn user(namespace: &str, cluster: &str, name: &str, spec: &Value) -> Value {
+    let mut user = topic(namespace, cluster, name, spec);
+    user["kind"] = json!("ChronikUser");
+    user
+}
+
 /// A pod that runs the client on node 1, conforms to `restricted`, and has a writable `/tmp`.
 pub fn client_pod(namespace: &str, name: &str, args: &[String]) -> Value {
     let mut command = vec!["chronik-e2e-client".to_owned()];
