@@ -393,6 +393,7 @@ mod tests {
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
         let mut connection = Connection {
+            login: None,
             address: String::new(),
             stream: Box::new(stream),
             timeout: TIMEOUT,
