@@ -7,6 +7,7 @@ mod fields;
 mod growth;
 mod hygiene;
 mod install;
+mod lockdown;
 mod mending;
 mod operations;
 mod passthrough;
@@ -72,7 +73,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 18] = [
+pub const ALL: [Scenario; 19] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -90,6 +91,7 @@ pub const ALL: [Scenario; 18] = [
     scenario!(fields, "load balancers, the pod template, default resources"),
     scenario!(passthrough, "listeners of the types ingress and route"),
     scenario!(securing, "a running cluster is secured under load, and goes back"),
+    scenario!(lockdown, "a cluster from the chart gives up its plaintext listeners"),
     scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),
 ];
 
