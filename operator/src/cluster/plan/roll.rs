@@ -149,6 +149,12 @@ fn candidate<'a>(input: &Input<'_>, broker: &'a Broker) -> Option<Candidate<'a>>
     let not_running = match &pod.not_running {
         Some(not_running) => Some(not_running.message().to_string()),
         None if !pod.placed && !pod.ready => Some("it has no advertised address".to_string()),
+        // Its container has restarted, and has read the new configuration.
+        None if !pod.ready
+            && broker.waits_for.iter().any(|why| why.contains("a valid advertised-listeners")) =>
+        {
+            Some("its addresses do not fit the new listeners".to_string())
+        }
         None if broker.joining && !pod.ready => Some("it has not joined the cluster".to_string()),
         None => None,
     };

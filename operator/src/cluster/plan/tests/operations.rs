@@ -143,6 +143,14 @@ fn votes_move_to_the_controllers_without_fewer_voters_meanwhile() {
 }
 
 #[test]
+fn an_old_pod_that_advertises_a_removed_listener_is_replaced() {
+    let waits_for = vec!["waiting for a valid advertised-listeners in /p: there is no listener OLD".into()];
+    let mut stuck = Broker { waits_for, pre_restart: None, ..outdated_broker(0) };
+    stuck.pod.as_mut().unwrap().ready = false;
+    assert!(deleted(&decide(&with_lease(&[stuck]))).why.contains("do not fit the new listeners"));
+}
+
+#[test]
 fn a_bad_change_does_not_spread_and_nothing_holds_up_its_repair() {
     let mut brokers = [broker(0), outdated_broker(1)];
     for pod in brokers.iter_mut().flat_map(|b| &mut b.pod) {
