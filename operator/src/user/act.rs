@@ -84,9 +84,10 @@ pub async fn carry_out(
             }
             Action::SetPassword(mechanism) => {
                 let stored = secret_facts(&mut observation.facts)?.stored.as_ref();
-                let password = stored.and_then(|stored| text(stored, secret::PASSWORD));
-                let password = password.context("the Secret was stored without its password")?;
-                kafka?.set_password(&user, *mechanism, password, secret::random_text()?.into_bytes()).await?;
+                let found =
+                    stored.and_then(|stored| Some((text(stored, secret::PASSWORD)?, secret::salt(stored))));
+                let (password, salt) = found.context("the Secret was stored without its password")?;
+                kafka?.set_password(&user, *mechanism, password, salt).await?;
                 let (status, revision) =
                     (object.status.get_or_insert_default(), stored.map(secret::revision));
                 is_drift &= status.password_revision == revision;

@@ -77,15 +77,25 @@ pub fn next(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result
     Ok(with(object, facts, &credential))
 }
 
-/// 128 random bits in base 36. As a salt, that looks like those which the brokers invent for unknown users.
-pub fn random_text() -> Result<String> {
+/// It stays the same, so that setting a password again fails no login that is under way. In base 36, it looks like the salts that
+/// the brokers invent for unknown users.
+pub fn salt(secret: &Secret) -> Vec<u8> {
+    let hash = ring::digest::digest(&ring::digest::SHA256, secret.uid().unwrap_or_default().as_bytes());
+    base36(std::array::from_fn(|at| hash.as_ref()[at])).into_bytes()
+}
+
+fn random_text() -> Result<String> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|e| anyhow!("no random numbers: {e}"))?;
+    Ok(base36(bytes))
+}
+
+fn base36(bytes: [u8; 16]) -> String {
     let rests = std::iter::successors(Some(u128::from_le_bytes(bytes)), |rest| {
         Some(rest / 36).filter(|rest| *rest > 0)
     });
     let digits: Vec<char> = rests.filter_map(|rest| char::from_digit((rest % 36) as u32, 36)).collect();
-    Ok(digits.iter().rev().collect())
+    digits.iter().rev().collect()
 }
 
 /// The stored credential, or why it cannot stay.
