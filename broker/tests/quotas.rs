@@ -54,12 +54,12 @@ async fn a_producer_that_does_not_wait_is_slowed_down_and_loses_nothing() -> Res
 
 #[tokio::test]
 async fn a_muted_connection_outlasts_the_idle_time_but_not_its_quota() -> Result<()> {
-    let cluster = broker("connections.max.idle.ms: 2000\n").await?;
+    let cluster = broker("connections.max.idle.ms: 6000\n").await?;
     cluster.expect("quotas set --user ANONYMOUS producer_byte_rate=1", "1 B/s").await?;
     let (mut producer, request) = (connect(&cluster, 1).await?, produce(1));
     ensure!(producer.call(&request).await?.throttle_time_ms == 300_000);
     let mut next = std::pin::pin!(producer.call(&request));
-    ensure!(tokio::time::timeout(Duration::from_millis(3500), &mut next).await.is_err());
+    ensure!(tokio::time::timeout(Duration::from_millis(7500), &mut next).await.is_err());
     cluster.expect("quotas remove --user ANONYMOUS", "Removed producer_byte_rate").await?;
     ensure!(next.await?.throttle_time_ms == 0);
     Ok(())

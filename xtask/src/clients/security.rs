@@ -41,8 +41,9 @@ impl Security<'_> {
             // Both mostly wait for the end of a session.
             scope.spawn(|| self.renewal(&renewed));
             scope.spawn(|| self.stale_passwords(&shared));
-            self.rights(&shared, extent);
         });
+        // Not beside them: a client that is kept from the processor for seconds misses the end of its session.
+        self.rights(&shared, extent);
         Ok(())
     }
 }
