@@ -37,7 +37,7 @@ pub async fn single_broker(run: &mut Run, new: &Path) -> Result<()> {
     run.step("1 to 3 brokers, 3 replicas", growth::to_three).await
 }
 
-/// Without drains, which the old feature level does not have.
+/// Without drains, which feature levels below 3 do not have.
 async fn replace_all(cluster: &mut Cluster, program: &Path) -> Result<()> {
     for id in controller_last(cluster).await? {
         stop_when_safe(cluster, id).await?;

@@ -164,7 +164,7 @@ mod tests {
             broker_id: BrokerId(2),
             disk_uuid,
             address: "b:1".into(),
-            feature_level: 3,
+            feature_level: crate::metadata::record::FEATURE_LEVEL,
         };
         let partition = crate::ids::TopicIdPartition { topic_id: TopicId::default(), partition: 0 };
         let (leader_epoch, partition_epoch) = Default::default();
