@@ -1,4 +1,4 @@
-//! Reads arbitrary bytes as a client's handshake, as its certificate, and as PEM. Nothing may panic, nobody gets in without a
+//! Reads arbitrary bytes as a client's handshake, as its certificate, as PEM and as a JKS store. Nothing may panic, nobody gets in without a
 //! key, and the reason fits into one line of the log.
 
 #![no_main]
@@ -14,6 +14,8 @@ use tokio::runtime::{Builder, Runtime};
 
 /// The first byte of a certificate.
 const DER_SEQUENCE: u8 = 0x30;
+/// Magic number and version.
+const JKS: [u8; 8] = [0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, 2];
 
 static SERVER: LazyLock<Server> = LazyLock::new(|| Server::new().expect("a generated certificate is valid"));
 
@@ -26,6 +28,7 @@ fn run(data: &[u8]) {
             let _ = chronik_tls::subject(data);
             SERVER.refusal(&SERVER.presenting(data));
         }
+        _ if data.starts_with(&JKS) => drop(with_store(data)),
         _ => drop(peer(&String::from_utf8_lossy(data), "")),
     }
 }
@@ -39,6 +42,24 @@ fn peer(pem: &str, protocols: &str) -> Result<Tls> {
     ];
     let keys = keys.map(|(key, value)| (key.to_owned(), value.to_owned()));
     Tls::new(Settings::new(&keys.into(), ""), Role::Peer)
+}
+
+/// A client with this store. Without the store's password, its hash is not checked.
+fn with_store(store: &[u8]) -> Result<Tls> {
+    let path = std::env::temp_dir().join(format!("chronik-fuzz-{}.jks", std::process::id()));
+    std::fs::write(&path, store)?;
+    let file = path.display().to_string();
+    let keys =
+        [("ssl.keystore.location", &*file), ("ssl.truststore.location", &file), ("ssl.key.password", "x")];
+    let keys = keys.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let client = Tls::new(Settings::new(&keys.into(), ""), Role::Client);
+    std::fs::remove_file(path)?;
+    client
+}
+
+/// Bytes after their length.
+fn sized(digits: usize, body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_be_bytes()[4 - digits..], body].concat()
 }
 
 struct Server {
@@ -61,7 +82,11 @@ impl Server {
             let _ = runtime.block_on(peer(&pem, protocol)?.connect("own:1", join(empty(), &mut sent)));
             anyhow::Ok(sent)
         };
-        let seeds = vec![hello("TLSv1.3")?, own.cert.der().to_vec(), pem.clone().into()];
+        // One trusted entry with its alias and time, and a hash.
+        let entry = [&[0, 0, 0, 1, 0, 0, 0, 2][..], &sized(2, b"own"), &[0; 8], &sized(2, b"X.509")].concat();
+        let store = [&JKS[..], &entry, &sized(4, own.cert.der()), &[0; 20]].concat();
+        with_store(&store)?;
+        let seeds = vec![hello("TLSv1.3")?, own.cert.der().to_vec(), pem.clone().into(), store];
         let mut server = Server { hello: hello("TLSv1.2")?, tls: peer(&pem, "")?, runtime, seeds };
         server.seeds.push(server.presenting(own.cert.der()));
         let why = server.refusal(&server.presenting(foreign.cert.der()));
@@ -72,8 +97,6 @@ impl Server {
     /// A handshake up to the client's certificate.
     fn presenting(&self, certificate: &[u8]) -> Vec<u8> {
         const CERTIFICATE: u8 = 11;
-        let sized =
-            |digits: usize, body: &[u8]| [&(body.len() as u32).to_be_bytes()[4 - digits..], body].concat();
         let message = [vec![CERTIFICATE], sized(3, &sized(3, &sized(3, certificate)))].concat();
         [&self.hello[..], &[HANDSHAKE_BYTE, 3, 3], &sized(2, &message)].concat()
     }

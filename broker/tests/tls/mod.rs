@@ -2,6 +2,7 @@
 
 pub mod authority;
 mod settings;
+mod stores;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -47,7 +48,9 @@ async fn only_clients_with_a_trusted_certificate_are_served() -> Result<()> {
     let records = format!("{}\n", "x".repeat(500_000)).repeat(12);
     for version in ["TLSv1.2", "TLSv1.3"] {
         let file = ca.client(&format!("{alice}ssl.enabled.protocols={version}"));
-        shell.output(&format!("topics create {version} --command-config {file}"), b"")?;
+        shell.output(&format!("topics create {version} --config {file} --config retention.ms=-1"), b"")?;
+        let described = shell.output(&format!("configs describe --config={file} --topic {version}"), b"")?;
+        assert!(described.contains("retention.ms"), "{described}");
         shell.output(&format!("produce --topic {version} --config {file}"), records.as_bytes())?;
         assert!(shell.output(&format!("consume --topic {version} --config {file}"), b"")? == records);
     }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// What `chronik config check` says about a listener named SSL with these properties.
-fn check(ca: &Authority, properties: &str) -> Result<String, String> {
+pub(super) fn check(ca: &Authority, properties: &str) -> Result<String, String> {
     let file = ca.file(
         "broker.properties",
         &format!("listeners=SSL://127.0.0.1:1\nlog.dirs=/nonexistent\n{properties}"),
@@ -55,12 +55,12 @@ fn errors_name_the_cause_and_never_the_key() {
     for (store, more, words) in [
         (&good, "ssl.keystore.location=", "there is no certificate; set ssl.keystore.location"),
         (&good, "ssl.keystore.location=/nonexistent", "ssl.keystore.location=/nonexistent: No such file"),
-        (&good, "ssl.keystore.type=JKS", "keytool"),
+        (&good, "ssl.keystore.type=PKCS11", "must be one of PEM, PKCS12, JKS"),
         (&"\u{1}binary".to_owned(), "", "not PEM"),
         (&certificate, "", "no private key for the certificate \"CN=broker\""),
         (&format!("{other}{key}"), "", "not that of the certificate \"CN=other\""),
         (&good[..good.len() - 40].to_owned(), "", "no END line"),
-        (&good.replace("PRIVATE", "ENCRYPTED PRIVATE"), "", "openssl pkey"),
+        (&good.replace("PRIVATE", "ENCRYPTED PRIVATE"), "", "openssl pkcs8"),
         (&ca.issue("old", 2020).concat(), "", "valid until 2020-01-01T00:00:00Z) has expired"),
         (&good, &pasted, "backslash"),
         (&good, "ssl.client.auth=true", "must be one of none, requested, required"),

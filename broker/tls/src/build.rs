@@ -15,21 +15,24 @@ use rustls::{
 };
 
 use crate::Role;
-use crate::pem::{self, Material};
+use crate::certificate::{describe, validity};
+use crate::material::{Material, Sources};
 use crate::settings::{CIPHER_SUITES, PROTOCOLS, Settings};
 use crate::verify::{ClientVerifier, ServerVerifier, rejection};
 
-const NO_IDENTITY: &str = "set ssl.keystore.location to a PEM file with certificate and key, or ssl.certificate.location and ssl.key.location";
+const NO_IDENTITY: &str = "set ssl.keystore.location to a file with certificate and key, or ssl.certificate.location and ssl.key.location";
 
 /// The configurations for one version of the files.
 pub struct Loaded {
+    pub sources: Sources,
     pub material: Material,
     pub server: Option<Arc<ServerConfig>>,
     pub client: Option<Arc<ClientConfig>>,
 }
 
 impl Loaded {
-    pub fn new(settings: &Settings, role: Role, material: Material) -> Result<Loaded> {
+    pub fn new(settings: &Settings, role: Role, sources: Sources) -> Result<Loaded> {
+        let material = Material::parse(settings, &sources)?;
         let provider = Arc::new(provider(settings)?);
         let versions = [("TLSv1.3".to_owned(), &TLS13), ("TLSv1.2".to_owned(), &TLS12)];
         let versions: Vec<&'static SupportedProtocolVersion> = selected(settings, PROTOCOLS, &versions)?;
@@ -68,7 +71,7 @@ impl Loaded {
             config.resumption = Resumption::disabled();
             client = Some(Arc::new(config));
         }
-        Ok(Loaded { material, server, client })
+        Ok(Loaded { sources, material, server, client })
     }
 }
 
@@ -77,18 +80,18 @@ fn identity(material: &Material, provider: &CryptoProvider) -> Result<Option<Arc
         (Some(own), Some(key)) => (own, key),
         (None, None) => return Ok(None),
         (None, Some(_)) => bail!("there is a private key, but no certificate; {NO_IDENTITY}"),
-        (Some(own), None) => bail!("there is no private key for {}; {NO_IDENTITY}", pem::describe(own)),
+        (Some(own), None) => bail!("there is no private key for {}; {NO_IDENTITY}", describe(own)),
     };
-    if let Some(valid) = pem::validity(own) {
-        ensure!(SystemTime::now() <= valid.end, "{} has expired", pem::describe(own));
-        ensure!(SystemTime::now() >= valid.start, "{} is not valid yet", pem::describe(own));
+    if let Some(valid) = validity(own) {
+        ensure!(SystemTime::now() <= valid.end, "{} has expired", describe(own));
+        ensure!(SystemTime::now() >= valid.start, "{} is not valid yet", describe(own));
     }
     let pair =
         CertifiedKey::from_der(material.chain.clone(), key.clone_key(), provider).map_err(|e| match e {
             Error::InconsistentKeys(_) => {
-                anyhow!("the private key is not that of {}, which comes first", pem::describe(own))
+                anyhow!("the private key is not that of {}, which comes first", describe(own))
             }
-            Error::InvalidCertificate(e) => anyhow!("{} {}", pem::describe(own), rejection(&e)),
+            Error::InvalidCertificate(e) => anyhow!("{} {}", describe(own), rejection(&e)),
             _ => anyhow!(
                 "the private key is none of RSA with 2048 to 4096 bits, ECDSA P-256, P-384 and Ed25519"
             ),
@@ -119,7 +122,7 @@ fn client_verifier(
 fn roots(material: &Material, role: Role) -> Result<Arc<RootCertStore>> {
     let mut roots = RootCertStore::empty();
     for authority in &material.trusted {
-        roots.add(authority.clone()).with_context(|| format!("cannot trust {}", pem::describe(authority)))?;
+        roots.add(authority.clone()).with_context(|| format!("cannot trust {}", describe(authority)))?;
     }
     if roots.is_empty() && role == Role::Client {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

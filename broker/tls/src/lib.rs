@@ -1,10 +1,13 @@
-//! TLS with Kafka's `ssl.*` settings, for servers and clients. Certificates are PEM, and can be renewed: new connections get the
+//! TLS with Kafka's `ssl.*` settings, for servers and clients. Certificates can be renewed: new connections get the
 //! new ones, and open connections stay as they are.
 
 mod build;
+mod certificate;
+mod jks;
+mod material;
 mod pem;
+mod pkcs12;
 mod settings;
-mod subject;
 mod verify;
 
 use std::sync::Arc;
@@ -19,9 +22,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use build::Loaded;
-use pem::Material;
+pub use certificate::subject;
+use material::Sources;
 pub use settings::{KEYS, Settings};
-pub use subject::subject;
 
 pub type TlsStream<S = TcpStream> = tokio_rustls::TlsStream<S>;
 
@@ -58,7 +61,7 @@ impl Tls {
     /// # Errors
     /// A message that names the setting or certificate, and never contains a key.
     pub fn new(settings: Settings, role: Role) -> Result<Tls> {
-        let loaded = ArcSwap::from_pointee(Loaded::new(&settings, role, Material::read(&settings)?)?);
+        let loaded = ArcSwap::from_pointee(Loaded::new(&settings, role, Sources::read(&settings)?)?);
         Ok(Tls { settings, role, loaded })
     }
 
@@ -67,22 +70,22 @@ impl Tls {
     /// # Errors
     /// If they cannot be used, for example while only one of them is replaced. The previous ones stay in use.
     pub fn reload(&self) -> Result<bool> {
-        let material = Material::read(&self.settings)?;
-        if material == self.loaded.load().material {
+        let sources = Sources::read(&self.settings)?;
+        if sources == self.loaded.load().sources {
             return Ok(false);
         }
-        self.loaded.store(Arc::new(Loaded::new(&self.settings, self.role, material)?));
+        self.loaded.store(Arc::new(Loaded::new(&self.settings, self.role, sources)?));
         Ok(true)
     }
 
     /// Subject, issuer and end of the own certificate.
     pub fn describe(&self) -> Option<String> {
-        self.loaded.load().material.chain.first().map(|own| pem::describe(own))
+        self.loaded.load().material.chain.first().map(|own| certificate::describe(own))
     }
 
     /// When the own certificate expires.
     pub fn expiry(&self) -> Option<SystemTime> {
-        pem::validity(self.loaded.load().material.chain.first()?).map(|valid| valid.end)
+        certificate::validity(self.loaded.load().material.chain.first()?).map(|valid| valid.end)
     }
 
     /// The server's side of the handshake.

@@ -13,17 +13,23 @@ pub const IDENTITY: [&str; 5] = [
 /// The keys for the authorities that are trusted.
 pub const TRUST: [&str; 3] = ["ssl.truststore.location", "ssl.truststore.certificates", "ssl.ca.location"];
 pub const TYPES: [&str; 2] = ["ssl.keystore.type", "ssl.truststore.type"];
+pub const KEYSTORE_PASSWORD: &str = "ssl.keystore.password";
+pub const KEY_PASSWORD: &str = "ssl.key.password";
+pub const TRUSTSTORE_PASSWORD: &str = "ssl.truststore.password";
 pub const CLIENT_AUTH: &str = "ssl.client.auth";
 pub const PROTOCOLS: &str = "ssl.enabled.protocols";
 pub const CIPHER_SUITES: &str = "ssl.cipher.suites";
 pub const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
 
 /// All keys. A listener that sets one of a group inherits no other one of it, or it would trust more than it says.
-pub const KEYS: [&[&str]; 8] = [
+pub const KEYS: [&[&str]; 11] = [
     &IDENTITY,
     &TRUST,
     &[TYPES[0]],
     &[TYPES[1]],
+    &[KEYSTORE_PASSWORD],
+    &[KEY_PASSWORD],
+    &[TRUSTSTORE_PASSWORD],
     &[CLIENT_AUTH],
     &[PROTOCOLS],
     &[CIPHER_SUITES],

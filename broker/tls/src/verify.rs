@@ -12,7 +12,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, SignatureScheme,
 };
 
-use crate::pem::describe;
+use crate::certificate::describe;
 
 tokio::task_local! {
     /// The rejected certificate of this handshake. An error that carried it would change the alert that the other side gets.

@@ -1,6 +1,8 @@
-//! The subject of a client's certificate, written as Java writes RFC 2253, so that ACLs made for Kafka match.
+//! What a certificate says: its subject, and when it is valid.
 
 use std::io;
+use std::ops::Range;
+use std::time::SystemTime;
 
 use x509_cert::Certificate;
 use x509_cert::attr::AttributeTypeAndValue;
@@ -19,7 +21,23 @@ const KEYWORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.25", "DC"),
 ];
 
-/// The subject of a certificate in DER.
+pub fn validity(certificate: &[u8]) -> Option<Range<SystemTime>> {
+    let valid = *Certificate::from_der(certificate).ok()?.tbs_certificate().validity();
+    Some(valid.not_before.to_system_time()..valid.not_after.to_system_time())
+}
+
+/// Names a certificate in a message. Anybody may have written it, so its texts are cut and quoted.
+pub fn describe(certificate: &[u8]) -> String {
+    let Ok(parsed) = Certificate::from_der(certificate) else {
+        return "an unreadable certificate".to_owned();
+    };
+    let found = parsed.tbs_certificate();
+    let [subject, issuer] =
+        [found.subject(), found.issuer()].map(|name| format!("{:.200}", name.to_string()));
+    format!("the certificate {subject:?} (issued by {issuer:?}, valid until {})", found.validity().not_after)
+}
+
+/// The subject of a certificate in DER, written as Java writes RFC 2253, so that ACLs made for Kafka match.
 ///
 /// # Errors
 /// If that cannot be read.
