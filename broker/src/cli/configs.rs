@@ -13,7 +13,7 @@ use super::{Server, Table, key_value, runtime};
 /// Show and alter settings
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
-// Here, `--config` is for settings.
+// Here, `--config` is also for settings: see `familiar::with_client_files`.
 #[command(mut_arg("client_config", |arg| arg.alias(None)))]
 pub struct ConfigsArgs {
     #[command(flatten)]

@@ -1,6 +1,9 @@
 //! Flags that users of Kafka's tools and of kcat know, and that are not hidden aliases of an option here: some ask for what a
 //! command does anyway and are accepted, the others get a tip.
 
+use std::ffi::OsString;
+use std::path::Path;
+
 use clap::builder::UnknownArgumentValueParser;
 use clap::{Arg, ArgAction, Command};
 
@@ -84,6 +87,31 @@ pub fn with_familiar_flags(mut program: Command) -> Command {
         program = with_flag(program, command, flag);
     }
     program
+}
+
+/// The program's arguments, in which `--config FILE` is `--command-config FILE` also for the commands that have
+/// `--config NAME=VALUE`. clap cannot choose an option by its value.
+pub fn with_client_files(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut arguments = Vec::from_iter(arguments);
+    if !arguments.get(1).is_some_and(|command| command == "topics" || command == "configs") {
+        return arguments;
+    }
+    let is_file =
+        |value: &str| !value.contains('=') && (value.ends_with(".properties") || Path::new(value).exists());
+    for at in 2..arguments.len() {
+        let Some(rest) = arguments[at].to_str().and_then(|flag| flag.strip_prefix("--config")) else {
+            continue;
+        };
+        let value = if rest.is_empty() {
+            arguments.get(at + 1).and_then(|next| next.to_str())
+        } else {
+            rest.strip_prefix('=')
+        };
+        if value.is_some_and(is_file) {
+            arguments[at] = format!("--command-config{rest}").into();
+        }
+    }
+    arguments
 }
 
 fn hidden(flag: &'static str) -> Arg {

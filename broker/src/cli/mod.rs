@@ -108,9 +108,6 @@ pub async fn find_topic(client: &mut Client, name: &str) -> Result<Topic> {
 pub fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.trim().is_empty() => Ok((name.trim().to_owned(), value.to_owned())),
-        None if text.ends_with(".properties") => {
-            Err("this is not NAME=VALUE; a client's properties are given with --command-config".to_owned())
-        }
         _ => Err(format!("{text:?} is not NAME=VALUE")),
     }
 }
