@@ -256,7 +256,7 @@ fn log_startup_summary(
         image.cluster_id(),
     );
     tracing::info!("listening for Kafka clients on {}", addresses.join(", "));
-    if config.authentication.has_scram() && image.users().iter().next().is_none() {
+    if config.authentication.has_stored_users() && image.users().iter().next().is_none() {
         tracing::info!(
             "SCRAM has no users yet. For the first one, run `chronik users set NAME --data-dir {}` and restart",
             absolute(&config.data_dir)

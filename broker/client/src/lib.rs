@@ -42,7 +42,7 @@ pub use reassignments::{Move, Reassignment};
 pub use records::{Acks, Fetched, Position};
 pub use sizes::{Sizes, readable};
 pub use transactions::{ListedTransaction, Transaction};
-pub use transport::{Login, Opening, Plaintext, Stream, Transport};
+pub use transport::{Beginning, Login, Opening, Plaintext, Stream, Transport};
 pub use users::SaltedPassword;
 
 pub use kafka_protocol::error::ResponseError;

@@ -16,6 +16,9 @@ impl<T: Any + AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Stream for T
 /// A handshake in progress.
 pub type Opening<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + 'a>>;
 
+/// The first message of SASL, which may need a token from elsewhere; or why there is none.
+pub type Beginning<'a> = Pin<Box<dyn Future<Output = Result<String, String>> + Send + 'a>>;
+
 /// Prepares new connections.
 pub trait Transport: Debug + Send + Sync {
     /// `address` is the server's `host:port`.
@@ -32,7 +35,7 @@ pub trait Login: Debug + Send + Sync {
     fn mechanism(&self) -> &'static str;
 
     /// The first message of a new exchange.
-    fn begin(&mut self) -> String;
+    fn begin(&mut self) -> Beginning<'_>;
 
     /// The next message after an answer of the server; `None` at the end.
     ///

@@ -10,7 +10,9 @@ use chronik_tls::{Role, Settings, Tls};
 use tokio::net::TcpStream;
 
 use crate::config::read_file;
-use crate::sasl::client::PasswordLogin;
+use crate::sasl::OAUTHBEARER;
+use crate::sasl::password_login::PasswordLogin;
+use crate::sasl::token_login::TokenLogin;
 
 #[derive(Clone, Debug, Default)]
 pub struct ClientConfig {
@@ -18,7 +20,13 @@ pub struct ClientConfig {
     pub uses_tls: bool,
     /// An admin server may need it even if that listener does not, so an error counts only when it is used.
     tls: Option<Result<Arc<Tls>, String>>,
-    login: Option<PasswordLogin>,
+    login: Option<Credentials>,
+}
+
+#[derive(Clone, Debug)]
+enum Credentials {
+    Password(PasswordLogin),
+    Token(TokenLogin),
 }
 
 impl ClientConfig {
@@ -50,20 +58,23 @@ impl ClientConfig {
 }
 
 /// With the keys of Java's clients, or those of librdkafka.
-fn login(all: &BTreeMap<String, String>) -> Result<PasswordLogin, String> {
+fn login(all: &BTreeMap<String, String>) -> Result<Credentials, String> {
     let options = all.get("sasl.jaas.config").map(|text| jaas::options(text)).transpose();
     let options = options.map_err(|why| format!("sasl.jaas.config {why}"))?.unwrap_or_default();
     let get = |name: &str| options.get(name).or(all.get(&format!("sasl.{name}"))).map_or("", String::as_str);
-    let mechanism = all.get("sasl.mechanism").map_or(get("mechanisms"), String::as_str).to_uppercase();
+    let mechanism = all.get("sasl.mechanism").map_or(get("mechanisms"), String::as_str).trim().to_uppercase();
+    if mechanism == OAUTHBEARER {
+        return TokenLogin::new(all, &options).map(Credentials::Token).map_err(|e| format!("{e:#}"));
+    }
     let (user, password) = (get("username"), get("password"));
     let login = PasswordLogin::new(&mechanism, user, password)
-        .ok_or("set sasl.mechanism to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512")?;
+        .ok_or("set sasl.mechanism to PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER")?;
     if user.is_empty() || password.is_empty() {
         return Err(
             "set username and password in sasl.jaas.config, or sasl.username and sasl.password".to_owned()
         );
     }
-    Ok(login)
+    Ok(Credentials::Password(login))
 }
 
 fn load(settings: Settings) -> Result<Arc<Tls>, String> {
@@ -73,7 +84,7 @@ fn load(settings: Settings) -> Result<Arc<Tls>, String> {
 #[derive(Debug)]
 struct Configured {
     tls: Option<Arc<Tls>>,
-    login: Option<PasswordLogin>,
+    login: Option<Credentials>,
 }
 
 impl Transport for Configured {
@@ -83,6 +94,9 @@ impl Transport for Configured {
     }
 
     fn login(&self) -> Option<Box<dyn Login>> {
-        Some(Box::new(self.login.clone()?))
+        Some(match self.login.clone()? {
+            Credentials::Password(login) => Box::new(login),
+            Credentials::Token(login) => Box::new(login),
+        })
     }
 }

@@ -64,9 +64,10 @@ pub struct Authentication {
 }
 
 impl Authentication {
-    /// Whether a listener offers SCRAM.
-    pub fn has_scram(&self) -> bool {
-        self.sasl.values().flat_map(|sasl| &sasl.mechanisms).any(|m| matches!(m.verifier, Verifier::Scram(_)))
+    /// Whether a listener takes its users from the metadata.
+    pub fn has_stored_users(&self) -> bool {
+        let mut mechanisms = self.sasl.values().flat_map(|sasl| &sasl.mechanisms);
+        mechanisms.any(|mechanism| matches!(mechanism.verifier, Verifier::Scram(_) | Verifier::PlainStored))
     }
 }
 
@@ -147,8 +148,7 @@ impl<'a> Keys<'a> {
                     Some((option.strip_prefix("user_")?.to_owned(), password))
                 };
                 let passwords: HashMap<String, String> = options.into_iter().filter_map(user).collect();
-                ensure!(!passwords.is_empty(), "PLAIN has no users; add user_NAME=\"PASSWORD\" to {JAAS}");
-                Verifier::Plain(passwords)
+                if passwords.is_empty() { Verifier::PlainStored } else { Verifier::Plain(passwords) }
             }
             None => Verifier::OAuth(Arc::new(self.oauth(&options)?)),
         };

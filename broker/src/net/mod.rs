@@ -3,5 +3,6 @@
 pub mod authentication;
 pub mod connection;
 mod creation_rate;
+pub mod http;
 pub mod listener;
 pub mod tls;

@@ -217,7 +217,7 @@ pub(super) async fn open(
         why = metadata.excluded() => bail!("the cluster does not accept this broker any more: {why}"),
     }
     health.met("unfenced");
-    if config.authentication.has_scram() || metadata.image().users().iter().next().is_some() {
+    if config.authentication.has_stored_users() || metadata.image().users().iter().next().is_some() {
         hide_from_others(&metadata_dir);
     }
     new_users::apply(&config.data_dir, &metadata, &seeds).await?;

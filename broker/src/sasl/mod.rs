@@ -1,10 +1,12 @@
 //! The SASL mechanisms, with their cryptography. `core` parses their messages, and `net/authentication` carries them.
 
-pub mod client;
+mod endpoint;
 pub mod key_set;
 pub mod new_users;
 pub mod oauth;
+pub mod password_login;
 pub mod scram;
+pub mod token_login;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -51,6 +53,8 @@ impl fmt::Debug for Mechanism {
 pub enum Verifier {
     /// Passwords by user.
     Plain(HashMap<String, String>),
+    /// PLAIN for the users of SCRAM, whose passwords change without a restart.
+    PlainStored,
     Scram(ScramMechanism),
     OAuth(Arc<oauth::OAuth>),
 }
@@ -88,6 +92,11 @@ impl Exchange<'_> {
                 let (user, password) = messages::plain(message).ok_or(MALFORMED)?;
                 let known = passwords.get(user).map(String::as_bytes);
                 verdict(user, known.is_some(), is_equal(password.as_bytes(), known.unwrap_or_default()))?;
+                (String::new(), user.to_owned())
+            }
+            (Verifier::PlainStored, _) => {
+                let (user, password) = messages::plain(message).ok_or(MALFORMED)?;
+                scram::verify_password(user, password, image).await?;
                 (String::new(), user.to_owned())
             }
             (Verifier::Scram(mechanism), None) => {

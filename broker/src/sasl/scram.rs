@@ -7,6 +7,7 @@ use chronik_core::metadata::MetadataImage;
 use chronik_core::security::users::messages::{ClientFinal, ClientFirst};
 use chronik_core::security::users::{Credential, ITERATIONS, ScramMechanism};
 use ring::{digest, hmac, pbkdf2};
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use super::{MALFORMED, is_equal, verdict};
@@ -86,6 +87,23 @@ fn look_up(mechanism: ScramMechanism, user: &str, image: &MetadataImage) -> (Cre
     let invented = Credential { salt: salt_from(&key), iterations, stored_key: key.clone(), server_key: key };
     let known = image.users().get(user, mechanism);
     (known.unwrap_or(&invented).clone(), known.is_some())
+}
+
+/// Checks a password itself, as PLAIN sends it, against the user's credential.
+pub(super) async fn verify_password(user: &str, password: &str, image: &MetadataImage) -> Result<(), String> {
+    // Hashing is slow on purpose. Strangers must not get more than one processor with it.
+    static HASHING: Semaphore = Semaphore::const_new(1);
+    let stored =
+        ScramMechanism::ALL.into_iter().find(|mechanism| image.users().get(user, *mechanism).is_some());
+    let mechanism = stored.unwrap_or(ScramMechanism::Sha256);
+    let (known, exists) = look_up(mechanism, user, image);
+    let (turn, password) = (HASHING.acquire().await, password.to_owned());
+    let is_right = tokio::task::spawn_blocking(move || {
+        let salted = salted_password(mechanism, &password, &known.salt, known.iterations);
+        drop(turn);
+        is_equal(&credential(mechanism, &salted, &known.salt, known.iterations).stored_key, &known.stored_key)
+    });
+    verdict(user, exists, is_right.await.unwrap_or(false))
 }
 
 /// What the server remembers between the client's two messages.

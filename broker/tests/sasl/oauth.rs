@@ -94,3 +94,61 @@ async fn new_keys_are_fetched_when_a_token_needs_them() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tools_get_their_token_from_a_file_or_from_the_issuer() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let file = |name: &str, text: &str| {
+        std::fs::write(dir.path().join(name), text).unwrap();
+        dir.path().join(name).display().to_string()
+    };
+    let cluster = start(&format!("file:{}", file("keys", &key_set(1))))?;
+    let issued = Arc::new(Mutex::new(0));
+    let count = issued.clone();
+    let issue = async move |headers: axum::http::HeaderMap, form: String| {
+        // "app:secret-a"
+        if headers["authorization"] != "Basic YXBwOnNlY3JldC1h"
+            || form != "grant_type=client_credentials&scope=a+b"
+        {
+            return Err((axum::http::StatusCode::UNAUTHORIZED, r#"{"error": "invalid_client"}"#));
+        }
+        *count.lock().unwrap() += 1;
+        Ok(json!({"access_token": token(1, "EdDSA", json!({})), "expires_in": 600}).to_string())
+    };
+    let server = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let issuer = format!("http://{}/token", server.local_addr()?);
+    tokio::spawn(
+        axum::serve(server, axum::Router::new().route("/token", axum::routing::post(issue))).into_future(),
+    );
+
+    let client = |url: &str, more: &str| {
+        let keys = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url";
+        file("client.properties", &format!("{keys}={url}\n{more}"))
+    };
+    let module =
+        "sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required";
+    let java = format!("{module} clientId=app clientSecret=secret-a scope='a b' extension_zone=eu;");
+    let librdkafka =
+        "sasl.oauthbearer.client.id=app\nsasl.oauthbearer.client.secret=secret-a\nsasl.oauthbearer.scope=a b";
+    let saved = format!("file:{}", file("token", &format!("\u{feff}{}\r\n", token(1, "EdDSA", json!({})))));
+    for (url, more) in [(&issuer, &*java), (&issuer, librdkafka), (&saved, "")] {
+        cluster
+            .shell
+            .output(&format!("topics create t --if-not-exists --config {}", client(url, more)), b"")?;
+    }
+    assert_eq!(*issued.lock().unwrap(), 2, "the connections of a command share a token");
+    let foreign = format!("file:{}", file("foreign", &token(2, "EdDSA", json!({}))));
+    for (url, more, words) in [
+        (&*issuer, &*java.replace("secret-a", "secret-x"), "401 Unauthorized (\"invalid_client\")"),
+        (&issuer, "", "set clientId and clientSecret"),
+        ("file:/nonexistent", "", "cannot read /nonexistent"),
+        (&foreign, "", "SASL_AUTHENTICATION_FAILED"),
+    ] {
+        let why = cluster.shell.refusal(
+            &format!("topics list -b 127.0.0.1:{} --config={}", cluster.running[&1].kafka, client(url, more)),
+            b"",
+        )?;
+        assert!(why.contains(words) && !why.contains("secret-"), "{words}: {why}");
+    }
+    Ok(())
+}

@@ -14,7 +14,6 @@ fn what_cannot_be_done_is_refused_if_a_listener_would_use_it() {
     for (mechanisms, key, value, words) in [
         ("", jaas, users.as_str(), "set sasl.enabled.mechanisms"),
         ("PLAIN,GSSAPI", jaas, &users, "remove GSSAPI"),
-        ("PLAIN", jaas, "", "PLAIN has no users"),
         ("PLAIN", jaas, &users.replace(';', ""), "must have the form"),
         ("PLAIN", jaas, &users.replace("apache", "example"), "must name Kafka's"),
         ("PLAIN", jaas, &users.replace("secret", "${env:secret}"), "write the value itself"),

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use chronik_broker::sasl::client::PasswordLogin;
+use chronik_broker::sasl::password_login::PasswordLogin;
 use chronik_client::Login;
 use kafka_protocol::messages::AlterUserScramCredentialsRequest;
 use kafka_protocol::messages::alter_user_scram_credentials_request::{
@@ -33,7 +33,7 @@ async fn the_first_user_makes_others_and_passwords_change_without_a_dropped_conn
     let mut open = connect(&cluster, SHA_256, name, "secret-2").await?;
     let (mut slow, mut login) =
         (Raw::new(&cluster, 1)?, PasswordLogin::new(SHA_256, name, "secret-2").unwrap());
-    let challenge = slow.begin(SHA_256, &login.begin())?.auth_bytes;
+    let challenge = slow.begin(SHA_256, &login.begin().await.unwrap())?.auth_bytes;
     users(&format!("set {name}"), b"secret-3")?;
     let _ = slow.say(2, &login.step(str::from_utf8(&challenge)?).unwrap().unwrap());
     assert!(!slow.is_served());
@@ -102,5 +102,34 @@ async fn any_broker_changes_users_and_none_tells_which_exist() -> Result<()> {
     }
     assert_eq!(counter(&cluster, "authentication_failures")?, 4);
     assert!(!cluster.log(1).contains("secret-"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_without_users_of_its_own_takes_those_of_the_cluster() -> Result<()> {
+    let mut cluster = Cluster::new(0, "sasl.enabled.mechanisms: PLAIN")?;
+    let data = cluster.dir(1).join("data");
+    cluster.shell.output(&format!("users set admin --data-dir {}", data.display()), b"secret-1")?;
+    cluster.start(1)?;
+    let admin = properties(&cluster, "PLAIN", "admin", "secret-1")?;
+    let set = format!("users set alice --mechanism {SHA_512} --config {admin}");
+    cluster.shell.output(&set, b"secret-2")?;
+    let mut open = connect(&cluster, "PLAIN", "alice", "secret-2").await?;
+    cluster.shell.output(&set, b"secret-3")?;
+    connect(&cluster, "PLAIN", "alice", "secret-3").await?;
+    for (user, words) in [("alice", "a wrong password for \"alice\""), ("nobody", "an unknown user")] {
+        assert!(connect(&cluster, "PLAIN", user, "secret-2").await.is_err());
+        logs(&cluster, words).await?;
+    }
+    // It could not connect again, so this is its first connection.
+    open.cluster(None).await?;
+
+    cluster.kill(1);
+    cluster.settings = start(0, "")?.settings;
+    cluster.start(1)?;
+    assert!(
+        connect(&cluster, "PLAIN", "alice", "secret-3").await.is_err(),
+        "its own users replace the others"
+    );
     Ok(())
 }

@@ -24,6 +24,10 @@ impl Connection {
     /// Returns the lifetime of the session, or zero.
     async fn authenticate(&mut self, login: &mut dyn Login) -> Result<Duration, ClientError> {
         let what = format!("authenticate to {} with {}", self.address, login.mechanism());
+        let mut message = login.begin().await.map_err(|why| ClientError::Connect {
+            address: self.address.clone(),
+            source: std::io::Error::other(why),
+        })?;
         let handshake =
             SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(login.mechanism()));
         let response = self.call_now(&handshake).await?;
@@ -33,7 +37,6 @@ impl Connection {
             false => format!("set sasl.mechanism to one of {}", offered.join(", ")),
         };
         check(response.error_code, Some(&hint), || what.clone())?;
-        let mut message = login.begin();
         loop {
             let response =
                 self.call_now(&SaslAuthenticateRequest::default().with_auth_bytes(message.into())).await?;

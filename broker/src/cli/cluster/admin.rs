@@ -9,10 +9,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use chronik_client::{Broker, Client, Transport};
 use clap::Args;
-use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -20,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::admin::{Failure, read_token};
 use crate::cli::ClientConfig;
+use crate::net::http;
 
 const CALL_LIMIT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -118,16 +117,11 @@ impl AdminServer {
 
     async fn exchange(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Bytes)> {
         let stream = self.transport.open(&self.address, TcpStream::connect(&self.address).await?).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
         let mut request = Request::builder().method(method).uri(path).header(HOST, &self.address);
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, [b"Bearer ", &token[..]].concat());
         }
-        let (head, body) =
-            sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|e| anyhow!(e))?;
-        Ok((head.status, body.to_bytes()))
+        http::exchange(stream, request.body(body.into())?, RESPONSE_BYTES_MAX).await
     }
 }
 

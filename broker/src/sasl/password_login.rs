@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use chronik_client::Login;
+use chronik_client::{Beginning, Login};
 use chronik_core::security::users::messages::{ServerFirst, escape};
 use chronik_core::security::users::{ITERATIONS, ScramMechanism};
 
@@ -85,12 +85,13 @@ impl Login for PasswordLogin {
         self.scram.map_or(PLAIN, ScramMechanism::name)
     }
 
-    fn begin(&mut self) -> String {
+    fn begin(&mut self) -> Beginning<'_> {
         (self.nonce, self.server_final) = (scram::nonce(), None);
-        match self.scram {
+        let message = match self.scram {
             Some(_) => format!("n,,{}", self.bare()),
             None => format!("\0{}\0{}", self.user, self.password),
-        }
+        };
+        Box::pin(async { Ok(message) })
     }
 
     fn step(&mut self, answer: &str) -> Result<Option<String>, &'static str> {
