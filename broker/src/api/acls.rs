@@ -122,20 +122,29 @@ fn delete(mut request: Request) -> Result<Reply, Close> {
 }
 
 /// Lets the controller decide on the elements that could be parsed. Returns a result for every element.
-async fn change<T: Clone + Send + 'static, R: Send + 'static>(
+async fn change<T: Clone + Send + Sync + 'static, R: Send + 'static>(
     broker: &Arc<Broker>,
     admitted: Result<(), ControllerError>,
     parsed: Vec<Option<T>>,
     decide: impl Fn(&MetadataImage, &[T]) -> Result<(Vec<MetadataRecord>, Vec<R>), ControllerError>
+    + Copy
     + Send
     + 'static,
 ) -> Vec<Result<R, ControllerError>> {
-    let valid: Vec<T> = parsed.iter().flatten().cloned().collect();
+    let valid: Arc<[T]> = parsed.iter().flatten().cloned().collect();
     let decided = async {
         admitted?;
-        let change = broker.change(CHANGE_MS, move |image| match decide(image, &valid) {
-            Ok((records, results)) => (records, Ok(results)),
-            Err(e) => (Vec::new(), Err(e)),
+        // Many filters over many rules take seconds, which would stop the controller's heartbeats. So the controller's thread
+        // does this only if the rules have changed meanwhile.
+        let before = broker.metadata.image();
+        let (image, elements) = (before.clone(), valid.clone());
+        let mut prepared = tokio::task::spawn_blocking(move || decide(&image, &elements)).await.ok();
+        let change = broker.change(CHANGE_MS, move |image| {
+            let prepared = prepared.take().filter(|_| image.acls() == before.acls());
+            match prepared.unwrap_or_else(|| decide(image, &valid)) {
+                Ok((records, results)) => (records, Ok(results)),
+                Err(e) => (Vec::new(), Err(e)),
+            }
         });
         change.await?
     };

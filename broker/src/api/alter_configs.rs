@@ -124,8 +124,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let parsed: Vec<_> = body.resources.iter().map(|r| parse(&access, r, &names, this_broker)).collect();
         let changes: Vec<NewSettings> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;
-        let decided =
-            broker.change(CHANGE_MS, move |image| alter_configs(image, &changes, validate_only)).await;
+        let decided = broker
+            .change_each(CHANGE_MS, changes, move |image, changes| {
+                alter_configs(image, changes, validate_only)
+            })
+            .await;
         let results = body.resources.into_iter().zip(outcomes(&broker, API.key, parsed, decided));
         let responses = results.map(|(resource, outcome)| {
             AlterConfigsResourceResponse::default()

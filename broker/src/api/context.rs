@@ -10,6 +10,7 @@ use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::access::Denials;
 use super::fetch::FetchSessions;
@@ -23,6 +24,9 @@ use crate::quorum::MetadataStore;
 use crate::storage::wal::ChosenMode;
 use crate::txn::Transactions;
 use crate::txn::verifier::TransactionVerifier;
+
+/// How many changes of clients may wait for the controller. They outlive their requests, and thus the budget for those.
+pub(super) const CHANGES_MAX: usize = 100;
 
 /// Who this broker is, and what it runs on.
 #[derive(Clone, Debug)]
@@ -51,6 +55,9 @@ pub struct Broker {
     pub txn: Arc<Transactions>,
     /// The same as `txn`, except in tests.
     pub verifier: Arc<dyn TransactionVerifier>,
+    pub(super) change_slots: Arc<Semaphore>,
+    /// Clients take turns here, so that fencing and changes of the ISR wait for at most one of them.
+    pub(super) change_turn: Mutex<()>,
 }
 
 impl Broker {
@@ -89,6 +96,8 @@ impl Broker {
             groups,
             txn,
             verifier,
+            change_slots: Arc::new(Semaphore::new(CHANGES_MAX)),
+            change_turn: Mutex::default(),
         }
     }
 
@@ -110,15 +119,17 @@ impl Broker {
     }
 
     /// Changes the metadata, and waits for the change for at most `timeout_ms`. After a timeout the change
-    /// continues, and its result is unknown to the client, as in Kafka.
+    /// continues, and its result is unknown to the client, as in Kafka. The time begins when there is room for it.
     pub async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         timeout_ms: i32,
         mut decide: impl FnMut(&MetadataImage) -> (Vec<MetadataRecord>, T) + Send + 'static,
     ) -> Result<T, ControllerError> {
-        let store = self.metadata.clone();
-        let control = store.control().clone();
-        let change = control.spawn(async move { store.change(|image| Ok(decide(image))).await });
+        let (slot, broker) = (self.change_slots.clone().acquire_owned().await, self.clone());
+        let change = self.metadata.control().spawn(async move {
+            let _held = (slot, broker.change_turn.lock().await);
+            broker.metadata.change(|image| Ok(decide(image))).await
+        });
         let limit = std::time::Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         match tokio::time::timeout(limit, change).await {
             Ok(Ok(outcome)) => outcome,
@@ -130,5 +141,19 @@ impl Broker {
                 "The metadata change was not finished in time",
             )),
         }
+    }
+
+    /// Like [`Broker::change`], for the elements of a request that are left after the denials. A client without rights has none
+    /// left, and must not keep the controller busy.
+    pub async fn change_each<E: Send + 'static, T: Send + 'static>(
+        self: &Arc<Self>,
+        timeout_ms: i32,
+        elements: Vec<E>,
+        mut decide: impl FnMut(&MetadataImage, &[E]) -> (Vec<MetadataRecord>, Vec<T>) + Send + 'static,
+    ) -> Result<Vec<T>, ControllerError> {
+        if elements.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.change(timeout_ms, move |image| decide(image, &elements)).await
     }
 }

@@ -32,8 +32,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let names: Vec<String> = topics.iter().map(|t| t.name.clone()).collect();
         let validate_only = body.validate_only;
         let decided = broker
-            .change(body.timeout_ms, move |image| {
-                create_partitions_within(image, &topics, validate_only, &|n| quota.admit(n))
+            .change_each(body.timeout_ms, topics, move |image, topics| {
+                create_partitions_within(image, topics, validate_only, &|n| quota.admit(n))
             })
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());

@@ -32,8 +32,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let validate_only = body.validate_only;
         let mut fresh = || TopicId(Uuid::new_v4());
         let decided = broker
-            .change(body.timeout_ms, move |image| {
-                create_topics_within(image, &topics, validate_only, &mut fresh, &|n| quota.admit(n))
+            .change_each(body.timeout_ms, topics, move |image, topics| {
+                create_topics_within(image, topics, validate_only, &mut fresh, &|n| quota.admit(n))
             })
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());

@@ -54,9 +54,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 false
             });
         }
-        let topics = wanted.clone();
         match broker
-            .change(body.timeout_ms, move |image| delete_topics_within(image, &topics, &|n| quota.admit(n)))
+            .change_each(body.timeout_ms, wanted.clone(), move |image, topics| {
+                delete_topics_within(image, topics, &|n| quota.admit(n))
+            })
             .await
         {
             Ok(deleted) => results.extend(deleted.into_iter().map(|d| result(d, version))),

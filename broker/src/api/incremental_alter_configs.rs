@@ -28,7 +28,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let changes: Vec<(ConfigResource, Vec<ConfigOp>)> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;
         let decided = broker
-            .change(CHANGE_MS, move |image| incremental_alter_configs(image, &changes, validate_only))
+            .change_each(CHANGE_MS, changes, move |image, changes| {
+                incremental_alter_configs(image, changes, validate_only)
+            })
             .await;
         let mut stored = outcomes(&broker, API.key, parsed, decided).into_iter();
         let mut results = Vec::with_capacity(body.resources.len());

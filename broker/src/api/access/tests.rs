@@ -1,5 +1,7 @@
 //! That every API asks, and what a comparison with one Kafka broker cannot show.
 
+use std::time::Duration;
+
 use bytes::BufMut;
 use chronik_core::ids::Uuid;
 use chronik_core::metadata::MetadataRecord;
@@ -15,6 +17,7 @@ use kafka_protocol::messages::*;
 use super::Operation::{Create, Describe, Read};
 use super::Resource::{Group, Topic};
 use super::*;
+use crate::api::context::CHANGES_MAX;
 use crate::api::testing::{Fixture, decode, settle};
 use crate::api::{Reply, TABLE, text};
 use crate::config::Config;
@@ -95,6 +98,8 @@ async fn every_api_denies_a_client_without_rights_in_every_version() {
     let nobody = Fixture::with(SECURED).await;
     let topic_id = nobody.create_topic("t", 1).await.0;
     let (before, denials) = (nobody.broker.metadata.image(), &nobody.broker.metrics.authorization_denials);
+    // A denied request that went on to the controller would wait for these.
+    let slots = nobody.broker.change_slots.clone().acquire_many_owned(CHANGES_MAX as u32).await;
     let mut answered = Vec::new();
     for api in TABLE.iter().filter(|api| !FOR_EVERYBODY.contains(&api.key) && !FILTERING.contains(&api.key)) {
         let shape = REQUESTS.iter().flatten().find(|shape| shape.api_key == api.key as i16).unwrap();
@@ -105,7 +110,10 @@ async fn every_api_denies_a_client_without_rights_in_every_version() {
                 let (mut body, counted) = (Vec::new(), denials.get());
                 let flexible = version >= shape.flexible_from;
                 Sample { version, flexible, code, number, id }.write(&Kind::Struct(shape.body), &mut body);
-                let Some(response) = nobody.call_raw(shape.api_key, version, body.into()).await else {
+                let call = nobody.call_raw(shape.api_key, version, body.into());
+                let Some(response) =
+                    tokio::time::timeout(Duration::from_secs(30), call).await.expect(shape.name)
+                else {
                     continue;
                 };
                 let has_error = response[8..].windows(2).any(|code| matches!(code, [0, 29 | 30 | 31 | 53]));
@@ -115,6 +123,7 @@ async fn every_api_denies_a_client_without_rights_in_every_version() {
             answered.extend((!denied).then_some((api.key, version)));
         }
     }
+    drop(slots);
     assert_eq!(answered, [], "these were answered without a denial");
     assert_eq!(nobody.broker.metadata.image().offset(), before.offset(), "the metadata has changed");
     assert_eq!(nobody.log("t", 0).end(), 0);
@@ -258,4 +267,20 @@ async fn a_controller_that_may_be_older_is_not_trusted_to_judge() {
     let acl = AclCreation::default().with_resource_type(2).with_operation(3).with_permission_type(3);
     let refused = admin.call(3, &CreateAclsRequest::default().with_creations(vec![acl])).await;
     assert!(refused.results[0].error_message.as_ref().unwrap().contains("chronik cluster upgrade"));
+}
+
+#[tokio::test]
+async fn changes_that_outlive_their_requests_are_limited_and_do_not_delay_those_of_brokers() {
+    let fixture = Fixture::new().await;
+    let (broker, nothing) = (&fixture.broker, |_: &MetadataImage| (Vec::new(), ()));
+    let turn = broker.change_turn.lock().await;
+    for _ in 0..CHANGES_MAX {
+        assert_eq!(broker.change(0, nothing).await.unwrap_err().code, ResponseError::RequestTimedOut);
+    }
+    let mut next = std::pin::pin!(broker.change(0, nothing));
+    assert!(tokio::time::timeout(Duration::from_millis(20), &mut next).await.is_err());
+    broker.metadata.change(|image| Ok(nothing(image))).await.unwrap();
+    drop(turn);
+    let _ = next.await;
+    broker.change(30_000, nothing).await.unwrap();
 }
