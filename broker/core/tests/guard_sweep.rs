@@ -259,3 +259,17 @@ fn headers_as_clients_write_them() {
         });
     }
 }
+
+#[test]
+fn the_elements_of_all_arrays_together_are_limited() {
+    // DescribeProducers with two topics, each with this many partitions.
+    let check = |partitions: usize| {
+        let count = partitions as u32 + 1;
+        let varint = [count as u8 | 0x80, (count >> 7) as u8 | 0x80, (count >> 14) as u8];
+        let topic = [&[2, b't'][..], &varint, &vec![0; 4 * partitions], &[0]].concat();
+        let body = [&[3][..], &topic, &topic, &[0]].concat();
+        chronik_core::wire::guard::check_body(61, 0, &body, &Default::default()).map_err(|e| e.to_string())
+    };
+    assert!(check(499_999).is_ok());
+    assert!(check(500_000).unwrap_err().contains("more than 1000000 elements"));
+}

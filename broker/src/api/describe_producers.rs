@@ -3,12 +3,13 @@
 
 use chronik_core::controller::check_topic_name;
 use chronik_core::log::ActiveProducer;
-use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::{MetadataImage, TopicImage};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_producers_response::{
     PartitionResponse, ProducerState, TopicResponse,
 };
 use kafka_protocol::messages::{ApiKey, DescribeProducersRequest, DescribeProducersResponse};
+use kafka_protocol::protocol::StrBytes;
 
 use super::access::{Access, Operation, Resource};
 use super::{Api, Broker, Close, Reply, Request, text};
@@ -20,13 +21,14 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let broker = &request.broker;
     let image = broker.metadata.image();
     let topics = body.topics.into_iter().map(|topic| {
+        let found = find(&access, &image, &topic.name);
         let partitions = topic.partition_indexes.iter().map(|partition| {
             let answer = PartitionResponse::default().with_partition_index(*partition);
-            match producers(broker, &access, &image, &topic.name, *partition) {
+            match found.clone().and_then(|topic| producers(broker, topic, *partition)) {
                 Ok(known) => answer.with_active_producers(known.iter().map(state).collect()),
                 Err((error, why)) => {
                     broker.metrics.error(API.key as i16, error.code());
-                    answer.with_error_code(error.code()).with_error_message(why.map(text))
+                    answer.with_error_code(error.code()).with_error_message(why)
                 }
             }
         });
@@ -37,19 +39,20 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     request.reply(&response)
 }
 
-fn producers(
-    broker: &Broker,
-    access: &Access,
-    image: &MetadataImage,
-    topic: &str,
-    partition: i32,
-) -> Result<Vec<ActiveProducer>, (ResponseError, Option<String>)> {
-    check_topic_name(topic).map_err(|e| (ResponseError::InvalidTopicException, Some(e.message)))?;
-    access.require(Operation::Read, Resource::Topic(topic)).map_err(|e| (e.code, Some(e.message)))?;
-    let topic = image.topic(topic).ok_or_else(|| {
-        let why = "This server does not host this topic-partition.".to_string();
-        (ResponseError::UnknownTopicOrPartition, Some(why))
-    })?;
+/// An error and its message.
+type Failure = (ResponseError, Option<StrBytes>);
+
+fn find<'a>(access: &Access, image: &'a MetadataImage, topic: &str) -> Result<&'a TopicImage, Failure> {
+    check_topic_name(topic).map_err(|e| (ResponseError::InvalidTopicException, Some(text(e.message))))?;
+    access.require(Operation::Read, Resource::Topic(topic)).map_err(|e| (e.code, Some(text(e.message))))?;
+    let why = "This server does not host this topic-partition.";
+    image
+        .topic(topic)
+        .map(|found| &**found)
+        .ok_or((ResponseError::UnknownTopicOrPartition, Some(StrBytes::from_static_str(why))))
+}
+
+fn producers(broker: &Broker, topic: &TopicImage, partition: i32) -> Result<Vec<ActiveProducer>, Failure> {
     // As in Kafka, errors of the partition have no message.
     let log = broker.led_partition(topic, partition).and_then(|led| led.reader());
     Ok(log.map_err(|e| (e, None))?.producers())

@@ -2,6 +2,9 @@
 //!
 //! The request keeps its permit until then, which limits the number of commits that wait for the disk.
 
+use std::collections::HashMap;
+use std::hash::Hash;
+
 use chronik_core::group::{Answer, Call};
 use chronik_core::metadata::{MetadataImage, TopicImage};
 use kafka_protocol::error::ResponseError;
@@ -56,23 +59,35 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             topics.iter_mut().flat_map(|t| &mut t.partitions).for_each(|p| p.error_code = e.code());
             OffsetCommitResponse::default().with_topics(topics)
         });
-        let accepted = response.topics.len();
-        for topic in unknown {
-            let same = |known: &&mut OffsetCommitResponseTopic| {
-                (&known.name, known.topic_id) == (&topic.name, topic.topic_id)
-            };
-            match response.topics.iter_mut().find(same) {
-                Some(known) => known.partitions.extend(topic.partitions),
-                None => response.topics.push(topic),
-            }
-        }
-        // As in Kafka, rejected topics come first.
-        response.topics.rotate_left(accepted);
+        add_rejected(&mut response.topics, unknown, |t| (t.name.clone(), t.topic_id), |t| &mut t.partitions);
         for partition in response.topics.iter().flat_map(|t| &t.partitions) {
             broker.metrics.error(API.key as i16, partition.error_code);
         }
         response
     })
+}
+
+/// Adds the results of rejected partitions to their topics. As in Kafka, topics with only such partitions come first.
+pub(super) fn add_rejected<T, K: Eq + Hash, P>(
+    topics: &mut Vec<T>,
+    rejected: Vec<T>,
+    key: fn(&T) -> K,
+    partitions: fn(&mut T) -> &mut Vec<P>,
+) {
+    if rejected.is_empty() {
+        return;
+    }
+    let accepted = topics.len();
+    let mut places: HashMap<K, usize> =
+        topics.iter().enumerate().rev().map(|(at, topic)| (key(topic), at)).collect();
+    for mut topic in rejected {
+        let at = *places.entry(key(&topic)).or_insert(topics.len());
+        match topics.get_mut(at) {
+            Some(known) => partitions(known).append(partitions(&mut topic)),
+            None => topics.push(topic),
+        }
+    }
+    topics.rotate_left(accepted);
 }
 
 /// Removes partitions that do not exist, or that the client may not read, from the request, and returns their results.

@@ -19,7 +19,7 @@ use kafka_protocol::messages::txn_offset_commit_response::{
 use kafka_protocol::messages::{ApiKey, TopicName, TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 
 use super::access::{Access, Operation, Resource};
-use super::offset_commit::readable;
+use super::offset_commit::{add_rejected, readable};
 use super::{Api, Broker, Close, Reply, Request, text};
 use crate::coordinator;
 use crate::txn::patience::{PATIENCE, until_complete};
@@ -60,15 +60,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             topics.iter_mut().flat_map(|t| &mut t.partitions).for_each(|p| p.error_code = e.code());
             TxnOffsetCommitResponse::default().with_topics(topics)
         });
-        let accepted = response.topics.len();
-        for topic in unknown {
-            match response.topics.iter_mut().find(|known| known.name == topic.name) {
-                Some(known) => known.partitions.extend(topic.partitions),
-                None => response.topics.push(topic),
-            }
-        }
-        // As in Kafka, rejected topics come first.
-        response.topics.rotate_left(accepted);
+        add_rejected(&mut response.topics, unknown, |t| t.name.clone(), |t| &mut t.partitions);
         for partition in response.topics.iter_mut().flat_map(|t| &mut t.partitions) {
             if version < KNOWS_LOADING
                 && partition.error_code == ResponseError::CoordinatorLoadInProgress.code()

@@ -22,6 +22,9 @@ pub use header::{HeaderFacts, check_header};
 pub use shape::{Field, Kind, Request, Struct, Tagged, Versions};
 pub use shapes::REQUESTS;
 
+/// The most elements in all arrays of a request. A partition's number takes 4 bytes there, but a hundred in the response.
+pub const ELEMENTS_MAX: usize = 1_000_000;
+
 /// The limits for a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
@@ -60,6 +63,8 @@ pub enum GuardError {
     Malformed { field: &'static str, at: usize, flaw: Flaw },
     #[error("{field} at byte {at}: decoding would take {decoded_bytes} bytes or more, over {max}")]
     TooMuchMemory { field: &'static str, at: usize, decoded_bytes: usize, max: usize },
+    #[error("{field} at byte {at}: the request has more than {ELEMENTS_MAX} elements")]
+    TooManyElements { field: &'static str, at: usize },
 }
 
 /// What is wrong with a field.

@@ -1,7 +1,7 @@
 //! Checks a request against its shape.
 
 use super::shape::{Field, Kind, Request, Struct, Tagged};
-use super::{Cost, Flaw, GuardError, Limits};
+use super::{Cost, ELEMENTS_MAX, Flaw, GuardError, Limits};
 
 /// The minimum memory for decoding, in bytes: the shared ownership of the request's buffer.
 const DECODE_BASE: usize = 64;
@@ -22,6 +22,7 @@ pub(super) fn check(request: &Request, version: i16, body: &[u8], limits: &Limit
         input: Input::new(body),
         version,
         flexible: version >= request.flexible_from,
+        elements: 0,
         decoded_bytes: DECODE_BASE,
         decoded_bytes_max: limits.decoded_bytes_max,
     };
@@ -135,6 +136,7 @@ struct Walk<'a> {
     input: Input<'a>,
     version: i16,
     flexible: bool,
+    elements: usize,
     decoded_bytes: usize,
     decoded_bytes_max: usize,
 }
@@ -210,6 +212,10 @@ impl Walk<'_> {
         };
         self.input.room_for(count, wire_min, at, path)?;
         self.charge(count.saturating_mul(memory), at, path)?;
+        self.elements += count;
+        if self.elements > ELEMENTS_MAX {
+            return Err(GuardError::TooManyElements { field: path, at });
+        }
         if let Kind::Fixed(size) = element {
             self.input.take(count * size, path)?;
             return Ok(true);
