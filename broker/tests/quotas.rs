@@ -83,6 +83,12 @@ async fn a_consumer_gets_a_batch_above_its_quota_but_no_more_by_connecting_again
     let mut again = connect(&cluster, 1).await?;
     let second = again.call(&fetch).await?;
     ensure!(batches(&second) == 0 && second.throttle_time_ms > 0, "{second:?}");
+    // Nor by a short pause for another quota.
+    cluster.expect("quotas set --default-user producer_byte_rate=800", "800 B/s").await?;
+    let mut paused = connect(&cluster, 1).await?;
+    let elsewhere = produce(1).topic_data.remove(0).with_name(TopicName("missing".into()));
+    ensure!(paused.call(&produce(1).with_topic_data(vec![elsewhere])).await?.throttle_time_ms > 0);
+    ensure!(batches(&paused.call(&fetch).await?) == 0);
     // The session still has the records that were withheld.
     cluster.expect("quotas set --default-user consumer_byte_rate=1MiB", "1.0 MiB/s").await?;
     let next = FetchRequest::default().with_session_id(second.session_id).with_session_epoch(1);
@@ -131,6 +137,8 @@ async fn new_connections_wait_for_the_brokers_rate_and_are_closed_above_that_of_
     ensure!(began.elapsed() >= Duration::from_millis(500));
     for (line, words) in [
         ("quotas set producer_byte_rate=1", "--user"),
+        ("quotas set --user * producer_byte_rate=1", "use --default-user"),
+        ("acls add --principal user:a --deny --cluster --operation all", "write NAME or User:NAME"),
         ("quotas set --user a rate=1", "the quotas are"),
         ("quotas set --default-ip producer_byte_rate=1", "only connection_creation_rate"),
         ("quotas remove --user a", "no such quota"),

@@ -82,6 +82,10 @@ struct Rules {
 }
 
 fn principal(name: &str) -> Result<String, &'static str> {
+    let kind = name.split_once(':').map_or("", |(kind, _)| kind);
+    if kind != "User" && ["user", "group"].iter().any(|other| kind.eq_ignore_ascii_case(other)) {
+        return Err("write NAME or User:NAME; there are no other kinds of principals");
+    }
     match name.strip_prefix("User:").unwrap_or(name) {
         "" => Err("the name is empty"),
         name => Ok(format!("User:{name}")),

@@ -128,6 +128,13 @@ pub fn run(args: QuotasArgs) -> Result<()> {
                 table(&quotas, json).list(json, "No quotas.", &mut out)
             }
             Command::Set { whose, limits } => {
+                ensure!(
+                    [&whose.user, &whose.client_id]
+                        .into_iter()
+                        .flatten()
+                        .all(|name| name.trim_start_matches("User:") != "*"),
+                    "quotas have no wildcards; use --default-user or --default-client-id"
+                );
                 let (entity, mut client) = (whose.entity()?, args.server.connect().await?);
                 let changes: Vec<_> = limits.iter().map(|(kind, limit)| (*kind, Some(*limit))).collect();
                 client.alter_quotas(&entity, &changes).await?;

@@ -2,9 +2,10 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use chronik_core::security::quota::{Kind, Limit};
+use chronik_core::security::quota::{Kind, Limit, PAUSE_MAX};
 use kafka_protocol::messages::ApiKey;
 
 use super::{ClientLimits, throttle_time};
@@ -30,6 +31,8 @@ impl Account {
     pub async fn dispatch(self, request: Request, bytes: usize) -> Result<Reply, Close> {
         let head = request.head.clone();
         let mut pause = Duration::ZERO;
+        // Otherwise all requests that were sent ahead would begin before the first of them has ended.
+        self.broker.throttler.mute(&self.conn, self.charge(Kind::RequestPercentage, 0));
         if head.api_key == ApiKey::Produce as i16 {
             // Before the response, which may be late or missing, while further requests have arrived already.
             pause = self.throttle(Kind::ProducerByteRate, bytes);
@@ -63,11 +66,12 @@ impl Account {
     }
 
     /// Whether a Fetch must go without records, so that neither new connections nor pipelining get around the quota.
-    /// A connection that has paused gets its turn even if others with the same quota were faster.
+    /// A connection that has paused for this quota gets one turn even if others with the same quota were faster, unless the
+    /// pause is so long that its usage might be forgiven.
     pub fn withholds_records(&self) -> bool {
-        let has_paused =
-            self.broker.throttler.muted_until(&self.conn).is_some_and(|end| end <= Instant::now());
-        !has_paused && !self.charge(Kind::ConsumerByteRate, 0).is_zero()
+        let pause = self.charge(Kind::ConsumerByteRate, 0);
+        let has_turn = self.broker.throttler.take_fetch_turn(&self.conn) && pause < PAUSE_MAX / 2;
+        !has_turn && !pause.is_zero()
     }
 
     pub(super) fn limit(&self, kind: Kind) -> Option<Limit> {
@@ -90,6 +94,7 @@ impl Account {
                 tracing::info!(peer = %conn.peer, "user {user:?} with client id {id:?} is throttled by {}", kind.key());
             }
             broker.throttler.mute(conn, pause);
+            conn.quotas.has_fetch_turn.fetch_or(kind == Kind::ConsumerByteRate, Ordering::Relaxed);
             broker.metrics.quotas.throttled(kind, pause);
         }
         pause

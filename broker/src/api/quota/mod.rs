@@ -9,7 +9,7 @@ mod throttle_time;
 
 use std::hash::RandomState;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -43,6 +43,8 @@ pub struct Throttler {
 pub struct ConnectionQuotas {
     /// Microseconds since the throttler's start; 0 if the connection was never muted.
     muted_until_us: AtomicU64,
+    /// Whether it was muted for the bytes that it fetched, and has not fetched since.
+    has_fetch_turn: AtomicBool,
     last: Mutex<Option<Arc<ClientLimits>>>,
 }
 
@@ -124,8 +126,17 @@ impl Throttler {
 
     /// Even a longer pause mutes only for [`PAUSE_MAX`]: until its end, the broker may not notice that the client is gone.
     fn mute(&self, conn: &ConnectionInfo, pause: Duration) {
+        if pause.is_zero() {
+            return;
+        }
         let until = self.started.elapsed() + pause.min(PAUSE_MAX);
         conn.quotas.muted_until_us.fetch_max(until.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// True once after each pause for fetched bytes, when that is over.
+    fn take_fetch_turn(&self, conn: &ConnectionInfo) -> bool {
+        self.muted_until(conn).is_some_and(|end| end <= Instant::now())
+            && conn.quotas.has_fetch_turn.swap(false, Ordering::Relaxed)
     }
 
     /// The end of the connection's last pause, which may be over.
