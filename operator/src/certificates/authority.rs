@@ -14,6 +14,8 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
 
 use crate::context::fnv;
 
@@ -175,8 +177,18 @@ fn is_old(certificate: &str, now: Timestamp) -> bool {
 /// Whether a certificate is valid for a host or wildcard. True for a malformed name: no new certificate would help.
 pub fn covers(certificate: &str, host: &str) -> bool {
     let Ok(name) = ServerName::try_from(host.replace('*', "any-name")) else { return true };
-    der(certificate).is_some_and(|der| {
+    let is_valid = der(certificate).is_some_and(|der| {
         ParsedCertificate::try_from(&der)
             .is_ok_and(|parsed| rustls::client::verify_server_name(&parsed, &name).is_ok())
+    });
+    // rustls accepts no wildcard as short as `*.local`, but other clients do.
+    is_valid || lists(certificate, host)
+}
+
+/// Whether a certificate has exactly this host name.
+fn lists(certificate: &str, host: &str) -> bool {
+    let names = parse(certificate).and_then(|found| found.tbs_certificate().get_extension().ok()?);
+    names.is_some_and(|(_, SubjectAltName(names))| {
+        names.iter().any(|name| matches!(name, GeneralName::DnsName(name) if name.as_str() == host))
     })
 }

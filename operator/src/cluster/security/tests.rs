@@ -168,6 +168,13 @@ fn certificates_follow_the_addresses() {
     }
     world.facts.pods.clear();
     assert!(world.after(0).1.is_empty(), "a restart needs no new certificate");
+    for name in
+        ["*.local", "*.example.org", "Upper.Example.org", "dot.example.org.", "a..b", "::FFFF:1.2.3.4"]
+    {
+        world.cluster.spec.listeners[1].tls.get_or_insert_default().extra_names = vec![name.into()];
+        world.after(0);
+        assert!(world.after(0).1.is_empty(), "{name} is issued again and again");
+    }
 }
 
 #[test]
