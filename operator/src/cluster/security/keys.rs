@@ -10,6 +10,9 @@ const SIGNER: [&str; 2] = [CA_CERTIFICATE, CA_KEY];
 const NEXT: [&str; 2] = ["next.crt", "next.key"];
 const OLD: &str = "old.crt";
 const LOADED_AT: &str = "loaded-at";
+/// The reasons of the steps that can be requested.
+pub const RENEWED: &str = "AuthorityRenewed";
+pub const KEY_TRUSTED: &str = "KeyTrusted";
 
 /// The content of an authority's Secret.
 #[derive(Clone, Default)]
@@ -33,6 +36,8 @@ pub struct Moment {
     pub replacement_requested: bool,
     /// Whether all brokers have the files of this step.
     pub is_loaded: bool,
+    /// The Secrets of users do not follow then, so that clients could not load a new key.
+    pub is_paused: bool,
 }
 
 impl Keys {
@@ -75,12 +80,15 @@ impl Keys {
             ("AuthorityCreated", "was created")
         } else if at.replacement_requested && self.next.is_none() {
             self.next = Some(Authority::new(at.now)?);
-            ("KeyTrusted", "has a new key, which is trusted and does not sign yet")
+            (KEY_TRUSTED, "has a new key, which is trusted and does not sign yet")
         } else if let Some(signer) =
             self.signer.as_mut().filter(|signer| at.renewal_requested || signer.needs_renewal(at.now))
         {
             *signer = signer.renewed(at.now)?;
-            ("AuthorityRenewed", "was renewed with the same key; all its certificates follow")
+            (RENEWED, "was renewed with the same key; all its certificates follow")
+        } else if at.is_paused {
+            self.loaded_at = None;
+            return Ok(None);
         } else if !is_step_due {
             self.loaded_at = self.loaded_at.or((is_replacing && at.is_loaded).then_some(at.now));
             return Ok(None);
@@ -100,14 +108,15 @@ impl Keys {
     }
 
     /// What comes next, while the key is replaced.
-    pub fn next_step(&self, overlap: SignedDuration) -> Option<String> {
+    pub fn next_step(&self, at: Moment) -> Option<String> {
         let step = match (&self.next, self.old.is_empty()) {
             (Some(_), _) => "the new key begins to sign",
             (None, false) => "the old key is dropped",
             (None, true) => return None,
         };
-        Some(match self.step_at(overlap) {
+        Some(match self.step_at(at.overlap) {
             Some(time) => format!("{step} at {time:.0}"),
+            None if at.is_paused => format!("spec.paused has to be removed before {step}"),
             None => format!("all brokers have to load their certificates before {step}"),
         })
     }

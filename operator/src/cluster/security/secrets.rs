@@ -16,7 +16,7 @@ use kube::{Resource, ResourceExt};
 use serde_json::json;
 
 use super::files::{self, ADMIN, Files, issuer_file, listener_file};
-use super::keys::{Keys, Moment};
+use super::keys::{KEY_TRUSTED, Keys, Moment, RENEWED};
 use super::{PeerTls, uses_operator_listener};
 use crate::broker::tls::OperatorTls;
 use crate::certificates::{self, CA_CERTIFICATE, Purpose, brokers_secret, trust_secret};
@@ -78,6 +78,10 @@ pub async fn maintain(
         secrets.status.loaded_revision = files::revision(&files).filter(|_| behind.is_empty());
     }
     let Secrets { mut status, problems, .. } = secrets;
+    if let Some(step) = status.key_replacement.as_mut().filter(|_| problems.is_empty() && !behind.is_empty())
+    {
+        *step += &format!("; waiting for {}", Vec::from_iter(behind.iter().map(String::as_str)).join(", "));
+    }
     let own = files.iter().filter(|(file, _)| file.ends_with(".pem"));
     status.certificates_expire_at = own.filter_map(|(_, text)| certificates::expiry(text)).min().map(Time);
     status.peer_tls = PeerTls::present(facts).min().unwrap_or(PeerTls::Required).name().to_string();
@@ -97,21 +101,36 @@ struct Secrets<'a> {
     problems: Vec<String>,
 }
 
+/// An authority, and the Secret that it was read from.
+struct Stored {
+    purpose: Purpose,
+    secret: Option<Secret>,
+    keys: Keys,
+}
+
 impl Secrets<'_> {
     /// Returns the brokers' Secret. It is written last, so that they never use a key that is not stored and published.
     async fn update(&mut self, facts: &Facts, mounted: Option<&Secret>, is_in_use: bool) -> Result<Secret> {
         let Secrets { cluster, names, now, .. } = *self;
         let before = &content(mounted);
-        let cluster_keys = &self.authority(Purpose::Cluster, before, is_in_use).await?;
-        let clients_keys = &self.authority(Purpose::Clients, before, is_in_use).await?;
-        if self.is_requested(RENEW) || self.is_requested(REPLACE_KEYS) {
+        // Neither changes unless both can: a request would be served again and again.
+        let mut of_cluster = self.authority(Purpose::Cluster, before, is_in_use).await?;
+        let mut of_clients = self.authority(Purpose::Clients, before, is_in_use).await?;
+        let steps =
+            [self.advance(&mut of_cluster, before).await?, self.advance(&mut of_clients, before).await?];
+        let (cluster_keys, clients_keys) = (&of_cluster.keys, &of_clients.keys);
+        // A request stays until it is its turn.
+        let requests = [(RENEW, RENEWED), (REPLACE_KEYS, KEY_TRUSTED)].into_iter();
+        let served = Vec::from_iter(
+            requests.filter(|(request, step)| self.is_requested(request) && steps.contains(&Some(*step))),
+        );
+        if !served.is_empty() {
             let clusters: Api<ChronikCluster> = fetch::api(&self.ctx.client, names);
-            let done = [RENEW, REPLACE_KEYS].into_iter().filter(|request| self.is_requested(request));
-            let removal = serde_json::Value::from_iter(done.map(|request| (request, ())));
+            let removal = serde_json::Value::from_iter(served.into_iter().map(|(request, _)| (request, ())));
             apply::annotate(&clusters, &names.cluster, &cluster.uid().unwrap_or_default(), removal).await?;
         }
         self.status.key_replacement =
-            cluster_keys.next_step(self.overlap()).or(clients_keys.next_step(self.overlap()));
+            cluster_keys.next_step(self.moment()).or(clients_keys.next_step(self.moment()));
         let (name, trust) =
             (trust_secret(&names.cluster), [(CA_CERTIFICATE.into(), cluster_keys.trust())].into());
         self.write(&name, self.read(&name).await?.as_ref(), &trust, true).await?;
@@ -129,10 +148,10 @@ impl Secrets<'_> {
         Ok(written)
     }
 
-    async fn authority(&self, purpose: Purpose, mounted: &Files, is_in_use: bool) -> Result<Keys> {
+    async fn authority(&self, purpose: Purpose, mounted: &Files, is_in_use: bool) -> Result<Stored> {
         let name = purpose.secret(&self.names.cluster);
         let (found, trusted) = (self.read(&name).await?, mounted.get(&purpose.file()));
-        let mut keys = match &found {
+        let keys = match &found {
             Some(secret) => {
                 self.check_owner(secret)?;
                 let unusable = |e| anyhow!("Secret {name} cannot be used: {e:#}; restore or delete it");
@@ -147,21 +166,22 @@ impl Secrets<'_> {
             }
             None => Keys::default(),
         };
-        let step = keys.advance(Moment {
-            now: self.now,
-            overlap: self.overlap(),
-            renewal_requested: self.is_requested(RENEW),
-            replacement_requested: self.is_requested(REPLACE_KEYS),
-            is_loaded: trusted == Some(&keys.trust())
-                && self.status.loaded_revision == files::revision(mounted),
-        })?;
+        Ok(Stored { purpose, secret: found, keys })
+    }
+
+    /// Takes and stores the step of an authority that is due, and returns its reason.
+    async fn advance(&self, authority: &mut Stored, mounted: &Files) -> Result<Option<&'static str>> {
+        let Stored { purpose, secret, keys } = authority;
+        let is_loaded = mounted.get(&purpose.file()) == Some(&keys.trust())
+            && self.status.loaded_revision == files::revision(mounted);
+        let step = keys.advance(Moment { is_loaded, ..self.moment() })?;
         // It stays with the volumes, so that clients also trust the cluster that adopts them.
         let is_owned = self.cluster.spec.deletion_policy == DeletionPolicy::Delete;
-        self.write(&name, found.as_ref(), &keys.files(), is_owned).await?;
+        self.write(&purpose.secret(&self.names.cluster), secret.as_ref(), &keys.files(), is_owned).await?;
         if let Some((reason, note)) = step {
             self.event(reason, format!("the {} authority {note}", purpose.name())).await;
         }
-        Ok(keys)
+        Ok(step.map(|(reason, _)| reason))
     }
 
     /// The files from the user's Secrets. They are copied, so that a bad or deleted one keeps no broker from starting.
@@ -194,16 +214,19 @@ impl Secrets<'_> {
             pods.iter().map(|pod| async { fetch::admin(&self.ctx.metrics, pod, facts)?.certificate().await }),
         )
         .await;
-        let mark = format!(
-            "{}-{}",
-            files::revision(files).unwrap_or_default(),
-            self.now.as_second() / TOUCH_SECONDS
-        );
+        let revision = files::revision(files).unwrap_or_default();
         let (api, mut behind) = (fetch::api::<Pod>(&self.ctx.client, self.names), BTreeSet::new());
         for (pod, served) in pods.iter().zip(served) {
             if served == wanted {
                 continue;
             }
+            // A container that does not run may stay so for long.
+            let period = if PodFacts::of(pod).not_running.is_some() {
+                0
+            } else {
+                self.now.as_second() / TOUCH_SECONDS
+            };
+            let mark = format!("{revision}-{period}");
             if pod.annotations().get(RELOAD) != Some(&mark) {
                 apply::annotate(&api, &pod.name_any(), &pod.uid().unwrap_or_default(), json!({RELOAD: mark}))
                     .await?;
@@ -259,10 +282,18 @@ impl Secrets<'_> {
         self.cluster.annotations().get(annotation).is_some_and(|value| value == "true")
     }
 
-    fn overlap(&self) -> SignedDuration {
-        SignedDuration::from_secs(
-            self.cluster.spec.certificates.unwrap_or_default().key_overlap_seconds.into(),
-        )
+    fn moment(&self) -> Moment {
+        let spec = &self.cluster.spec;
+        Moment {
+            now: self.now,
+            overlap: SignedDuration::from_secs(
+                spec.certificates.unwrap_or_default().key_overlap_seconds.into(),
+            ),
+            renewal_requested: self.is_requested(RENEW),
+            replacement_requested: self.is_requested(REPLACE_KEYS),
+            is_loaded: false,
+            is_paused: spec.paused,
+        }
     }
 
     async fn event(&self, reason: &str, note: String) {

@@ -127,8 +127,14 @@ async fn brokers_that_are_one_step_apart_accept_each_other_while_a_key_is_replac
                 world.at.is_loaded = is_loaded;
                 assert_eq!(world.after(days), ("", vec![]));
             }
+            // It begins again after a pause, and a further request has to wait for a key that does not sign yet.
+            for is_paused in [true, false] {
+                world.at.is_paused = is_paused;
+                world.at.replacement_requested = expected == "KeyTrusted";
+                assert_eq!(world.after(5), ("", vec![]));
+            }
         }
-        assert_eq!(world.keys[0].next_step(DAY), None);
+        assert_eq!(world.keys[0].next_step(world.at), None);
         assert!(!world.keys[0].trust().contains(&first[&Purpose::Cluster.file()]));
     }
 }
