@@ -52,6 +52,11 @@ pub fn brokers_secret(cluster: &str) -> String {
     format!("{cluster}-certificates")
 }
 
+/// The file there with the `ca.crt` of a listener's own Secret. It goes with the certificate that the brokers have accepted.
+pub fn given_trust_file(listener: &Listener) -> String {
+    format!("listener-{}.crt", listener.name)
+}
+
 /// The authority that signs the users of a cluster. `None` while it has none.
 pub async fn clients_authority(
     client: &Client,
@@ -62,16 +67,19 @@ pub async fn clients_authority(
 }
 
 /// The authorities that the clients of a listener trust, as PEM. Empty if it has no TLS, or a certificate for which the system's
-/// authorities have to do. `None` while its Secret is missing.
+/// authorities have to do. `None` while it has no certificate.
 pub async fn listener_trust(
     client: &Client,
     cluster: &ChronikCluster,
     listener: &Listener,
 ) -> Result<Option<String>, kube::Error> {
     let Some(tls) = &listener.tls else { return Ok(Some(String::new())) };
-    let name = tls.secret_name.clone().unwrap_or_else(|| trust_secret(&cluster.name_any()));
-    let secret = read(client, cluster, &name).await?;
-    Ok(secret.map(|secret| text(&secret, CA_CERTIFICATE).unwrap_or_default().to_string()))
+    let (name, key) = match tls.secret_name {
+        Some(_) => (brokers_secret(&cluster.name_any()), given_trust_file(listener)),
+        None => (trust_secret(&cluster.name_any()), CA_CERTIFICATE.to_string()),
+    };
+    let found = read(client, cluster, &name).await?.and_then(|secret| secret.data?.remove(&key));
+    Ok(found.map(|text| String::from_utf8_lossy(&text.0).into_owned()))
 }
 
 /// A Secret in the namespace of a cluster.

@@ -65,8 +65,13 @@ impl Input<'_> {
             self.certificate(self.before.get(OPERATOR_FILE), OPERATOR_NAME, Usage::Client)?,
         );
         for listener in &self.cluster.spec.listeners {
-            if listener.tls.as_ref().is_some_and(|tls| tls.secret_name.is_none()) {
-                let (file, hosts) = (listener_file(listener), self.hosts(listener));
+            let file = listener_file(listener);
+            // With an expired one, a broker would not start, not even for its other listeners.
+            let expiry = files.get(&file).and_then(|given| certificates::expiry(given));
+            if listener.tls.as_ref().is_some_and(|tls| tls.secret_name.is_none())
+                || expiry.is_some_and(|end| end <= self.now)
+            {
+                let hosts = self.hosts(listener);
                 let text = self.certificate(self.before.get(&file), &listener.name, Usage::Server(&hosts))?;
                 files.insert(file, text);
             }

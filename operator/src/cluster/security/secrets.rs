@@ -195,11 +195,20 @@ impl Secrets<'_> {
                 [(own, listener_file(listener), Role::Server), (issuer, issuer_file(listener), Role::Client)]
             {
                 let Some(name) = name else { continue };
-                let text = self.read(name).await.and_then(|found| checked(found.as_ref(), role));
-                if let Err(e) = &text {
-                    self.problems.push(format!("listener {} cannot use Secret {name}: {e:#}; create or correct it, or name another one", listener.name));
+                let trust_file = (role == Role::Server).then(|| certificates::given_trust_file(listener));
+                match self.read(name).await.and_then(|found| Ok((checked(found.as_ref(), role)?, found))) {
+                    Ok((text, found)) => {
+                        let trust =
+                            found.as_ref().and_then(|secret| certificates::text(secret, CA_CERTIFICATE));
+                        files.insert(file, text);
+                        files.extend(trust_file.map(|file| (file, trust.unwrap_or_default().to_string())));
+                    }
+                    Err(e) => {
+                        self.problems.push(format!("listener {} cannot use Secret {name}: {e:#}; create or correct it, or name another one", listener.name));
+                        let kept = |file: String| before.get(&file).cloned().map(|text| (file, text));
+                        files.extend([file].into_iter().chain(trust_file).filter_map(kept));
+                    }
                 }
-                files.extend(text.ok().or_else(|| before.get(&file).cloned()).map(|text| (file, text)));
             }
         }
         files

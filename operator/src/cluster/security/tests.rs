@@ -9,7 +9,7 @@ use super::PeerTls::{self, Allowed, Disabled, Preferred, Required};
 use super::files::{ADMIN, Files, Input, PEER};
 use super::keys::{Keys, Moment};
 use super::{secrets, settings, uses_operator_listener};
-use crate::certificates::{Authority, OPERATOR_FILE, Purpose, Usage, covers};
+use crate::certificates::{Authority, OPERATOR_FILE, Purpose, Usage, covers, expiry};
 use crate::cluster::build::tests::{objects_of, secured, small};
 use crate::cluster::facts::Facts;
 use crate::cluster::names::{Names, PEER_TLS, TLS_DIR};
@@ -24,6 +24,8 @@ struct World {
     facts: Facts,
     keys: [Keys; 2],
     files: Files,
+    /// From the Secrets of the user.
+    given: Files,
     at: Moment,
 }
 
@@ -37,6 +39,7 @@ impl World {
             facts: Facts::default(),
             keys: Default::default(),
             files: Files::new(),
+            given: Files::new(),
             at,
         };
         assert_eq!(world.after(0).0, "AuthorityCreated");
@@ -49,10 +52,10 @@ impl World {
         let [step, _] = self.keys.each_mut().map(|keys| keys.advance(self.at).unwrap().unwrap_or_default().0);
         self.keys = self.keys.each_ref().map(|keys| Keys::read(&keys.files()).unwrap());
         (self.at.renewal_requested, self.at.replacement_requested) = (false, false);
-        let World { cluster, facts, keys: [cluster_keys, clients_keys], files: before, at } = &*self;
+        let World { cluster, facts, keys: [cluster_keys, clients_keys], files: before, given, at } = &*self;
         let names = &Names::of(cluster, "cluster.local");
         let files = Input { cluster, names, facts, cluster_keys, clients_keys, before, now: at.now }
-            .complete(Files::new())
+            .complete(given.clone())
             .unwrap();
         let changed = files.keys().filter(|file| files.get(*file) != before.get(*file)).cloned().collect();
         self.files = files;
@@ -268,4 +271,17 @@ fn an_unusable_secret_is_explained() {
     assert!(check(&good.certificate, "").unwrap_err().contains("no tls.key"));
     assert!(check(&good.certificate, &expired.key).unwrap_err().contains("is not that of"));
     assert!(check(&expired.certificate, &expired.key).unwrap_err().contains("has expired"));
+}
+
+#[test]
+fn a_given_certificate_that_has_expired_keeps_no_broker_from_starting() {
+    const FILE: &str = "listener-tokens.pem";
+    let mut world = World::new(0);
+    let given =
+        Authority::new(world.at.now).unwrap().issue("a", Usage::Server(&[]), 2, world.at.now).unwrap();
+    world.given.insert(FILE.into(), given.certificate + &given.key);
+    world.after(1);
+    assert_eq!(world.files[FILE], world.given[FILE]);
+    assert_eq!(world.after(2).1, [ADMIN, FILE]);
+    assert!(expiry(&world.files[FILE]) > Some(world.at.now) && world.after(0).1.is_empty());
 }
