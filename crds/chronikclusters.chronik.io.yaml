@@ -203,6 +203,12 @@ spec:
                       description: 'How clients prove who they are. Default: all are `User:ANONYMOUS`.'
                       nullable: true
                       properties:
+                        caSecretName:
+                          description: 'For `tls`: a Secret whose `ca.crt` signs the clients'' certificates. Default: only those of ChronikUsers are accepted.'
+                          maxLength: 253
+                          nullable: true
+                          pattern: ^[a-z0-9][-a-z0-9.]*$
+                          type: string
                         oauth:
                           description: Which tokens are accepted.
                           nullable: true
@@ -240,7 +246,7 @@ spec:
                           - jwksUrl
                           type: object
                         type:
-                          description: By a password (`scram-sha-512`, `scram-sha-256`), a ChronikUser's certificate (`tls`), or a token (`oauth`).
+                          description: By a password (`scram-sha-512`, `scram-sha-256`), a certificate (`tls`), or a token (`oauth`).
                           enum:
                           - scram-sha-512
                           - scram-sha-256
@@ -253,6 +259,8 @@ spec:
                       x-kubernetes-validations:
                       - message: oauth must be set for type oauth, and only for it
                         rule: (self.type == 'oauth') == has(self.oauth)
+                      - message: caSecretName can only be set for type tls
+                        rule: self.type == 'tls' || !has(self.caSecretName)
                     bootstrapAnnotations:
                       additionalProperties:
                         type: string

@@ -31,7 +31,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.apply(&with(&good, "/spec/pools/0/storage/storageClassName", &json!("other"))).await?;
     stage.apply(&good).await?;
 
-    let clusters: [Case; 29] = [
+    let clusters: [Case; 30] = [
         ("/spec/pools/0/storage/size", "a volume cannot shrink", json!("5Gi")),
         ("/spec/pools/0/storage/size", "at least 1Gi", json!("10M")),
         ("/spec/pools/0/storage/walVolume", "walVolume cannot be added or removed", json!({"size": "1Gi"})),
@@ -63,6 +63,11 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
             json!({"maintenanceWindows": [{"start": "25:00", "end": "02:00"}]}),
         ),
         ("/spec/listeners/0/authentication", "needs encryption", json!({"type": "tls"})),
+        (
+            "/spec/listeners/0/authentication",
+            "only be set for type tls",
+            json!({"type": "scram-sha-512", "caSecretName": "a"}),
+        ),
         ("/spec/listeners/0/authentication", "oauth must be set", json!({"type": "oauth"})),
         (
             "/spec/listeners/0/tls",

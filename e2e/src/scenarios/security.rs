@@ -57,6 +57,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         cluster.change(Change::Config).await?;
         cluster.wait_replaced(&before).await?;
         cluster.wait_ready().await?;
+        own_clients_authority(cluster).await?;
     }
     stage.delete_namespace(NAMESPACE).await
 }
@@ -253,4 +254,21 @@ async fn own_certificate(cluster: Cluster<'_>) -> Result<()> {
         Ok(())
     })
     .await
+}
+
+/// The listener for certificates trusts the authority in a Secret, by which `strangers` was refused.
+async fn own_clients_authority(cluster: Cluster<'_>) -> Result<()> {
+    let (before, mut listeners) =
+        (cluster.instances().await?, cluster.object().await?["spec"]["listeners"].take());
+    listeners[1]["authentication"]["caSecretName"] = json!("secure-trust");
+    let authorization = json!({"superUsers": ["User:admin", "User:CN=operator"]});
+    cluster.patch(json!({"listeners": listeners, "authorization": authorization})).await?;
+    cluster.wait_replaced(&before).await?;
+    cluster.wait_ready().await?;
+    let key =
+        cluster.stage.secret(NAMESPACE, "secure-certificates", "operator.pem").await?.replace('\n', " ");
+    let file =
+        properties(cluster, "foreign", &format!("security.protocol=SSL\nssl.keystore.key={key}\n{ANY_HOST}"))
+            .await?;
+    describe(&addresses(cluster, 9093).await?.join(","), file).await.map(drop)
 }

@@ -36,10 +36,10 @@ pub fn listener<'a>(by: &UserAuthentication, cluster: &'a ChronikCluster) -> Res
     let (kind, written) = match by.kind {
         CredentialType::ScramSha512 => (AuthenticationType::ScramSha512, "scram-sha-512"),
         CredentialType::ScramSha256 => (AuthenticationType::ScramSha256, "scram-sha-256"),
-        CredentialType::Tls => (AuthenticationType::Tls, "tls"),
+        CredentialType::Tls => (AuthenticationType::Tls, "tls, without caSecretName"),
     };
     let fits = |listener: &&Listener| {
-        listener.authentication.as_ref().is_some_and(|has| has.kind == kind)
+        listener.authentication.as_ref().is_some_and(|has| has.kind == kind && has.ca_secret_name.is_none())
             && by.listener.as_ref().is_none_or(|name| *name == listener.name)
     };
     cluster.spec.listeners.iter().filter(fits).min_by_key(|listener| listener.tls.is_none()).ok_or_else(|| {

@@ -27,7 +27,7 @@ pub fn listener_file(listener: &Listener) -> String {
     format!("listener-{}.pem", listener.name)
 }
 
-/// The authorities of a listener's OAuth issuer.
+/// The given authorities of a listener: for its clients' certificates, or for its OAuth issuer.
 pub fn issuer_file(listener: &Listener) -> String {
     format!("issuer-{}.crt", listener.name)
 }

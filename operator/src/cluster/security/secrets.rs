@@ -26,7 +26,7 @@ use crate::cluster::status::Blocker;
 use crate::cluster::{apply, fetch};
 use crate::context::Context;
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::{DeletionPolicy, SecurityStatus};
+use crate::crd::cluster::{Authentication, DeletionPolicy, SecurityStatus};
 
 /// How often a pod is touched while it has old files. The kubelet may learn of the pod's change before the Secret's.
 const TOUCH_SECONDS: i64 = 5;
@@ -189,8 +189,7 @@ impl Secrets<'_> {
         let mut files = Files::new();
         for listener in &self.cluster.spec.listeners {
             let own = listener.tls.as_ref().and_then(|tls| tls.secret_name.as_ref());
-            let issuer =
-                listener.authentication.as_ref().and_then(|by| Some(&by.oauth.as_ref()?.ca_secret_name));
+            let issuer = listener.authentication.as_ref().and_then(Authentication::issuer_secret);
             for (name, file, role) in
                 [(own, listener_file(listener), Role::Server), (issuer, issuer_file(listener), Role::Client)]
             {

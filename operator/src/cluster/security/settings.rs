@@ -61,7 +61,8 @@ pub fn add(settings: &mut BTreeMap<String, String>, spec: &ChronikClusterSpec) {
             set("sasl.enabled.mechanisms", mechanism);
         } else {
             set("ssl.client.auth", "required");
-            set(TRUSTSTORE, &path(&Purpose::Clients.file()));
+            let given = authentication.issuer_secret().map(|_| issuer_file(listener));
+            set(TRUSTSTORE, &path(&given.unwrap_or_else(|| Purpose::Clients.file())));
         }
         let Some(oauth) = &authentication.oauth else { continue };
         set("sasl.oauthbearer.jwks.endpoint.url", &oauth.jwks_url);

@@ -24,12 +24,25 @@ pub struct ListenerTls {
 /// How the clients of a listener prove who they are.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[x_kube(validation = Rule::new("(self.type == 'oauth') == has(self.oauth)").message("oauth must be set for type oauth, and only for it"))]
+#[x_kube(validation = Rule::new("self.type == 'tls' || !has(self.caSecretName)").message("caSecretName can only be set for type tls"))]
+#[serde(rename_all = "camelCase")]
 pub struct Authentication {
-    /// By a password (`scram-sha-512`, `scram-sha-256`), a ChronikUser's certificate (`tls`), or a token (`oauth`).
+    /// By a password (`scram-sha-512`, `scram-sha-256`), a certificate (`tls`), or a token (`oauth`).
     #[serde(rename = "type")]
     pub kind: AuthenticationType,
+    /// For `tls`: a Secret whose `ca.crt` signs the clients' certificates. Default: only those of ChronikUsers are accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
+    pub ca_secret_name: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oauth: Option<OAuth>,
+}
+
+impl Authentication {
+    /// The Secret with the authorities of the clients' certificates, or of the issuer of their tokens.
+    pub fn issuer_secret(&self) -> Option<&String> {
+        self.ca_secret_name.as_ref().or(self.oauth.as_ref().map(|oauth| &oauth.ca_secret_name))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
