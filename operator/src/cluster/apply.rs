@@ -276,15 +276,33 @@ impl Apply<'_> {
         {
             match live.annotations().get(EXPOSED_BY).map(String::as_str) {
                 Some("Ingress") if objects.ingresses.iter().all(|one| one.name_any() != *name) => {
-                    self.delete_named::<Ingress>(outcome, name).await
+                    self.delete_passthrough::<Ingress>(outcome, name).await
                 }
                 Some("Route") if objects.routes.iter().all(|one| one.name_any() != *name) => {
-                    self.delete_named::<Route>(outcome, name).await
+                    self.delete_passthrough::<Route>(outcome, name).await
                 }
                 _ => (),
             }
         }
         outcome.refused.len() == refused
+    }
+
+    /// Without the permission, the operator has not created it either. Taking the listener back must then unblock the cluster.
+    async fn delete_passthrough<K>(&self, outcome: &mut Outcome, name: &str)
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    {
+        match api::<K>(self.client, self.names).get_opt(name).await {
+            Err(Error::Api(status)) if status.code == 403 => {
+                tracing::warn!(
+                    cluster = self.names.cluster,
+                    "if {} {name} exists, delete it: {}",
+                    K::kind(&()),
+                    status.message
+                );
+            }
+            found => self.delete_found(outcome, name, found).await,
+        }
     }
 
     /// Deletes the Services of listeners and brokers that were removed.
@@ -326,14 +344,15 @@ impl Apply<'_> {
             self.apply_object(outcome, desired).await;
             return;
         }
-        self.delete_named::<K>(outcome, &self.names.brokers()).await;
+        let name = self.names.brokers();
+        self.delete_found(outcome, &name, api::<K>(self.client, self.names).get_opt(&name).await).await;
     }
 
-    async fn delete_named<K>(&self, outcome: &mut Outcome, name: &str)
+    async fn delete_found<K>(&self, outcome: &mut Outcome, name: &str, found: Result<Option<K>, Error>)
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
     {
-        match api::<K>(self.client, self.names).get_opt(name).await {
+        match found {
             Ok(Some(found)) if self.owns(&found) => self.delete(outcome, &found).await,
             // Only OpenShift knows Routes.
             Err(Error::Api(status)) if status.code == 404 => (),
