@@ -17,6 +17,7 @@ use crate::dependent::{Dependent, RENEW};
 pub const PASSWORD: &str = "password";
 pub const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
+const BOOTSTRAP: &str = "bootstrap.servers";
 /// An annotation with the cluster and the user that a Secret is for.
 const USER: &str = "chronik.io/user";
 
@@ -118,6 +119,20 @@ fn kept(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result<Cre
     }
 }
 
+/// The stored list stays while it has all current addresses. A broker without a node has none, and a changed Secret may restart
+/// the clients.
+fn bootstrap(facts: &SecretFacts) -> Option<&str> {
+    let current = facts.bootstrap.as_deref();
+    let stored = facts.stored.as_ref().and_then(|secret| text(secret, BOOTSTRAP));
+    let has_all = |stored: &&str| {
+        current
+            .iter()
+            .flat_map(|list| list.split(','))
+            .all(|address| stored.split(',').any(|one| one == address))
+    };
+    stored.filter(has_all).or(current)
+}
+
 /// Keeps the labels and annotations of others, and the `resourceVersion`: a write fails if the Secret has changed since.
 fn with(object: &ChronikUser, facts: &SecretFacts, credential: &Credential) -> Secret {
     let mut secret = facts.stored.clone().unwrap_or_default();
@@ -133,8 +148,7 @@ fn with(object: &ChronikUser, facts: &SecretFacts, credential: &Credential) -> S
     }
 
     let (name, jaas);
-    let mut settings =
-        Vec::from_iter(facts.bootstrap.as_deref().map(|servers| ("bootstrap.servers", servers)));
+    let mut settings = Vec::from_iter(bootstrap(facts).map(|servers| (BOOTSTRAP, servers)));
     settings.push(("security.protocol", facts.protocol));
     let mut data = settings.clone();
     match credential {

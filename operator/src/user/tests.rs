@@ -354,3 +354,18 @@ fn the_listener_is_the_named_one_or_the_first_with_tls() {
     assert_eq!(port(json!({"type": "scram-sha-512", "listener": "open"})), Err(Reason::NoListener));
     assert_eq!(port(json!({"type": "tls"})), Err(Reason::NoListener));
 }
+
+#[test]
+fn the_secret_follows_new_addresses_but_not_a_broker_that_restarts() {
+    let mut world = World::synced(Source::RandomPassword);
+    for (current, stored) in [
+        (Some("a:1,b:1"), "a:1,b:1"),
+        (Some("b:1"), "a:1,b:1"),
+        (None, "a:1,b:1"),
+        (Some("b:1,c:1"), "b:1,c:1"),
+    ] {
+        world.secret().bootstrap = current.map(str::to_string);
+        world.settle(Reason::Synced);
+        assert_eq!(world.value("bootstrap.servers"), stored);
+    }
+}
