@@ -133,7 +133,7 @@ fn read_password(file: Option<&Path>) -> Result<String> {
         }
         None => io::read_to_string(io::stdin())?,
     };
-    let password = text.trim_end_matches(['\r', '\n']);
+    let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
     ensure!(!password.is_empty() && !password.contains('\n'), "the password must be one line, and not empty");
     Ok(password.to_owned())
 }

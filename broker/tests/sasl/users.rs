@@ -115,7 +115,7 @@ async fn plain_without_users_of_its_own_takes_those_of_the_cluster() -> Result<(
     let set = format!("users set alice --mechanism {SHA_512} --config {admin}");
     cluster.shell.output(&set, b"secret-2")?;
     let mut open = connect(&cluster, "PLAIN", "alice", "secret-2").await?;
-    cluster.shell.output(&set, b"secret-3")?;
+    cluster.shell.output(&set, "\u{feff}secret-3\r\n".as_bytes())?;
     connect(&cluster, "PLAIN", "alice", "secret-3").await?;
     for (user, words) in [("alice", "a wrong password for \"alice\""), ("nobody", "an unknown user")] {
         assert!(connect(&cluster, "PLAIN", user, "secret-2").await.is_err());
