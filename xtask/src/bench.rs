@@ -17,7 +17,6 @@ pub mod verdict;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
@@ -116,9 +115,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 /// # Errors
 /// When the build fails.
 pub fn build(root: &Path, target: &Path) -> Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let build = ["build", "--release", "--package", "chronik-broker"];
-    let status = Command::new(cargo).args(build).current_dir(root).status()?;
+    let status = crate::cargo().args(build).current_dir(root).status()?;
     ensure!(status.success(), "the build failed");
     Ok(target.join("release/chronik"))
 }

@@ -150,8 +150,7 @@ pub fn build_broker(root: &Path, target: &Path) -> Result<PathBuf> {
 /// # Errors
 /// The build's.
 pub fn build(root: &Path, target: &Path, package: &str, program: &str) -> Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let done = std::process::Command::new(cargo)
+    let done = crate::cargo()
         .args(["build", "--profile", "ci", "-p", package])
         .current_dir(root)
         .status()

@@ -39,12 +39,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 }
 
 fn build(root: &Path, what: &[&str]) -> Result<()> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let status = Command::new(cargo)
-        .current_dir(root)
-        .args(["build", "--quiet", "--profile", "ci"])
-        .args(what)
-        .status()?;
+    let status =
+        crate::cargo().current_dir(root).args(["build", "--quiet", "--profile", "ci"]).args(what).status()?;
     ensure!(status.success(), "the build failed");
     Ok(())
 }

@@ -104,8 +104,7 @@ fn unable(tests: &Path) -> Result<Option<String>> {
 }
 
 fn build(root: &Path) -> Result<()> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    pass(Command::new(cargo).current_dir(root).args(["build", "--quiet", "--profile", "ci"]).args(PACKAGES))
+    pass(crate::cargo().current_dir(root).args(["build", "--quiet", "--profile", "ci"]).args(PACKAGES))
 }
 
 fn pass(command: &mut Command) -> Result<()> {

@@ -70,7 +70,7 @@ fn targets(root: &Path) -> Result<Vec<String>> {
 fn build(root: &Path, work: &Path, targets: &[String]) -> Result<PathBuf> {
     // With a target named, build scripts and procedural macros are not instrumented, which would not link.
     let host = host()?;
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut cargo = crate::cargo();
     cargo.args(["build", "--release", "--locked", "--target", &host]);
     cargo.args(targets.iter().flat_map(|target| ["--bin", target]));
     cargo.arg("--target-dir").arg(work);

@@ -133,7 +133,7 @@ pub fn write(root: &Path, out: &Path, programs: &Programs, only: &[&str]) -> Res
 
 /// The cargo that runs this program, in the workspace.
 pub fn cargo(root: &Path) -> Command {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut cargo = crate::cargo();
     cargo.current_dir(root);
     cargo
 }

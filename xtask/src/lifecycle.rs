@@ -47,7 +47,7 @@ pub fn programs_of(root: &Path, commit: &str, programs: &[Program]) -> Result<Pa
     // In the usual target directory, they would replace the current programs.
     let build = ["build", "--locked", "--profile", "ci", "--target-dir", "target"];
     let packages = missing.iter().flat_map(|(package, _)| ["-p", package]);
-    succeed(Command::new("cargo").args(build).args(packages).current_dir(&source))?;
+    succeed(crate::cargo().args(build).args(packages).current_dir(&source))?;
     for (_, name) in missing {
         std::fs::rename(source.join("target/ci").join(name), dir.join(name))?;
     }

@@ -7,6 +7,7 @@ use anyhow::{Result, bail};
 
 use super::command::Shell;
 use super::schedule::{Load, Step};
+use crate::cargo;
 
 /// In the order in which they start. Kafka's clients come last of the steps that wait: their sessions and retries go by the
 /// clock, and by then the processors are free.
@@ -82,10 +83,6 @@ const WHOLE: [&str; 5] = ["--profile", "ci", "--workspace", "--features", "chron
 const AS_FOR_TESTS: [&str; 2] = ["--test", "mount"];
 /// The fuzz targets, and the Rust client that the broker is tested with.
 const OTHER_WORKSPACES: [&str; 2] = ["broker/fuzz/Cargo.toml", "broker/tests/clients/rust/Cargo.toml"];
-
-fn cargo() -> Command {
-    Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-}
 
 /// This program again, with another task.
 fn xtask(shell: &Shell<'_>, args: &[&str]) -> Result<()> {
