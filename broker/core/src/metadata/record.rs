@@ -16,7 +16,7 @@ use crate::security::users::{Credential, ScramMechanism};
 use crate::wal::profile::WalProfile;
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 4;
+pub const FEATURE_LEVEL: u16 = 5;
 
 /// From this feature level on, [`MetadataRecord::KafkaPlacement`] may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -38,6 +38,10 @@ pub const MAINTENANCE_LEVEL: u16 = 3;
 /// From this feature level on, [`MetadataRecord::Acl`], [`MetadataRecord::ScramCredential`], [`MetadataRecord::Quota`]
 /// and every [`SecurityProtocol`] may occur. Below it, all listeners are recorded as `Plaintext`.
 pub const SECURITY_LEVEL: u16 = 4;
+
+/// From this feature level on, the metadata records unclean elections and how often each disk was started, and brokers give
+/// away work that they cannot do.
+pub const INTEGRITY_LEVEL: u16 = 5;
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
