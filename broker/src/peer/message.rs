@@ -43,6 +43,9 @@ pub enum PeerRequest {
     Sizes(Vec<TopicIdPartition>),
     /// A damaged replica asks for records. From feature level 3 on.
     Repair(RepairRequest),
+    /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent at any feature level, on a connection of its
+    /// own, which an older version closes: the broker that asks could not start otherwise.
+    Snapshot { index: u64, offset: usize },
 }
 
 /// The answer to a [`PeerRequest`].
@@ -60,6 +63,7 @@ pub enum PeerResponse {
     /// In bytes, in the order of the request.
     Sizes(Vec<u64>),
     Repair(RepairAnswer),
+    Snapshot(Blob),
     /// The response for the client, and the offset of the metadata at which it is true.
     Relayed {
         response: Blob,
@@ -75,6 +79,7 @@ impl PeerRequest {
             PeerRequest::Quorum { request, .. } if matches!(**request, QuorumRequest::Snapshot { .. }) => {
                 Purpose::Control
             }
+            PeerRequest::Snapshot { .. } => Purpose::Single,
             PeerRequest::Quorum { .. } => Purpose::Quorum,
             PeerRequest::Heartbeat(_) => Purpose::Heartbeat,
             PeerRequest::Replicate(_) => Purpose::Replication,

@@ -18,7 +18,7 @@ mod server;
 mod services;
 mod stream;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -273,6 +273,15 @@ impl Peers {
             greetings.spawn(async move { drop(peers.ask(&seed, PeerRequest::Ping).await) });
         }
         while greetings.join_next().await.is_some() {}
+    }
+
+    /// The addresses at which any other broker may be, including `seeds`.
+    pub fn addresses_with(&self, seeds: &[String]) -> BTreeSet<String> {
+        let me = self.me();
+        let others: Vec<BrokerId> =
+            lock(&self.addresses).keys().copied().filter(|id| *id != me.broker_id).collect();
+        let known = others.into_iter().flat_map(|id| self.addresses_of(id));
+        known.chain(seeds.iter().cloned()).filter(|address| *address != me.address).collect()
     }
 
     /// The addresses at which a broker may be, the likeliest first.

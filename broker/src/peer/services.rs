@@ -70,6 +70,9 @@ impl Services {
                 let joined = metadata.request(BrokerRequest::Join(join)).await;
                 Ok(PeerResponse::Controller(joined.map(|answer| (answer, metadata.applied_offset()))))
             }
+            PeerRequest::Snapshot { index, offset } => {
+                self.metadata()?.snapshot_part(index, offset).await.map(PeerResponse::Snapshot)
+            }
             PeerRequest::Voters => Ok(PeerResponse::Voters(self.metadata()?.settled_quorum().await)),
             PeerRequest::Heartbeat(heartbeat) => {
                 let controller = self.controller.get().and_then(Weak::upgrade);

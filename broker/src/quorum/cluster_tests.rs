@@ -30,6 +30,7 @@ pub struct Node {
     disk: u128,
     generation: u32,
     session_ms: i64,
+    seeds: Vec<String>,
     wal: MemoryWal,
     dir: tempfile::TempDir,
     running: Option<Running>,
@@ -59,6 +60,7 @@ impl Node {
             disk,
             generation: 0,
             session_ms: SESSION_MS,
+            seeds: Vec::new(),
             wal: MemoryWal::default(),
             dir,
             running: None,
@@ -117,7 +119,7 @@ impl Node {
             bootstrap: is_new,
             snapshot_every: 20,
             peers: Some(peers.clone()),
-            seeds: Vec::new(),
+            seeds: self.seeds.clone(),
         };
         let store =
             MetadataStore::open(options, Arc::new(self.wal.clone()), &self.wal.replay()).await.unwrap();
@@ -299,6 +301,24 @@ async fn a_follower_that_was_away_for_long_gets_a_snapshot() {
     until("the entries that it lacks are gone", are_gone).await;
     nodes[away].start(None).await;
     assert!(nodes[away].image().wal_profile("p99").is_some());
+    agree(&nodes).await;
+}
+
+/// An earlier version has purged the log, and was stopped before it had written the snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_snapshot_is_missing_fetches_one() {
+    let mut nodes = three().await;
+    let broken = (leader(&nodes).await + 1) % 3;
+    let has_purged = |node: &Node| node.wal.replay().iter().any(|r| r.entry.kind == MetaEntryKind::Purge);
+    for n in 0..30 {
+        define(&nodes[broken], &format!("p{n}")).await;
+    }
+    until("it has purged its log", || has_purged(&nodes[broken])).await;
+    nodes[broken].stop().await;
+    std::fs::remove_dir_all(nodes[broken].dir.path().join("snapshots")).unwrap();
+    nodes[broken].seeds = vec![nodes[(broken + 1) % 3].peers().me().address.clone()];
+    nodes[broken].start(None).await;
+    assert!(nodes[broken].image().wal_profile("p0").is_some());
     agree(&nodes).await;
 }
 

@@ -15,7 +15,7 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use serde::Serialize;
 use thiserror::Error;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::types::{Entry, LogId, StorageError, StoredMembership, TypeConfig, Vote};
 use super::wal::{MetaEntry, MetaEntryKind, MetaWal, Replayed};
@@ -120,11 +120,15 @@ impl State {
     }
 }
 
+/// The last entry that a durable snapshot contains, or why the leader's snapshot could not be installed.
+pub type Saved = Result<Option<LogId>, StorageError>;
+
 /// The log storage for openraft. Clones share one log.
 #[derive(Clone)]
 pub struct LogStore {
     wal: Arc<dyn MetaWal>,
     state: Arc<Mutex<State>>,
+    saved: Option<watch::Receiver<Saved>>,
 }
 
 impl LogStore {
@@ -145,7 +149,27 @@ impl LogStore {
                 _ => before = Some(index),
             }
         }
-        Ok(LogStore { wal, state: Arc::new(Mutex::new(state)) })
+        Ok(LogStore { wal, state: Arc::new(Mutex::new(state)), saved: None })
+    }
+
+    /// Purges only what `saved` covers from now on. openraft asks for the purge while the leader's snapshot is still being
+    /// written, and a stop in between would leave neither the entries nor the snapshot.
+    pub fn purge_only(&mut self, saved: watch::Receiver<Saved>) {
+        self.saved = Some(saved);
+    }
+
+    /// The last entry that was purged.
+    pub fn purged(&self) -> Option<LogId> {
+        self.state().purged
+    }
+
+    /// Removes the entry that has the index of `committed` but another term, and all after it.
+    pub async fn truncate_conflict(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+        let own = committed.and_then(|id| Some(self.state().entries.get(&id.index)?.log_id));
+        match own.filter(|own| Some(*own) != committed) {
+            Some(conflict) => self.truncate(conflict).await,
+            None => Ok(()),
+        }
     }
 
     /// The newest membership in the log. It is checked before openraft is started on the log.
@@ -300,6 +324,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     /// Writes the vote again, since it may be in the purged part of the log, and then releases that part.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        if let Some(saved) = &mut self.saved {
+            let covers =
+                saved.wait_for(|saved| saved.as_ref().map_or(true, |last| *last >= Some(log_id))).await;
+            covers.map_err(|_| write_error(io::Error::other("the state machine has stopped")))?.clone()?;
+        }
         let vote = {
             let mut state = self.state();
             state.purge(log_id);

@@ -11,6 +11,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError};
 use tokio::sync::watch;
 
+use super::log::Saved;
 use super::snapshot::{self, SnapshotDir, SnapshotError};
 use super::store::QuorumOptions;
 use super::types::{Applied, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, TypeConfig};
@@ -93,6 +94,7 @@ pub struct Machine {
     membership: StoredMembership,
     /// The newest snapshot, as written to its file.
     current: CurrentSnapshot,
+    saved: watch::Sender<Saved>,
 }
 
 impl Machine {
@@ -110,6 +112,7 @@ impl Machine {
             local,
             dir,
             applied: meta.last_log_id,
+            saved: watch::Sender::new(Ok(meta.last_log_id)),
             membership: meta.last_membership,
             current: Arc::new(Mutex::new(current)),
         })
@@ -127,6 +130,20 @@ impl Machine {
     /// The last entry that the image contains.
     pub fn applied(&self) -> Option<LogId> {
         self.applied
+    }
+
+    /// How far snapshots are durable.
+    pub fn saved(&self) -> watch::Receiver<Saved> {
+        self.saved.subscribe()
+    }
+
+    /// Decodes the leader's snapshot, and writes it.
+    async fn save(&self, meta: &SnapshotMeta, bytes: Vec<u8>) -> Result<MetadataImage, StorageError> {
+        let (_, image) = snapshot::decode(&bytes, self.local.clone())
+            .map_err(|e| StorageIOError::read_snapshot(Some(meta.signature()), &e))?;
+        let bytes = write(self.dir.clone(), meta.clone(), bytes, false).await?;
+        keep_newer(&self.current, &self.saved, meta, &bytes);
+        Ok(image)
     }
 
     /// Applies the next entry.
@@ -156,10 +173,11 @@ impl Machine {
 }
 
 /// Keeps the newer one of two snapshots: one that was being built may be finished after a newer one has arrived.
-fn keep_newer(current: &CurrentSnapshot, meta: &SnapshotMeta, bytes: &[u8]) {
+fn keep_newer(current: &CurrentSnapshot, saved: &watch::Sender<Saved>, meta: &SnapshotMeta, bytes: &[u8]) {
     let mut current = current_lock(current);
     if current.as_ref().is_none_or(|(known, _)| known.last_log_id <= meta.last_log_id) {
         *current = Some((meta.clone(), bytes.to_vec()));
+        saved.send_modify(|saved| saved.iter_mut().for_each(|last| *last = meta.last_log_id));
     }
 }
 
@@ -217,6 +235,7 @@ pub struct Builder {
     dir: SnapshotDir,
     meta: SnapshotMeta,
     current: CurrentSnapshot,
+    saved: watch::Sender<Saved>,
     records_covered: u64,
 }
 
@@ -226,7 +245,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             .map_err(|e| StorageIOError::write_snapshot(Some(self.meta.signature()), &e))?;
         // The log still has everything.
         let bytes = write(self.dir.clone(), self.meta.clone(), bytes, true).await?;
-        keep_newer(&self.current, &self.meta, &bytes);
+        keep_newer(&self.current, &self.saved, &self.meta, &bytes);
         let covered = |unsaved: u64| Some(unsaved.saturating_sub(self.records_covered));
         let _ = self.shared.unsaved_records.fetch_update(Ordering::Relaxed, Ordering::Relaxed, covered);
         Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(bytes)) })
@@ -265,6 +284,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 snapshot_id: format!("{term}-{index}"),
             },
             current: self.current.clone(),
+            saved: self.saved.clone(),
             records_covered: self.shared.unsaved_records(),
         }
     }
@@ -281,11 +301,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         if meta.last_log_id < self.applied {
             return Ok(());
         }
-        let bytes = snapshot.into_inner();
-        let (_, image) = snapshot::decode(&bytes, self.local.clone())
-            .map_err(|e| StorageIOError::read_snapshot(Some(meta.signature()), &e))?;
-        let bytes = write(self.dir.clone(), meta.clone(), bytes, false).await?;
-        keep_newer(&self.current, meta, &bytes);
+        let saved = self.save(meta, snapshot.into_inner()).await;
+        let image = saved.inspect_err(|e| drop(self.saved.send_replace(Err(e.clone()))))?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.shared.unsaved_records.store(0, Ordering::Relaxed);

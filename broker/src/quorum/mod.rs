@@ -15,6 +15,7 @@ mod joining;
 mod log;
 mod machine;
 mod members;
+mod missing_snapshot;
 mod network;
 mod recovery;
 mod snapshot;

@@ -33,7 +33,7 @@ use super::state::QuorumState;
 use super::types::{Applied, LogId, Membership, NodeId, Raft, Voter, broker_id as broker_id_of, node_id};
 use super::waiting::Waiting;
 use super::wal::{MemoryWal, MetaWal, Replayed};
-use super::{election, members};
+use super::{election, members, missing_snapshot};
 use crate::controller::Controller;
 use crate::peer::{Introduction, PEER_LISTENER, PeerRequest, PeerResponse, Peers};
 
@@ -100,6 +100,10 @@ pub enum QuorumError {
         "the metadata log is empty, but this disk already belongs to cluster {cluster_id}: the log was lost. The broker does not start, so as not to create a second cluster; restore the metadata directory"
     )]
     LostLog { cluster_id: String },
+    #[error(
+        "the snapshot of the metadata up to entry {index} is missing. Restore the metadata directory, or set chronik.peer.listener if other brokers have the snapshot"
+    )]
+    LostSnapshot { index: u64 },
     #[error("the metadata on this disk belongs to cluster {found}, not to {expected}")]
     OtherCluster { found: String, expected: String },
     #[error(
@@ -226,8 +230,16 @@ impl MetadataStore {
         replayed: &[Replayed],
     ) -> Result<Arc<MetadataStore>, QuorumError> {
         let me = node_id(options.local.broker_id, options.generation);
-        let log = LogStore::recover(wal.clone(), replayed)?;
-        let machine = Machine::open(dir.clone(), options.local.clone())?;
+        let mut log = LogStore::recover(wal.clone(), replayed)?;
+        let mut machine = Machine::open(dir.clone(), options.local.clone())?;
+        if let Some(purged) = log.purged().filter(|purged| Some(*purged) > machine.applied()) {
+            if let Some(peers) = &options.peers {
+                learn_addresses(peers, &machine.shared(), &log);
+            }
+            missing_snapshot::fetch(&options, &dir, &mut log, purged).await?;
+            machine = Machine::open(dir.clone(), options.local.clone())?;
+        }
+        log.purge_only(machine.saved());
         let shared = machine.shared();
 
         // After a crash, the log may still have entries that a snapshot has replaced.

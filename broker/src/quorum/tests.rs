@@ -141,6 +141,28 @@ proptest! {
     }
 }
 
+/// openraft asks for both at once.
+#[tokio::test]
+async fn the_log_is_purged_only_after_the_leaders_snapshot_is_written() {
+    let mut leader = Machine::open(SnapshotDir::in_memory(), local()).unwrap();
+    leader.apply([batch(7, vec![topic(0)])]).await.unwrap();
+    let snapshot = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    for is_damaged in [false, true] {
+        let wal = MemoryWal::default();
+        let mut log = LogStore::recover(Arc::new(wal.clone()), &[]).unwrap();
+        let mut machine = Machine::open(SnapshotDir::in_memory(), local()).unwrap();
+        log.purge_only(machine.saved());
+        let mut purge = std::pin::pin!(log.purge(log_id(3, 1, 7)));
+        assert!(futures::FutureExt::now_or_never(&mut purge).is_none());
+        assert_eq!(wal.replay(), [], "a stop now leaves the log as it was");
+        let bytes = if is_damaged { Box::default() } else { snapshot.snapshot.clone() };
+        let installed = machine.install_snapshot(&snapshot.meta, bytes).await;
+        assert_eq!(installed.is_err(), is_damaged);
+        assert_eq!(purge.await, installed);
+        assert_eq!(wal.replay().is_empty(), is_damaged);
+    }
+}
+
 fn batch(index: u64, records: Vec<MetadataRecord>) -> Entry {
     Entry { log_id: log_id(3, 1, index), payload: EntryPayload::Normal(records) }
 }
