@@ -3,6 +3,7 @@
 pub mod authority;
 mod settings;
 mod stores;
+mod trust;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -62,8 +62,11 @@ async fn brokers_and_tools_use_the_stores_of_java_and_encrypted_keys() -> Result
             connect(&server, &client(&properties)).await?.describe_configs(&Resource::Broker(1)).await?;
         assert!(!format!("{described:?} {}", cluster.log(1)).contains("secret-"));
     }
-    // The authority is in this store only as the issuer of its key's certificate.
-    let untrusted = connect(&server, &client(&(own("own.p12") + &trusting("own.jks")))).await.unwrap_err();
+    // A store with a key trusts the certificate of that key, but not its issuer.
+    let by_key = client(&(own("own.p12") + &trusting("own.jks")));
+    connect(&server, &by_key).await?;
+    let sibling = start(&ca, "")?;
+    let untrusted = connect(&sibling.shell.server, &by_key).await.unwrap_err();
     assert!(format!("{untrusted:#}").contains("not from a trusted authority"), "{untrusted:#}");
 
     let store = std::fs::read(format!("{dir}/own.jks"))?;

@@ -10,14 +10,13 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{
-    ClientConfig, Error, RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
-};
+use rustls::{ClientConfig, Error, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
 use crate::Role;
 use crate::certificate::{describe, validity};
 use crate::material::{Material, Sources};
 use crate::settings::{CIPHER_SUITES, PROTOCOLS, Settings};
+use crate::trust::Trust;
 use crate::verify::{ClientVerifier, ServerVerifier, rejection};
 
 const NO_IDENTITY: &str = "set ssl.keystore.location to a file with certificate and key, or ssl.certificate.location and ssl.key.location";
@@ -53,15 +52,15 @@ impl Loaded {
             server = Some(Arc::new(config));
         }
         if role != Role::Server {
-            let inner =
-                WebPkiServerVerifier::builder_with_provider(roots(&material, role)?, provider.clone())
-                    .build()?;
+            let trust = Trust::new(&material, role, |roots| {
+                WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()
+            })?;
             let builder = ClientConfig::builder_with_provider(provider)
                 .with_protocol_versions(&versions)
                 .with_context(no_suite)?
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(ServerVerifier {
-                    inner,
+                    trust,
                     checks_host: settings.checks_host(),
                 }));
             let mut config = match identity {
@@ -113,22 +112,10 @@ fn client_verifier(
         "none" => return Ok(WebPkiClientVerifier::no_client_auth()),
         _ => bail!("{name}={value}: must be one of none, requested, required"),
     };
-    let inner =
-        WebPkiClientVerifier::builder_with_provider(roots(material, role)?, provider.clone()).build()?;
-    Ok(Arc::new(ClientVerifier { inner, is_required }))
-}
-
-/// Only a client falls back on the system's authorities. For a server, that would let in everybody with a public certificate.
-fn roots(material: &Material, role: Role) -> Result<Arc<RootCertStore>> {
-    let mut roots = RootCertStore::empty();
-    for authority in &material.trusted {
-        roots.add(authority.clone()).with_context(|| format!("cannot trust {}", describe(authority)))?;
-    }
-    if roots.is_empty() && role == Role::Client {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
-    ensure!(!roots.is_empty(), "no authority is trusted; set ssl.truststore.location");
-    Ok(Arc::new(roots))
+    let trust = Trust::new(material, role, |roots| {
+        WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()
+    })?;
+    Ok(Arc::new(ClientVerifier { trust, is_required }))
 }
 
 fn provider(settings: &Settings) -> Result<CryptoProvider> {

@@ -1,4 +1,4 @@
-//! What a certificate says: its subject, and when it is valid.
+//! What a certificate says: its subject, when it is valid, and whether it may sign others.
 
 use std::io;
 use std::ops::Range;
@@ -6,7 +6,10 @@ use std::time::SystemTime;
 
 use x509_cert::Certificate;
 use x509_cert::attr::AttributeTypeAndValue;
-use x509_cert::der::{Decode, Encode, Tag, Tagged};
+use x509_cert::der::oid::AssociatedOid;
+use x509_cert::der::{AnyRef, Decode, Encode, Tag, TagNumber, Tagged};
+use x509_cert::ext::Extensions;
+use x509_cert::ext::pkix::{BasicConstraints, KeyUsage};
 
 /// Other attributes, such as an email address, are written as numbers.
 const KEYWORDS: [(&str, &str); 9] = [
@@ -24,6 +27,32 @@ const KEYWORDS: [(&str, &str); 9] = [
 pub fn validity(certificate: &[u8]) -> Option<Range<SystemTime>> {
     let valid = *Certificate::from_der(certificate).ok()?.tbs_certificate().validity();
     Some(valid.not_before.to_system_time()..valid.not_after.to_system_time())
+}
+
+/// Whether a certificate may sign others (RFC 5280, 4.2.1.3 and 4.2.1.9). Version 1 has no extensions that could say so, and
+/// counts if it is self-issued. Only the fields that matter are decoded: old authorities break the rules for others.
+pub fn is_authority(certificate: &[u8]) -> bool {
+    let is_tagged = |field: &AnyRef<'_>, number| {
+        field.tag() == Tag::ContextSpecific { constructed: true, number: TagNumber(number) }
+    };
+    let read = || {
+        let fields: Vec<AnyRef<'_>> =
+            Vec::<AnyRef<'_>>::from_der(certificate).ok()?.first()?.decode_as().ok()?;
+        if !is_tagged(fields.first()?, 0) {
+            let (issuer, subject) = (fields.get(2)?, fields.get(4)?);
+            return Some(issuer == subject);
+        }
+        let extensions =
+            Extensions::from_der(fields.iter().find(|field| is_tagged(field, 3))?.value()).ok()?;
+        let value =
+            |oid| extensions.iter().find(|one| one.extn_id == oid).map(|one| one.extn_value.as_bytes());
+        let may_sign = match value(KeyUsage::OID) {
+            Some(usage) => KeyUsage::from_der(usage).ok()?.key_cert_sign(),
+            None => true,
+        };
+        Some(may_sign && BasicConstraints::from_der(value(BasicConstraints::OID)?).ok()?.ca)
+    };
+    read().unwrap_or(false)
 }
 
 /// Names a certificate in a message. Anybody may have written it, so its texts are cut and quoted.

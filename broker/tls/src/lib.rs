@@ -8,6 +8,7 @@ mod material;
 mod pem;
 mod pkcs12;
 mod settings;
+mod trust;
 mod verify;
 
 use std::sync::Arc;
@@ -86,6 +87,11 @@ impl Tls {
     /// When the own certificate expires.
     pub fn expiry(&self) -> Option<SystemTime> {
         certificate::validity(self.loaded.load().material.chain.first()?).map(|valid| valid.end)
+    }
+
+    /// Whether it refuses clients that have no certificate.
+    pub fn requires_certificate(&self) -> bool {
+        self.role == Role::Peer || self.settings.client_auth().1.eq_ignore_ascii_case("required")
     }
 
     /// The server's side of the handshake.

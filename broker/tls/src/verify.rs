@@ -2,17 +2,18 @@
 
 use std::cell::Cell;
 use std::io;
-use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, SignatureScheme,
 };
 
 use crate::certificate::describe;
+use crate::trust::Trust;
 
 tokio::task_local! {
     /// The rejected certificate of this handshake. An error that carried it would change the alert that the other side gets.
@@ -77,7 +78,7 @@ macro_rules! delegate_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.inner.verify_tls12_signature(message, certificate, signature)
+            self.trust.all.verify_tls12_signature(message, certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -86,18 +87,18 @@ macro_rules! delegate_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.inner.verify_tls13_signature(message, certificate, signature)
+            self.trust.all.verify_tls13_signature(message, certificate, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.inner.supported_verify_schemes()
+            self.trust.all.supported_verify_schemes()
         }
     };
 }
 
 #[derive(Debug)]
 pub struct ClientVerifier {
-    pub inner: Arc<dyn ClientCertVerifier>,
+    pub trust: Trust<dyn ClientCertVerifier>,
     pub is_required: bool,
 }
 
@@ -107,7 +108,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        self.trust.all.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -116,7 +117,10 @@ impl ClientCertVerifier for ClientVerifier {
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.inner.verify_client_cert(own, issuers, now).inspect_err(|_| note_rejected(own))
+        let checked = self
+            .trust
+            .check(own, issuers, |with, issuers| with.verify_client_cert(own, issuers, now).map(drop));
+        checked.map(|()| ClientCertVerified::assertion()).inspect_err(|_| note_rejected(own))
     }
 
     delegate_signatures!();
@@ -124,7 +128,7 @@ impl ClientCertVerifier for ClientVerifier {
 
 #[derive(Debug)]
 pub struct ServerVerifier {
-    pub inner: Arc<WebPkiServerVerifier>,
+    pub trust: Trust<WebPkiServerVerifier>,
     pub checks_host: bool,
 }
 
@@ -137,13 +141,20 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.inner.verify_server_cert(own, issuers, host, ocsp, now) {
-            // The name is checked last, so everything else is in order.
-            Err(Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if !self.checks_host => Ok(ServerCertVerified::assertion()),
-            result => result.inspect_err(|_| note_rejected(own)),
-        }
+        let checked = self.trust.check(own, issuers, |with, issuers| {
+            match with.verify_server_cert(own, issuers, host, ocsp, now) {
+                // The name is checked last, so everything else is in order.
+                Err(Error::InvalidCertificate(
+                    CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+                )) => Ok(()),
+                result => result.map(drop),
+            }
+        });
+        let checked = checked.and_then(|()| match self.checks_host {
+            true => verify_server_name(&ParsedCertificate::try_from(own)?, host),
+            false => Ok(()),
+        });
+        checked.map(|()| ServerCertVerified::assertion()).inspect_err(|_| note_rejected(own))
     }
 
     delegate_signatures!();
