@@ -57,14 +57,23 @@ impl Placement {
         self.hosts.values().filter(|host| host.takes_replicas).count()
     }
 
+    /// Why [`Placement::resized`] has failed, if there are enough brokers for `factor` replicas.
+    pub fn rack_shortage(&self, factor: usize) -> Option<String> {
+        let stopped = Vec::from_iter(self.stopped.iter().map(i32::to_string)).join(", ");
+        (self.usable() >= factor).then(|| {
+            format!("replicas would share a rack because brokers are not running ({stopped}). Start them, or decommission and unregister them")
+        })
+    }
+
     fn layout(&self) -> Layout<'_> {
         Layout::new(self.hosts.clone(), self.partitions.iter().map(|p| (p.topic.as_str(), &p.replicas[..])))
+            .expecting(self.stopped.iter().copied().map(BrokerId))
     }
 
     /// Gives the selected partitions `factor` replicas, and spreads their leaders.
     ///
     /// # Errors
-    /// The first partition for which there are too few brokers.
+    /// The first partition for which there are too few brokers, or whose replicas would share a rack because one is stopped.
     pub fn resized(&self, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>, &Placed> {
         let selected =
             self.partitions.iter().filter(|p| is_selected(p) && (p.is_moving || p.replicas.len() != factor));

@@ -118,7 +118,10 @@ impl MetadataStore {
                 is_lost: false,
             }
         };
-        membership.nodes().map(member).collect()
+        let mut members: Vec<Member> = membership.nodes().map(member).collect();
+        // If a vote has to leave its rack, it is not that of the active controller.
+        members.sort_by_key(|m| m.id != metrics.id);
+        members
     }
 
     /// Adds or removes a voter for an administrator, on the active controller. Returns when that is committed.

@@ -4,7 +4,7 @@
 //! in size and load, and then all replicas together. This needs no image, so that tools can plan with what any Kafka client sees.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::BrokerId;
 
@@ -49,6 +49,8 @@ impl<'a> Counts<'a> {
 #[derive(Debug)]
 pub struct Layout<'a> {
     hosts: BTreeMap<BrokerId, Host>,
+    /// Those that take no replicas now, but are expected to.
+    absent: BTreeSet<BrokerId>,
     replicas: Counts<'a>,
 }
 
@@ -62,7 +64,28 @@ impl<'a> Layout<'a> {
         for (topic, ids) in partitions {
             ids.iter().for_each(|id| replicas.add(topic, *id, 1));
         }
-        Layout { hosts, replicas }
+        Layout { hosts, absent: BTreeSet::new(), replicas }
+    }
+
+    /// Names the brokers that are only away, as for a restart. Nothing is planned that would be in more racks with them: replicas
+    /// stay where they are put.
+    pub fn expecting(self, absent: impl IntoIterator<Item = BrokerId>) -> Layout<'a> {
+        Layout { absent: absent.into_iter().collect(), ..self }
+    }
+
+    /// The absent broker that one more replica, or one instead of `leaving`, has to wait for.
+    pub fn awaited(&self, replicas: &[BrokerId], leaving: Option<BrokerId>) -> Option<BrokerId> {
+        let in_rack = |id: &BrokerId| self.in_rack(*id, replicas, leaving);
+        let best = self.absent.iter().copied().filter(|id| !replicas.contains(id)).min_by_key(in_rack)?;
+        self.free(replicas).all(|id| in_rack(&id) > in_rack(&best)).then_some(best)
+    }
+
+    /// The brokers that can take one more replica of a partition.
+    fn free(&self, replicas: &[BrokerId]) -> impl Iterator<Item = BrokerId> {
+        self.hosts
+            .iter()
+            .filter(|(id, host)| host.takes_replicas && !replicas.contains(id))
+            .map(|(id, _)| *id)
     }
 
     /// How many of the replicas, apart from `except`, are in the rack of this broker.
@@ -78,12 +101,14 @@ impl<'a> Layout<'a> {
         replicas: &[BrokerId],
         leaving: Option<BrokerId>,
     ) -> Option<BrokerId> {
-        let free = self.hosts.iter().filter(|(id, host)| host.takes_replicas && !replicas.contains(id));
-        free.map(|(id, _)| *id)
+        if self.awaited(replicas, leaving).is_some() {
+            return None;
+        }
+        self.free(replicas)
             .min_by_key(|id| (self.in_rack(*id, replicas, leaving), self.replicas.of(topic, *id)))
     }
 
-    /// The replicas with another broker instead of `leaving`; `None` if there is none.
+    /// The replicas with another broker instead of `leaving`; `None` if there is none, or one is [awaited](Layout::awaited).
     pub fn replace(
         &mut self,
         topic: &'a str,
@@ -95,7 +120,8 @@ impl<'a> Layout<'a> {
         Some(replicas.iter().map(|id| if *id == leaving { new } else { *id }).collect())
     }
 
-    /// `factor` replicas, with as many of the current ones as possible; `None` if there are too few brokers.
+    /// `factor` replicas, with as many of the current ones as possible; `None` if there are too few brokers, or if
+    /// replicas would share a rack because one is absent.
     pub fn resize(&mut self, topic: &'a str, replicas: &[BrokerId], factor: usize) -> Option<Vec<BrokerId>> {
         let mut replicas = replicas.to_vec();
         while replicas.len() < factor {
@@ -108,6 +134,10 @@ impl<'a> Layout<'a> {
                 let is_usable = self.hosts.get(id).is_some_and(|host| host.takes_replicas);
                 (Reverse(is_usable), self.in_rack(*id, &replicas, None), self.replicas.of(topic, *id))
             })?;
+            let in_rack = |id: &BrokerId| self.in_rack(*id, &replicas, None);
+            if self.absent.contains(&surplus) && replicas.iter().any(|id| in_rack(id) > in_rack(&surplus)) {
+                return None;
+            }
             self.replicas.add(topic, surplus, -1);
             replicas.retain(|id| *id != surplus);
         }
@@ -227,5 +257,18 @@ mod tests {
         assert_eq!(resized("aab", &[1, 2, 3], 2), Some(broker_ids(&[1, 3])));
         assert_eq!(resized("Aaa", &[1, 2, 3], 2), Some(broker_ids(&[2, 3])));
         assert_eq!(resized("aaA", &[1], 3), None);
+    }
+
+    #[test]
+    fn another_replication_factor_waits_for_a_broker_that_keeps_the_racks_apart() {
+        let none = Partitions::new();
+        let resized = |racks: &str, ids: &[i32], factor| {
+            let last = BrokerId(racks.len() as i32);
+            layout(racks, &none).expecting([last]).resize("t", &broker_ids(ids), factor)
+        };
+        assert_eq!(resized("aabC", &[1], 3), None);
+        assert_eq!(resized("aabC", &[1], 2), Some(broker_ids(&[1, 3])));
+        assert_eq!(resized("aaB", &[1, 2, 3], 2), None);
+        assert_eq!(resized("abC", &[1, 2, 3], 2), Some(broker_ids(&[1, 2])));
     }
 }

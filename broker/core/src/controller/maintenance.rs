@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ControllerError;
 use super::layout::{Host, Layout};
 use super::lease::check_lease;
+use super::placement::uncordoned;
 use super::reassignments::moving_to;
 use super::replicas::{PART, all_partitions, is_in_service, partition_changes, with_isr};
 use super::restart::{AffectedList, Quorum};
@@ -133,7 +134,9 @@ fn layout(image: &MetadataImage) -> Layout<'_> {
         let takes_replicas = is_in_service(image, *id) && !image.is_cordoned(*id);
         (*id, Host { rack: broker.rack.clone(), takes_replicas })
     });
+    let absent = uncordoned(image).map(|b| b.broker_id).filter(|id| !is_in_service(image, *id));
     Layout::new(hosts.collect(), all_partitions(image).map(|(topic, _, p)| (&*topic.name, p.target())))
+        .expecting(absent)
 }
 
 /// Begins the next reassignments away from brokers that are being decommissioned.
@@ -223,7 +226,12 @@ fn remaining_of_decommission(image: &MetadataImage, quorum: &Quorum, id: BrokerI
             false => Some(p.target().to_vec()),
         };
         let reason = match target.map(|target| target.into_iter().find(|other| !p.isr.contains(other))) {
-            None => "no other broker can take it".to_string(),
+            None => match planned.awaited(p.target(), Some(id)) {
+                Some(to) => format!(
+                    "it waits for broker {to}, which is stopped or drained; cordon that one if it will not be back"
+                ),
+                None => "no other broker can take it".to_string(),
+            },
             Some(_) if p.isr.is_empty() => "it has no leader to be copied from".to_string(),
             Some(Some(to)) if is_in_service(image, to) => format!("it is copied to broker {to}"),
             Some(Some(to)) => format!("it waits for broker {to}, which is stopped or drained"),
@@ -331,5 +339,25 @@ mod tests {
     #[test]
     fn the_last_broker_cannot_be_decommissioned() {
         assert!(set(&brokers(1), Decommission, 1, true).unwrap_err().message.contains("no other broker"));
+    }
+
+    #[test]
+    fn a_decommission_waits_for_the_broker_that_keeps_the_racks_apart() {
+        let racks =
+            cluster(&[(1, Some("a")), (2, Some("b")), (3, Some("c")), (4, Some("a")), (5, Some("b"))]);
+        let image = replicated(&racks, "t", &[1, 2, 3], 2);
+        for away in [stopped(&image, 4), set(&image, Drain, 4, true).unwrap()] {
+            let waiting = set(&away, Decommission, 1, true).unwrap();
+            assert_eq!(shown(&waiting), "on 123, in sync 123, led by 1");
+            let left = remaining(&waiting, &Quorum::default(), BrokerId(1), Decommission);
+            assert!(format!("{left:?}").contains("waits for broker 4"), "{left:?}");
+
+            let back = registered(&waiting, &Registration { rack: Some("a".into()), ..registration(4) });
+            assert_eq!(shown(&set(&back, Drain, 4, false).unwrap()), "on 4231 moving, in sync 123, led by 1");
+            let given_up = set(&waiting, Cordon, 4, true).unwrap();
+            assert_eq!(shown(&given_up), "on 5231 moving, in sync 123, led by 1");
+        }
+        let unneeded = set(&stopped(&image, 5), Decommission, 1, true).unwrap();
+        assert_eq!(shown(&unneeded), "on 4231 moving, in sync 123, led by 1");
     }
 }

@@ -85,7 +85,9 @@ pub fn place(
         )));
     }
     // As in Kafka, stopped brokers make up the number: topics must not have to wait for the end of a restart.
-    let stopped = Vec::from_iter(uncordoned(image).filter(|b| !b.is_active()).map(|b| b.broker_id));
+    let stopped = Vec::from_iter(
+        uncordoned(image).filter(|b| !b.is_active()).map(|b| (b.broker_id, b.rack.as_deref())),
+    );
     let usable = brokers.len() + stopped.len();
     if wanted > usable {
         let state = if usable < image.brokers().len() { "not cordoned" } else { "registered" };
@@ -93,37 +95,35 @@ pub fn place(
     }
     let n = brokers.len();
     let start = usize::try_from(spread % n as u128).unwrap_or(0);
-    let rack_count = brokers.iter().map(|(_, rack)| rack).collect::<BTreeSet<_>>().len();
+    // They also stand for a rack in which nothing runs, since replicas stay where they are put. But most replicas have to run,
+    // so that the partition can be used at once.
+    let stopped_max = (wanted.saturating_sub(1) / 2).max(wanted.saturating_sub(n));
     let place_one = |number: usize| {
         let lead = (start + number) % n;
         // After each full rotation of the leaders, the followers are shifted by one, so that the same leader does not
         // always have the same followers.
         let shift = number / n;
-        let (leader, leader_rack) = brokers[lead];
-        let mut replicas = vec![leader];
-        let mut racks = BTreeSet::from([leader_rack]);
-        let followers: Vec<(BrokerId, Option<&str>)> =
-            (0..n - 1).map(|i| brokers[(lead + 1 + (i + shift) % (n - 1)) % n]).collect();
-        for other_racks_first in [true, false] {
-            for (broker, rack) in &followers {
-                let fresh = !racks.contains(rack) || racks.len() == rack_count;
-                if replicas.len() < wanted && !replicas.contains(broker) && (fresh || !other_racks_first) {
-                    replicas.push(*broker);
-                    racks.insert(*rack);
-                }
-            }
+        let followers = (0..n - 1).map(|i| (brokers[(lead + 1 + (i + shift) % (n - 1)) % n], false));
+        let absent = stopped.iter().cycle().skip(number % stopped.len().max(1)).take(stopped.len());
+        let mut free = Vec::from_iter(followers.chain(absent.map(|broker| (*broker, true))));
+        let (mut replicas, mut stopped_left) = (vec![brokers[lead]], stopped_max);
+        while replicas.len() < wanted {
+            let in_rack = |rack| replicas.iter().filter(|(_, other)| *other == rack).count();
+            let allowed =
+                free.iter().enumerate().filter(|(_, (_, is_stopped))| !is_stopped || stopped_left > 0);
+            let Some((at, _)) = allowed.min_by_key(|(_, ((_, rack), _))| in_rack(*rack)) else { break };
+            let (broker, is_stopped) = free.remove(at);
+            stopped_left -= usize::from(is_stopped);
+            replicas.push(broker);
         }
-        replicas.extend(
-            stopped.iter().cycle().skip(number % stopped.len().max(1)).take(wanted.saturating_sub(n)),
-        );
-        replicas
+        replicas.into_iter().map(|(id, _)| id).collect()
     };
     Ok((first..first + count).map(place_one).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{apply, cluster};
+    use super::super::testing::{self, apply, cluster};
     use super::super::{fence_broker, internal::internal_topic};
     use super::*;
 
@@ -162,5 +162,36 @@ mod tests {
         let e = place(&image, 0, 1, 3, 0).unwrap_err();
         assert_eq!(e.code, ResponseError::InvalidReplicationFactor);
         assert!(e.message.contains("only 1 broker(s)"), "{e}");
+    }
+
+    /// The racks of each new partition, sorted. The brokers have one letter each, a capital if they are stopped.
+    fn placed_in(racks: &str, factor: i16) -> BTreeSet<String> {
+        let names = Vec::from_iter(racks.chars().map(|rack| rack.to_lowercase().to_string()));
+        let image = cluster(&Vec::from_iter((1..).zip(names.iter().map(|name| Some(name.as_str())))));
+        let down = (1..).zip(racks.chars()).filter(|(_, rack)| rack.is_uppercase());
+        let image = down.fold(image, |image, (id, _)| testing::stopped(&image, id));
+        let letters = |replicas: Vec<BrokerId>| {
+            let mut letters = Vec::from_iter(replicas.iter().map(|id| racks.as_bytes()[id.0 as usize - 1]));
+            assert!(letters[0].is_ascii_lowercase(), "the leader runs");
+            letters.sort_by_key(u8::to_ascii_lowercase);
+            String::from_utf8(letters).unwrap()
+        };
+        place(&image, 0, 30, factor, 0).unwrap().into_iter().map(letters).collect()
+    }
+
+    #[test]
+    fn a_restart_does_not_put_two_replicas_of_a_new_partition_into_one_rack() {
+        for (racks, factor, expected) in [
+            ("aabC", 3, "abC"),
+            ("abcC", 3, "abc"),
+            ("abAC", 3, "abC"),
+            ("aaaabb", 4, "aabb"),
+            // Most replicas run, so that the partition can be used at once.
+            ("aaB", 2, "aa"),
+            ("aaBB", 3, "aaB"),
+        ] {
+            assert_eq!(Vec::from_iter(placed_in(racks, factor)), [expected], "{racks}");
+        }
+        assert_eq!(Vec::from_iter(placed_in("aaBC", 3)), ["aaB", "aaC"]);
     }
 }

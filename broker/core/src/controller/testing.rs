@@ -67,6 +67,12 @@ pub fn registered(image: &MetadataImage, request: &Registration) -> MetadataImag
     apply(&image, &unfence_broker(&image, request.broker_id, epoch.unwrap()).unwrap().0)
 }
 
+/// The image with this broker fenced.
+pub fn stopped(image: &MetadataImage, id: i32) -> MetadataImage {
+    let epoch = image.broker(BrokerId(id)).unwrap().broker_epoch;
+    apply(image, &super::fence_broker(image, BrokerId(id), epoch, &[]).unwrap().0)
+}
+
 /// The image with a topic of one partition on these brokers.
 pub fn replicated(image: &MetadataImage, name: &str, replicas: &[i32], min_isr: u32) -> MetadataImage {
     let assignments = vec![(0, replicas.iter().map(|id| BrokerId(*id)).collect())];

@@ -1,10 +1,10 @@
 //! Which members of the metadata quorum vote.
 //!
 //! One voter up to two brokers, because two could not lose one either; three voters from three brokers on, and five from
-//! five on, in as many racks as possible. A voter stays one until its broker is decommissioned, gets another disk, or has been
-//! away for long: then another member takes its place in the same change.
+//! five on, in as many racks as possible. A voter stays one until its broker is decommissioned, gets another disk, has been
+//! away for long, or shares a rack while another one has room: then another member takes its place in the same change.
 //!
-//! An administrator may choose other voters (KIP-853). The cluster then keeps their number, and replaces only those that are gone.
+//! An administrator may choose other voters (KIP-853). The cluster then keeps them, and replaces only those that are gone.
 
 use std::collections::BTreeSet;
 
@@ -43,9 +43,13 @@ pub fn usual_voter_count(brokers: usize) -> usize {
     }
 }
 
-/// Whether the quorum has as many voters as the cluster would choose.
+/// Whether the cluster would keep these voters by itself, also once all members are fit.
 pub fn is_usual(members: &[Member]) -> bool {
-    members.iter().filter(|m| m.is_voter).count() == usual_count(members)
+    let voters = || members.iter().filter(|m| m.is_voter);
+    let in_rack = |member: &Member| voters().filter(|voter| voter.rack == member.rack).count();
+    let most = voters().map(in_rack).max().unwrap_or(0);
+    let would_spread = |m: &Member| m.is_staying && !m.is_voter && in_rack(m) + 1 < most;
+    voters().count() == usual_count(members) && !members.iter().any(would_spread)
 }
 
 fn has_majority(voters: &[&Member]) -> bool {
@@ -53,17 +57,19 @@ fn has_majority(voters: &[&Member]) -> bool {
 }
 
 /// The voters that the quorum should have; `None` if it has them, or if members that are needed are not fit yet. `wanted` is the
-/// choice of an administrator.
+/// choice of an administrator. Of members that are equally good, the earlier one is chosen.
 pub fn next_voters(members: &[Member], wanted: Option<&BTreeSet<BrokerId>>) -> Option<BTreeSet<u64>> {
     let staying = || members.iter().filter(|m| m.is_staying);
     let count = wanted.map_or(usual_count(members), |wanted| wanted.len().min(staying().count()));
+    // A change that only improves the racks waits for the end of a restart.
+    let may_spread = staying().all(|m| !m.is_voter || m.is_fit || m.is_lost);
     let mut chosen: Vec<&Member> = Vec::new();
     while chosen.len() < count {
         let candidates = staying().filter(|m| (m.is_voter || m.is_fit) && !chosen.contains(m));
         let best = candidates.min_by_key(|m| {
             let is_wanted = wanted.is_some_and(|wanted| wanted.contains(&m.broker_id));
             let in_rack = chosen.iter().filter(|other| other.rack == m.rack).count();
-            (m.is_lost, !is_wanted, !m.is_voter, !m.is_fit, in_rack)
+            (m.is_lost, !is_wanted, may_spread.then_some(in_rack), !m.is_voter, !m.is_fit, in_rack)
         });
         chosen.push(best?);
     }
@@ -192,5 +198,32 @@ mod tests {
     fn voters_are_in_different_racks() {
         assert_eq!(next("Vlll", "aaab"), Some(vec![1, 2, 4]));
         assert_eq!(next("Vlll", "abca"), Some(vec![1, 2, 3]));
+    }
+
+    #[test]
+    fn votes_move_to_a_rack_that_joins_later() {
+        for (members, racks, expected) in [
+            ("VVVl", "aabc", Some(vec![1, 3, 4])),
+            ("VVVl", "aaab", Some(vec![1, 2, 4])),
+            ("VVVVVl", "aaabcb", Some(vec![1, 2, 4, 5, 6])),
+            // Nothing would be gained.
+            ("lVVV", "aabc", None),
+            ("lVVV", "baab", None),
+            ("lV", "ab", None),
+            // Not while a voter or the new one restarts.
+            ("VVvl", "aabc", None),
+            ("VVV.", "aabc", None),
+        ] {
+            assert_eq!(next(members, racks), expected, "{members} in {racks}");
+        }
+    }
+
+    #[test]
+    fn an_administrators_choice_is_kept_although_it_shares_a_rack() {
+        let wanted = BTreeSet::from([1, 2, 3].map(BrokerId));
+        for members in ["VVVl", "VVV."] {
+            assert_eq!(next_voters(&quorum(members, "aabc"), Some(&wanted)), None);
+            assert!(!is_usual(&quorum(members, "aabc")) && is_usual(&quorum(members, "abca")));
+        }
     }
 }

@@ -56,6 +56,9 @@ pub(in crate::cli) fn rate(text: &str) -> Result<u64, String> {
 
 fn resized(current: &Placement, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>> {
     current.resized(factor, is_selected).map_err(|p| {
+        if let Some(why) = current.rack_shortage(factor) {
+            return anyhow!("{} cannot have {factor} replicas now: {why}", p.topic);
+        }
         let usable = count(current.usable(), "broker");
         anyhow!("{} cannot have {factor} replicas with {usable} running and not cordoned", p.topic)
     })

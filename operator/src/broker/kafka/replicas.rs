@@ -110,13 +110,15 @@ fn new_moves(mut plan: Plan<'_>) -> Vec<Move> {
 fn resizing(placement: &Placement, topic: &str, factor: usize) -> Result<Vec<Move>, Refusal> {
     let is_wrong =
         |p: &Placed| p.topic == topic && p.replicas.len() != factor && (!p.is_moving || is_resizing(p));
-    let plan = placement.resized(factor, |p| is_wrong(p) && p.factor_before != factor).map_err(|_| Refusal {
+    let plan = placement.resized(factor, |p| is_wrong(p) && p.factor_before != factor).map_err(|_| {
+        Refusal {
         what: format!("change the replicas of {topic}"),
         code: ResponseError::InvalidReplicationFactor.code(),
-        message: Some(format!(
+        message: placement.rack_shortage(factor).or_else(|| Some(format!(
             "{factor} replicas need as many brokers that run and are not cordoned, but the cluster has {}",
             placement.usable()
-        )),
+        ))),
+    }
     })?;
     // Cancelling keeps the replicas that have the records already.
     let returning = placement.partitions.iter().filter(|p| is_wrong(p) && p.factor_before == factor);
@@ -162,6 +164,14 @@ mod tests {
             resizing(&placement, "t", 2).unwrap().into_iter().map(|one| (one.partition, one.replicas));
         assert_eq!(Vec::from_iter(moves), [(0, Some(vec![0, 2])), (2, None)]);
         assert!(resizing(&placement, "t", 4).unwrap_err().to_string().contains("the cluster has 3"));
+    }
+
+    #[test]
+    fn resizing_waits_for_the_only_broker_of_a_rack() {
+        let mut placement = placement(&[(0, true), (0, true), (1, true), (2, false)], &[("t", 1)]);
+        assert!(resizing(&placement, "t", 3).is_ok(), "a cordoned one is not waited for");
+        placement.stopped = vec![3];
+        assert!(resizing(&placement, "t", 3).unwrap_err().to_string().contains("would share a rack"));
     }
 
     proptest! {

@@ -1,4 +1,6 @@
-//! Gives the votes of the metadata quorum to the usual number of brokers with the role controller.
+//! Gives the votes of the metadata quorum to the usual number of brokers with the role controller, in as many racks as possible.
+
+use std::cmp::Reverse;
 
 use chronik_core::controller::usual_voter_count;
 
@@ -18,15 +20,18 @@ pub fn decide(input: &Input<'_>) -> Decision {
     let (voters, spare): (Vec<&Broker>, Vec<&Broker>) =
         input.brokers.iter().filter(|b| b.may_vote).partition(|b| b.is_voter());
     let rack = |b: &Broker| b.member.as_ref().and_then(|member| member.rack.clone());
-    let best = spare.iter().min_by_key(|b| voters.iter().filter(|voter| rack(voter) == rack(b)).count());
+    let in_rack = |b: &Broker| voters.iter().filter(|voter| rack(voter) == rack(b)).count();
+    let best = spare.iter().min_by_key(|b| in_rack(b));
     let count = usual_voter_count(voters.len() + spare.len());
+    let would_spread =
+        |b: &Broker| voters.len() == count && voters.iter().any(|voter| in_rack(voter) > in_rack(b) + 1);
     // Adding comes first, so that the quorum is never smaller than at the end.
-    if let Some(next) = best.filter(|_| voters.len() < count) {
+    if let Some(next) = best.filter(|b| voters.len() < count || would_spread(b)) {
         return input.act(KIND, next.id, "Voting", Action::SetVoter(true));
     }
     // Of two voters, neither could ever be restarted.
     let surplus = input.brokers.iter().filter(|b| b.is_voter() && (!b.may_vote || voters.len() > count));
-    match surplus.min_by_key(|b| (b.may_vote, b.controller)) {
+    match surplus.min_by_key(|b| (b.may_vote, Reverse(in_rack(b)), b.controller)) {
         Some(next) => input.act(KIND, next.id, "Voting", Action::SetVoter(false)),
         None => Decision::Nothing,
     }

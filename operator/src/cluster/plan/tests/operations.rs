@@ -143,6 +143,21 @@ fn votes_move_to_the_controllers_without_fewer_voters_meanwhile() {
 }
 
 #[test]
+fn votes_move_to_a_controller_in_another_rack() {
+    let mut brokers =
+        [0, 1, 2, 3, 4].map(|id| Broker { may_vote: id < 4, controller: id == 1, ..broker(id) });
+    for (b, rack) in brokers.iter_mut().zip(["b", "a", "a", "c", "d"]) {
+        let member = b.member.as_mut().unwrap();
+        (member.rack, member.voter) = (Some(rack.into()), b.id < 3);
+    }
+    for (id, votes) in [(3, true), (2, false)] {
+        assert_eq!(action(&with_lease(&brokers)), (id, Action::SetVoter(votes)));
+        brokers[id as usize].member.as_mut().unwrap().voter = votes;
+    }
+    assert_eq!(decide(&with_lease(&brokers)), Decision::Nothing);
+}
+
+#[test]
 fn an_old_pod_that_advertises_a_removed_listener_is_replaced() {
     let waits_for = vec!["waiting for a valid advertised-listeners in /p: there is no listener OLD".into()];
     let mut stuck = Broker { waits_for, pre_restart: None, ..outdated_broker(0) };
