@@ -36,11 +36,15 @@ pub fn now_ms() -> i64 {
 }
 
 /// By how much a test has set the clock. The file is read each time, so that the clock can step while the broker runs.
+/// With `panic NAME` in it, the thread of that name panics.
 #[cfg(feature = "test-switches")]
 fn test_offset_ms() -> i64 {
     static FILE: LazyLock<Option<PathBuf>> =
         LazyLock::new(|| std::env::var_os("CHRONIK_TEST_CLOCK").map(PathBuf::from));
     let text = FILE.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+    if let Some(name) = text.as_deref().and_then(|text| text.strip_prefix("panic ")) {
+        assert!(std::thread::current().name() != Some(name), "a test asked for it");
+    }
     text.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 

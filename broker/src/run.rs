@@ -12,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, bail};
 use chronik_core::metadata::config::broker_value_of;
 use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_service::panic::ExitOnPanic;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
@@ -20,6 +21,7 @@ use crate::api::{self, Broker};
 use crate::clock;
 use crate::config::Config;
 use crate::metrics::Metrics;
+use crate::net::descriptors::{self, Shares};
 use crate::net::listener::Connections;
 use crate::placement;
 use crate::sasl::Verifier;
@@ -37,6 +39,8 @@ const CLIENTS_PART: u32 = 2;
 
 /// Runs a broker until it receives SIGTERM or SIGINT, or fails.
 pub fn run(config: Config) -> Result<()> {
+    let fail_stop = ExitOnPanic::install("chronik");
+    let descriptors = Shares::of(&config, descriptors::raise_limit())?;
     let workers = config.worker_threads.unwrap_or_else(default_workers);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
@@ -46,7 +50,8 @@ pub fn run(config: Config) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    let result = runtime.block_on(serve(config));
+    let result = runtime.block_on(serve(config, descriptors));
+    drop(fail_stop);
     // A task that still blocks must not keep the process from ending.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
@@ -82,7 +87,7 @@ impl Signals {
     }
 }
 
-async fn serve(config: Config) -> Result<()> {
+async fn serve(config: Config, descriptors: Shares) -> Result<()> {
     let (started, started_at) = (Instant::now(), SystemTime::now());
     let mut signals = Signals::new()?;
     let health = Arc::new(Health::new());
@@ -106,7 +111,12 @@ async fn serve(config: Config) -> Result<()> {
     // The admin server starts first: it reports what the rest of the startup is waiting for.
     let admin_listener = admin_listener(&config).await?;
     let bound_to_loopback = admin_listener.as_ref().is_some_and(|(_, address)| address.ip().is_loopback());
-    let access = Access { token_file: config.admin_token_file.clone(), bound_to_loopback };
+    let access = Access::new(&config, bound_to_loopback);
+    if access.is_secured && access.token_file.is_none() && admin_listener.is_some() {
+        tracing::warn!(
+            "brokers cannot be drained, cordoned or decommissioned through this admin server until chronik.admin.token.file is set"
+        );
+    }
     let admin = Arc::new(Admin {
         health: health.clone(),
         metrics: metrics.clone(),
@@ -125,7 +135,7 @@ async fn serve(config: Config) -> Result<()> {
 
     let (failure, mut failed) = watch::channel(None);
     let opened = tokio::select! {
-        opened = open::open(config, &health, &metrics, failure, started_at) => opened?,
+        opened = open::open(config, descriptors.peers, &health, &metrics, failure, started_at) => opened?,
         () = signals.any() => {
             // Nothing has been served yet, and the disk is in a consistent state at any time.
             tracing::info!("stopped during startup");
@@ -145,7 +155,8 @@ async fn serve(config: Config) -> Result<()> {
     } = opened;
     let _ = admin.broker.set(broker.clone());
 
-    let connections = Connections::new(broker.clone());
+    let connections = Connections::new(broker.clone(), descriptors.clients);
+    descriptors.warn_if_short(&broker.metadata.image());
     let mut accepting = tokio::task::JoinSet::new();
     let mut addresses = Vec::new();
     for (name, listener) in listeners {

@@ -10,7 +10,8 @@ use kafka_protocol::messages::MetadataRequest;
 use crate::common::cluster::{Cluster, eventually};
 use crate::tools::Shell;
 
-const AUTHORIZER: &str = "authorizer.class.name: org.apache.kafka.metadata.authorizer.StandardAuthorizer\n";
+pub const AUTHORIZER: &str =
+    "authorizer.class.name: org.apache.kafka.metadata.authorizer.StandardAuthorizer\n";
 /// So many records cause a snapshot of the metadata.
 const MANY: usize = 10_000;
 

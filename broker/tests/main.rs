@@ -1,16 +1,20 @@
 //! Tests of the real program. They are one binary, so that it is linked once and they run at the same time.
 
 mod acls;
+mod admin_port;
 #[cfg(feature = "test-switches")]
 mod clocks;
 mod cluster;
 mod common;
+mod descriptors;
 mod dev_cluster;
 mod groups;
 mod live_settings;
 mod log_life;
 mod logs;
 mod maintenance;
+#[cfg(feature = "test-switches")]
+mod panics;
 mod placement;
 #[cfg(feature = "test-switches")]
 mod quorum;

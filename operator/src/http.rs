@@ -1,6 +1,5 @@
 //! The operator's own HTTP server: `/livez`, `/readyz`, `/metrics`.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -29,13 +28,10 @@ impl Server {
         self.ready.store(true, Ordering::Relaxed);
     }
 
-    /// Serves until `stop` completes.
-    pub async fn serve(
-        self: Arc<Self>,
-        listener: TcpListener,
-        stop: impl Future<Output = ()> + Send + 'static,
-    ) -> std::io::Result<()> {
-        axum::serve(listener, router(self)).with_graceful_shutdown(stop).await
+    /// Serves until it is dropped.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener) {
+        let plain = |stream| std::future::ready(Some(stream));
+        chronik_service::http::serve("the HTTP server", listener, router(self), plain).await;
     }
 }
 
@@ -65,6 +61,9 @@ async fn metrics(State(server): State<Arc<Server>>) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+
     use super::*;
 
     #[tokio::test]
@@ -73,5 +72,22 @@ mod tests {
         assert_eq!(readyz(State(server.clone())).await.status(), StatusCode::SERVICE_UNAVAILABLE);
         server.set_ready();
         assert_eq!(readyz(State(server)).await.status(), StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn idle_connections_do_not_pile_up_or_keep_probes_out() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(Server::new(Arc::default()).serve(listener));
+        let mut idle = Vec::new();
+        for _ in 0..chronik_service::http::CONNECTIONS_MAX {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        let (mut probe, mut answer) = (TcpStream::connect(address).await.unwrap(), String::new());
+        probe.write_all(b"GET /livez HTTP/1.0\r\n\r\n").await.unwrap();
+        probe.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.ends_with("ok\n"), "{answer}");
+        let closed = tokio::time::timeout(std::time::Duration::from_secs(20), idle[0].read(&mut [0])).await;
+        assert_eq!(closed.unwrap().unwrap(), 0);
     }
 }

@@ -15,6 +15,7 @@ use chronik_operator::http::Server;
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
 use chronik_operator::{cluster, dependent, plugin, seccomp, unwatched};
+use chronik_service::panic::ExitOnPanic;
 use clap::{Args, Parser, Subcommand};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -84,6 +85,7 @@ async fn main() -> Result<ExitCode> {
     match cli.command.unwrap_or(Command::Run(cli.run)) {
         Command::Run(args) => {
             start_logging()?;
+            let _fail_stop = ExitOnPanic::install("chronik-operator");
             run(args).await?;
         }
         Command::InstallSeccomp(args) => {
@@ -119,16 +121,8 @@ async fn run(args: RunArgs) -> Result<()> {
     let listener =
         TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen))?;
     tracing::info!("serving health and metrics on http://{}/metrics", listener.local_addr()?);
-    let (stop_http, http_stops) = tokio::sync::oneshot::channel::<()>();
-    let http = tokio::spawn(server.clone().serve(listener, async move {
-        let _ = http_stops.await;
-    }));
-
-    let outcome = lead_and_reconcile(args, metrics, &server, stopped).await;
-    drop(stop_http);
-    // Complete requests in progress, but do not wait for idle connections.
-    let _ = tokio::time::timeout(Duration::from_millis(500), http).await;
-    outcome
+    tokio::spawn(server.clone().serve(listener));
+    lead_and_reconcile(args, metrics, &server, stopped).await
 }
 
 /// Waits for the lease, then reconciles until `stopped` completes or the lease is lost.

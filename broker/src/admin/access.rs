@@ -1,19 +1,37 @@
-//! Access control for `/v1`: clients with the bearer token, or only this machine if no token is configured.
+//! Access control for `/v1`: clients with the bearer token, or only programs on this machine if no token is configured.
 
 use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, Method, header};
+use chronik_tls::Tls;
+
+use crate::config::Config;
 
 /// A token file larger than this is a mistake.
 const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// The access rule of the admin listener.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Access {
     /// Read for every request, so that a changed token takes effect immediately.
     pub token_file: Option<PathBuf>,
     /// Whether the listener is bound to a loopback address.
     pub bound_to_loopback: bool,
+    /// Whether the broker checks its Kafka clients. Without a token, nothing can be changed then.
+    pub is_secured: bool,
+    /// The names that the configuration has for this machine.
+    pub hosts: Vec<String>,
+}
+
+/// Who sends a request, and what kind.
+pub struct Caller {
+    pub address: IpAddr,
+    pub method: Method,
+    pub headers: HeaderMap,
 }
 
 /// Why a request was rejected.
@@ -21,32 +39,42 @@ pub struct Access {
 pub enum Denied {
     /// 401: the token is missing or invalid.
     Unauthenticated(&'static str),
-    /// 403: no token is configured, and the caller or the listener is not on loopback.
+    /// 403: no token is configured, and this request would need one.
     Forbidden(&'static str),
     /// 503: the token file cannot be used.
     Unavailable(String),
 }
 
 impl Access {
-    /// Checks a request by its peer address and its `Authorization` header. Reads a file, so it must not be called on an
-    /// async thread.
-    pub fn check(&self, peer: IpAddr, authorization: Option<&[u8]>) -> Result<(), Denied> {
+    /// The rule of a broker with this configuration.
+    pub fn new(config: &Config, bound_to_loopback: bool) -> Access {
+        let needs_certificate = |tls: Option<&Arc<Tls>>| tls.is_some_and(|tls| tls.requires_certificate());
+        let authenticates = |name: &String| {
+            config.authentication.sasl.contains_key(name) || needs_certificate(config.tls.clients.get(name))
+        };
+        // Without an authorizer, whoever is authenticated may do everything: on this port, by a certificate.
+        let is_only_open_port = config.listeners.iter().all(|listener| authenticates(&listener.name))
+            && !needs_certificate(config.tls.admin.as_ref());
+        let addresses =
+            config.listeners.iter().map(|listener| &listener.advertised).chain(&config.admin_listen);
+        Access {
+            token_file: config.admin_token_file.clone(),
+            bound_to_loopback,
+            is_secured: config.authorizer.is_some() || is_only_open_port,
+            hosts: addresses.map(|address| address.host.clone()).collect(),
+        }
+    }
+
+    /// Checks a request. Reads a file, so it must not be called on an async thread.
+    pub fn check(&self, caller: &Caller) -> Result<(), Denied> {
         let Some(path) = &self.token_file else {
-            return match (self.bound_to_loopback, peer.to_canonical().is_loopback()) {
-                (true, true) => Ok(()),
-                (false, _) => Err(Denied::Forbidden(
-                    "no token is configured (chronik.admin.token.file), so /v1 is served only when chronik.admin.listen is a loopback address",
-                )),
-                (true, false) => Err(Denied::Forbidden(
-                    "no token is configured (chronik.admin.token.file), so /v1 is served to this machine only",
-                )),
-            };
+            return self.objection(caller).map_or(Ok(()), |why| Err(Denied::Forbidden(why)));
         };
         let expected = read_token(path).map_err(Denied::Unavailable)?;
-        let Some(header) = authorization else {
+        let Some(header) = caller.headers.get(header::AUTHORIZATION) else {
             return Err(Denied::Unauthenticated("the header `Authorization: Bearer TOKEN` is missing"));
         };
-        let given = match header.split_at_checked(7) {
+        let given = match header.as_bytes().split_at_checked(7) {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"bearer ") => token.trim_ascii(),
             _ => return Err(Denied::Unauthenticated("the Authorization header is not `Bearer TOKEN`")),
         };
@@ -55,6 +83,32 @@ impl Access {
         } else {
             Err(Denied::Unauthenticated("the token is invalid"))
         }
+    }
+
+    /// What stands against a request if no token is configured.
+    fn objection(&self, Caller { address, method, headers }: &Caller) -> Option<&'static str> {
+        if !self.bound_to_loopback {
+            Some("/v1 is served only when chronik.admin.listen is a loopback address")
+        } else if !address.to_canonical().is_loopback() {
+            Some("/v1 is served to this machine only")
+        } else if headers.contains_key(header::ORIGIN) {
+            Some("/v1 is not served to web pages (the request has an Origin header)")
+        } else if !headers.get_all(header::HOST).iter().all(|host| self.is_own(host.as_bytes())) {
+            Some("the Host header must be localhost, an IP address, or a host in the broker's configuration")
+        } else if self.is_secured && !method.is_safe() {
+            Some("a broker with authentication or ACLs accepts only GET requests")
+        } else {
+            None
+        }
+    }
+
+    /// A web page can make its own name resolve to this machine (DNS rebinding). The browser then sends that name as the host.
+    fn is_own(&self, host: &[u8]) -> bool {
+        let Ok(authority) = Authority::try_from(host) else { return false };
+        let host = authority.host();
+        let mut names = self.hosts.iter().map(String::as_str).chain(["localhost"]);
+        host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || names.any(|name| name.eq_ignore_ascii_case(host))
     }
 }
 
@@ -86,38 +140,43 @@ mod tests {
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
     const THERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 9));
 
+    fn check(access: &Access, address: IpAddr, authorization: Option<&[u8]>) -> Result<(), Denied> {
+        let headers = authorization.map(|value| (header::AUTHORIZATION, value.try_into().unwrap()));
+        access.check(&Caller { address, method: Method::PUT, headers: headers.into_iter().collect() })
+    }
+
     #[test]
     fn without_a_token_only_loopback_has_access() {
-        let inside = Access { token_file: None, bound_to_loopback: true };
+        let inside = Access { bound_to_loopback: true, ..Access::default() };
         let outside = Access { bound_to_loopback: false, ..inside.clone() };
-        assert_eq!(inside.check(HERE, None), Ok(()));
-        assert_eq!(inside.check("::1".parse().unwrap(), None), Ok(()));
-        assert_eq!(inside.check("::ffff:127.0.0.1".parse().unwrap(), None), Ok(()));
-        assert!(matches!(inside.check(THERE, None), Err(Denied::Forbidden(_))));
+        assert_eq!(check(&inside, HERE, None), Ok(()));
+        assert_eq!(check(&inside, "::1".parse().unwrap(), None), Ok(()));
+        assert_eq!(check(&inside, "::ffff:127.0.0.1".parse().unwrap(), None), Ok(()));
+        assert!(matches!(check(&inside, THERE, None), Err(Denied::Forbidden(_))));
         for peer in [HERE, THERE] {
-            assert!(matches!(outside.check(peer, Some(b"Bearer x")), Err(Denied::Forbidden(_))));
+            assert!(matches!(check(&outside, peer, Some(b"Bearer x")), Err(Denied::Forbidden(_))));
         }
     }
 
     #[test]
     fn with_a_token_only_its_bearer_has_access() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
-        let access = Access { token_file: Some(file.path().into()), bound_to_loopback: true };
-        assert!(matches!(access.check(HERE, Some(b"Bearer ")), Err(Denied::Unavailable(_))));
+        let access = Access { token_file: Some(file.path().into()), ..Access::default() };
+        assert!(matches!(check(&access, HERE, Some(b"Bearer ")), Err(Denied::Unavailable(_))));
         file.write_all(b"s3cret\n").unwrap();
-        assert_eq!(access.check(THERE, Some(b"Bearer s3cret")), Ok(()));
-        assert_eq!(access.check(THERE, Some(b"bearer s3cret ")), Ok(()));
+        assert_eq!(check(&access, THERE, Some(b"Bearer s3cret")), Ok(()));
+        assert_eq!(check(&access, THERE, Some(b"bearer s3cret ")), Ok(()));
         for wrong in
             [None, Some(&b"Bearer s3cre"[..]), Some(b"Bearer s3cret1"), Some(b"s3cret"), Some(b"Bearer")]
         {
-            assert!(matches!(access.check(HERE, wrong), Err(Denied::Unauthenticated(_))), "{wrong:?}");
+            assert!(matches!(check(&access, HERE, wrong), Err(Denied::Unauthenticated(_))), "{wrong:?}");
         }
         // A new token takes effect immediately.
         file.as_file().set_len(0).unwrap();
         std::fs::write(file.path(), "other").unwrap();
-        assert!(access.check(HERE, Some(b"Bearer s3cret")).is_err());
-        assert_eq!(access.check(HERE, Some(b"Bearer other")), Ok(()));
+        assert!(check(&access, HERE, Some(b"Bearer s3cret")).is_err());
+        assert_eq!(check(&access, HERE, Some(b"Bearer other")), Ok(()));
         let gone = Access { token_file: Some("/nonexistent/token".into()), ..access };
-        assert!(matches!(gone.check(HERE, Some(b"Bearer x")), Err(Denied::Unavailable(_))));
+        assert!(matches!(check(&gone, HERE, Some(b"Bearer x")), Err(Denied::Unavailable(_))));
     }
 }

@@ -19,24 +19,19 @@ use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
-use axum::extract::{Path, RawQuery, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::extract::{ConnectInfo, Path, RawQuery, Request, State};
+use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Extension, Json, Router};
+use axum::{Json, Router};
 use chronik_core::controller::BrokerRequest;
 use chronik_core::ids::BrokerId;
 use chronik_core::{group, txn};
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 
-pub use access::{Access, Denied, read_token};
+pub use access::{Access, Caller, Denied, read_token};
 pub use failure::Failure;
 pub use health::Health;
 pub use maintenance::{LeaseHolder, LeaseResponse, Progress};
@@ -46,16 +41,8 @@ pub use views::{Cluster, Identity, PartitionCounts};
 use crate::api::Broker;
 use crate::metrics::Metrics;
 
-/// Connections served at once; others wait in the kernel's queue.
-const CONNECTIONS_MAX: usize = 64;
-/// The time limit of a connection, which serves a single request.
-const CONNECTION_TIME: Duration = Duration::from_secs(15);
-const HEADER_TIME: Duration = Duration::from_secs(5);
 /// How long `/readyz?wait` waits.
 const READY_WAIT: Duration = Duration::from_secs(1);
-/// The maximum size of a request's headers, in bytes.
-const HEAD_BYTES_MAX: usize = 16 << 10;
-const HEADERS_MAX: usize = 64;
 /// The largest configuration that can be checked; usual ones have a few kilobytes.
 const CONFIG_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of errors in the response to a configuration check.
@@ -80,57 +67,22 @@ impl Admin {
 
 /// Serves until `stop` resolves, then closes the remaining connections.
 pub async fn serve(listener: TcpListener, admin: Arc<Admin>, stop: impl Future<Output = ()>) {
-    let router = router(admin.clone());
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let mut connections = JoinSet::new();
-    let mut stop = std::pin::pin!(stop);
-    loop {
-        while connections.try_join_next().is_some() {}
-        let accepted = tokio::select! {
-            () = &mut stop => return,
-            accepted = accept(&listener, &slots) => accepted,
-        };
-        let Some((stream, peer, slot)) = accepted else { continue };
-        let service = TowerToHyperService::new(router.clone().layer(Extension(Peer(peer))));
-        let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIME);
-        http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+    let routes = router(admin.clone());
+    let open = move |stream| {
         let admin = admin.clone();
-        connections.spawn(async move {
-            let _slot = slot;
-            let stream: Box<dyn chronik_client::Stream> = match &admin.tls {
+        async move {
+            let opened: Box<dyn chronik_client::Stream> = match &admin.tls {
                 None => Box::new(stream),
-                Some(tls) => match crate::net::tls::accept(tls, stream, "ADMIN", &admin.metrics).await {
-                    Some(stream) => stream,
-                    None => return,
-                },
+                Some(tls) => crate::net::tls::accept(tls, stream, "ADMIN", &admin.metrics).await?,
             };
-            let serving = http.serve_connection(TokioIo::new(stream), service);
-            // Errors are caused by clients that stall or do not speak HTTP; there is no need to log them.
-            let _ = tokio::time::timeout(CONNECTION_TIME, serving).await;
-        });
-    }
-}
-
-async fn accept(
-    listener: &TcpListener,
-    slots: &Arc<Semaphore>,
-) -> Option<(tokio::net::TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit)> {
-    let slot = slots.clone().acquire_owned().await.ok()?;
-    match listener.accept().await {
-        Ok((stream, peer)) => Some((stream, peer, slot)),
-        Err(e) => {
-            // Usually there are no file descriptors left. Retrying immediately would only use up CPU time.
-            tracing::warn!("the admin server cannot accept a connection: {e}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            None
+            Some(opened)
         }
+    };
+    tokio::select! {
+        () = stop => {}
+        () = chronik_service::http::serve("the admin server", listener, routes, open) => {}
     }
 }
-
-/// The address the request came from.
-#[derive(Clone, Copy)]
-struct Peer(SocketAddr);
 
 fn router(admin: Arc<Admin>) -> Router {
     let v1 = routes::v1().layer(middleware::from_fn_with_state(admin.clone(), check_access));
@@ -150,22 +102,23 @@ fn error(status: StatusCode, why: &str) -> Response {
 
 async fn check_access(
     State(admin): State<Arc<Admin>>,
-    Extension(Peer(peer)): Extension<Peer>,
-    headers: HeaderMap,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
     request: Request,
     next: Next,
 ) -> Response {
-    let access = admin.access.clone();
-    let authorization = headers.get(header::AUTHORIZATION).map(|v| v.as_bytes().to_vec());
+    let caller =
+        Caller { address: peer.ip(), method: request.method().clone(), headers: request.headers().clone() };
     // Reads the token file, which may block.
-    let checked =
-        tokio::task::spawn_blocking(move || access.check(peer.ip(), authorization.as_deref())).await;
+    let checked = tokio::task::spawn_blocking(move || admin.access.check(&caller)).await;
     match checked {
         Ok(Ok(())) => next.run(request).await,
         Ok(Err(Denied::Unauthenticated(why))) => {
             ([(header::WWW_AUTHENTICATE, "Bearer")], error(StatusCode::UNAUTHORIZED, why)).into_response()
         }
-        Ok(Err(Denied::Forbidden(why))) => error(StatusCode::FORBIDDEN, why),
+        Ok(Err(Denied::Forbidden(why))) => error(
+            StatusCode::FORBIDDEN,
+            &format!("no token is configured (chronik.admin.token.file), so {why}"),
+        ),
         Ok(Err(Denied::Unavailable(why))) => error(StatusCode::SERVICE_UNAVAILABLE, &why),
         Err(e) => error(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
     }

@@ -1,3 +1,4 @@
+use chronik_service::http::{CONNECTIONS_MAX, HEAD_BYTES_MAX};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -11,7 +12,7 @@ async fn start(token_file: Option<std::path::PathBuf>) -> (SocketAddr, Arc<Admin
         tls: None,
         health: Arc::new(Health::new()),
         metrics: Arc::new(Metrics::new([(0, "Produce")])),
-        access: Access { token_file, bound_to_loopback: true },
+        access: Access { token_file, bound_to_loopback: true, ..Access::default() },
         broker: OnceLock::new(),
     });
     tokio::spawn(serve(listener, admin.clone(), std::future::pending()));
@@ -20,12 +21,12 @@ async fn start(token_file: Option<std::path::PathBuf>) -> (SocketAddr, Arc<Admin
 
 /// Sends one request and returns the whole response.
 async fn ask(address: SocketAddr, head: &str) -> String {
-    send(address, &format!("{head}\r\nHost: x\r\n\r\n")).await
+    send(address, &format!("{head}\r\nHost: localhost\r\n\r\n")).await
 }
 
 async fn check(address: SocketAddr, configuration: &str) -> String {
     let length = configuration.len();
-    let head = format!("POST /v1/config/check HTTP/1.1\r\nHost: x\r\nContent-Length: {length}");
+    let head = format!("POST /v1/config/check HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}");
     send(address, &format!("{head}\r\n\r\n{configuration}")).await
 }
 
@@ -85,6 +86,22 @@ async fn a_head_that_is_too_large_is_refused() {
     let _ = stream.read_to_end(&mut answer).await;
     assert!(!answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));
     assert!(ask(address, "GET /livez HTTP/1.1").await.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test]
+async fn a_client_with_many_connections_displaces_only_its_own() {
+    let (address, _admin) = start(None).await;
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+    let (mut prober, mut idle) = (socket.connect(address).await.unwrap(), Vec::new());
+    for _ in 0..CONNECTIONS_MAX {
+        idle.push(TcpStream::connect(address).await.unwrap());
+    }
+    assert_eq!(idle[0].read(&mut [0]).await.unwrap(), 0);
+    let mut answer = String::new();
+    prober.write_all(b"GET /livez HTTP/1.1\r\n\r\n").await.unwrap();
+    prober.read_to_string(&mut answer).await.unwrap();
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
 
 #[tokio::test]
@@ -226,8 +243,11 @@ async fn a_prober_can_wait_until_the_broker_is_ready() {
 }
 
 async fn call(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, Value) {
-    let head =
-        format!("{} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {}", method.to_uppercase(), body.len());
+    let head = format!(
+        "{} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}",
+        method.to_uppercase(),
+        body.len()
+    );
     let answer = send(address, &format!("{head}\r\n\r\n{body}")).await;
     (answer[9..12].parse().unwrap(), serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap())
 }

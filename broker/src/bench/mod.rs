@@ -216,7 +216,8 @@ impl LoadArgs {
 /// When a server cannot be reached or returns an error, when nothing was acknowledged, or when acknowledged records are
 /// missing. The message is for the user.
 pub fn run(args: BenchArgs) -> Result<()> {
-    raise_open_files_limit();
+    // Each producer needs a file descriptor.
+    crate::net::descriptors::raise_limit();
     match &args.command {
         Some(BenchCommand::Floor(floor)) => run_floor(floor),
         Some(BenchCommand::Endurance(endurance)) => endurance::run(endurance),
@@ -224,14 +225,6 @@ pub fn run(args: BenchArgs) -> Result<()> {
         Some(BenchCommand::Connections(connections)) => connections::run(connections),
         None => run_broker(&args),
     }
-}
-
-/// Raises the soft limit of open files to the hard one: each producer needs one, and the usual limit is 1,024. Errors are
-/// ignored here; they show when connecting.
-fn raise_open_files_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
 fn run_broker(args: &BenchArgs) -> Result<()> {

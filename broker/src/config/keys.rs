@@ -565,7 +565,7 @@ static OWN: &[Key] = &[
             c.admin_token_file = optional_path(v);
             Ok(())
         }),
-        "The file with the bearer token that requests to /v1 of the admin API must present; a change takes effect immediately. If not set, /v1 is served on loopback only.",
+        "The file with the bearer token that requests to /v1 of the admin API must present; a change takes effect immediately. If not set, /v1 is served on loopback only, and is read-only on a broker with authentication or ACLs.",
     ),
     key(
         "chronik.admin.tls",

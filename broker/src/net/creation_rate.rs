@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use chronik_core::metadata::config::broker_value_of;
 use chronik_core::security::quota::Limit;
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use crate::api::Broker;
@@ -22,7 +21,7 @@ impl Gate {
     }
 
     /// Returns the connection when the broker's rate allows it; `None` if its address is over its quota.
-    pub async fn pass(&self, broker: &Broker, stream: TcpStream, address: IpAddr) -> Option<TcpStream> {
+    pub async fn pass<S: Send + 'static>(&self, broker: &Broker, stream: S, address: IpAddr) -> Option<S> {
         let Broker { throttler, metrics, metadata, .. } = broker;
         if let Some(limit) = throttler.limit_of_address(address)
             && let Err(pause) = throttler.admit(limit, 1.0)

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core::metadata::config::broker_value_of;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use super::connection::{self, Activity, Budget, CloseReason};
@@ -22,6 +23,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub struct Connections {
     broker: Arc<Broker>,
     budget: Arc<Budget>,
+    /// One permit for each file descriptor that clients may have.
+    descriptors: Arc<Semaphore>,
     open: Mutex<Open>,
     started: Instant,
 }
@@ -37,10 +40,12 @@ struct Open {
 }
 
 impl Connections {
-    pub fn new(broker: Arc<Broker>) -> Arc<Connections> {
+    /// Clients never have more than so many file `descriptors`, whatever `max.connections` is.
+    pub fn new(broker: Arc<Broker>, descriptors: usize) -> Arc<Connections> {
         let config = &broker.config;
         let budget = Arc::new(Budget::new(config.requests_max, config.request_memory_bytes));
-        Arc::new(Connections { broker, budget, open: Mutex::default(), started: Instant::now() })
+        let descriptors = Arc::new(Semaphore::new(descriptors.min(Semaphore::MAX_PERMITS)));
+        Arc::new(Connections { broker, budget, descriptors, open: Mutex::default(), started: Instant::now() })
     }
 
     fn open(&self) -> std::sync::MutexGuard<'_, Open> {
@@ -53,8 +58,15 @@ impl Connections {
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
-                    if let Some(stream) = gate.pass(&self.broker, stream, peer.ip()).await {
-                        self.open_connection(stream, peer, &name);
+                    let Ok(descriptor) = self.descriptors.clone().try_acquire_owned() else {
+                        self.broker.metrics.network.connections_refused.inc();
+                        tracing::warn!(
+                            "connection refused: clients have all the open files that the limit leaves them (ulimit -Hn, LimitNOFILE)"
+                        );
+                        continue;
+                    };
+                    if let Some(accepted) = gate.pass(&self.broker, (stream, descriptor), peer.ip()).await {
+                        self.open_connection(accepted, peer, &name);
                     }
                 }
                 Err(e) => {
@@ -73,7 +85,12 @@ impl Connections {
         (number("max.connections"), number("max.connections.per.ip"))
     }
 
-    fn open_connection(self: &Arc<Self>, stream: tokio::net::TcpStream, peer: SocketAddr, name: &Arc<str>) {
+    fn open_connection(
+        self: &Arc<Self>,
+        (stream, descriptor): (TcpStream, OwnedSemaphorePermit),
+        peer: SocketAddr,
+        name: &Arc<str>,
+    ) {
         let network = &self.broker.metrics.network;
         let (max, max_per_address) = self.limits();
         let address = peer.ip().to_canonical();
@@ -99,6 +116,7 @@ impl Connections {
         open.tasks.spawn(async move {
             let _guard = ConnectionGuard { connections: this.clone(), id, address };
             connection::serve(stream, conn, this.broker.clone(), this.budget.clone(), activity).await;
+            drop(descriptor);
         });
     }
 
@@ -142,7 +160,7 @@ impl Connections {
     }
 }
 
-/// Removes a connection from the list and the counts when its task ends, also after a panic.
+/// Removes a connection from the list and the counts when its task ends or is aborted.
 struct ConnectionGuard {
     connections: Arc<Connections>,
     id: u64,
@@ -176,7 +194,6 @@ mod tests {
     use crate::api::testing::Fixture;
     use chronik_core::controller::{AlterOp, ConfigOp, incremental_alter_configs};
     use chronik_core::metadata::ConfigResource;
-    use tokio::net::TcpStream;
 
     async fn limit(fixture: &Fixture, name: &str, value: Option<&str>) {
         let op = if value.is_some() { AlterOp::Set } else { AlterOp::Delete };
@@ -213,7 +230,7 @@ mod tests {
         let fixture = Fixture::new().await;
         let listener = bind("PLAINTEXT", "127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let connections = Connections::new(fixture.broker.clone());
+        let connections = Connections::new(fixture.broker.clone(), 100);
         tokio::spawn(connections.clone().accept(listener, "PLAINTEXT".into()));
         let mut open = Vec::new();
         for _ in 0..2 {

@@ -5,10 +5,10 @@ use std::collections::hash_map::Entry;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::ids::{BrokerId, DiskUuid};
+use chronik_service::listener::{self, Place};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -20,12 +20,8 @@ use super::{Introduction, PeerRequest, PeerResponse, Peers, Purpose, handshake};
 use crate::config::HostPort;
 use crate::logging::LineLimit;
 
-/// Connections beyond this number are closed at once.
-const CONNECTIONS_MAX: usize = 1_000;
 /// A connection with this many requests in progress is not read until one is answered.
 const REQUESTS_MAX: usize = 64;
-/// The pause after a failed accept, for example when the process has no free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A request with the number that its answer will have.
 #[derive(Debug, Serialize, Deserialize)]
@@ -63,41 +59,26 @@ type Open = HashMap<(BrokerId, DiskUuid, Purpose), (u64, AbortHandle)>;
 static FAILURES: LineLimit = LineLimit::new();
 
 impl Peers {
-    /// Accepts connections of other brokers until it is dropped, which also closes them.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener) {
-        let mut connections = JoinSet::new();
+    /// Accepts at most `max` connections of other brokers until it is dropped, which also closes them.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener, max: usize) {
         let open = Arc::new(std::sync::Mutex::new(Open::new()));
         let mut number = 0;
-        loop {
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
-                Some(_) = connections.join_next() => continue,
-            };
-            match accepted {
-                // Dropping the stream closes it.
-                Ok(_) if connections.len() >= CONNECTIONS_MAX || self.is_isolated() => {}
-                Ok((stream, from)) => {
-                    let (peers, open) = (self.clone(), open.clone());
-                    let (start, started) = tokio::sync::oneshot::channel();
-                    number += 1;
-                    let task = connections.spawn(async move {
-                        let Ok(this) = started.await else { return };
-                        if let Err(e) = connection(peers, stream, from, &open, (number, this)).await {
-                            let from = from.ip();
-                            let line = || format!("connection of another broker closed: {e} from={from}");
-                            if let Some(line) = FAILURES.admit(line) {
-                                tracing::warn!("{line}");
-                            }
-                        }
-                    });
-                    let _ = start.send(task);
+        let serve = move |stream, from: SocketAddr, place| {
+            let (peers, open) = (self.clone(), open.clone());
+            number += 1;
+            async move {
+                if peers.is_isolated() {
+                    return;
                 }
-                Err(e) => {
-                    tracing::warn!("peer listener: accept: {e}");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                if let Err(e) = connection(peers, stream, from, &open, number, place).await {
+                    let line = || format!("connection of another broker closed: {e} from={}", from.ip());
+                    if let Some(line) = FAILURES.admit(line) {
+                        tracing::warn!("{line}");
+                    }
                 }
             }
-        }
+        };
+        listener::accept("the peer listener", listener, max, serve).await;
     }
 }
 
@@ -106,7 +87,8 @@ async fn connection(
     stream: TcpStream,
     from: SocketAddr,
     open: &std::sync::Mutex<Open>,
-    this: (u64, AbortHandle),
+    number: u64,
+    place: Place,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let Some((read, mut write)) = stream::accept(peers.tls.as_ref(), stream).await? else { return Ok(()) };
@@ -119,21 +101,27 @@ async fn connection(
         peers.met(&caller, SocketAddr::new(from.ip().to_canonical(), port));
     }
     let key = (caller.broker_id, caller.disk_uuid, purpose);
-    match super::lock(open).entry(key) {
-        // After a pause of this process, given up connections may still be waiting.
-        Entry::Occupied(newer) if newer.get().0 > this.0 => return Ok(()),
-        Entry::Occupied(mut last) => last.insert(this).1.abort(),
-        Entry::Vacant(first) => _ = first.insert(this),
-    }
+    place.keep();
     messages.accept_large();
     let runtime = peers.runtime(purpose).clone();
-    // It ends with this task.
+    // It ends with this task, and this task with it.
     let mut serving = JoinSet::new();
-    serving.spawn_on(serve_requests(peers, messages, write, from, caller, purpose), &runtime);
+    let start = || {
+        (number, serving.spawn_on(serve_requests(peers, messages, write, from, caller, purpose), &runtime))
+    };
+    match super::lock(open).entry(key) {
+        // After a pause of this process, given up connections may still be waiting.
+        Entry::Occupied(newer) if newer.get().0 > number => return Ok(()),
+        Entry::Occupied(mut last) => {
+            last.get().1.abort();
+            last.insert(start());
+        }
+        Entry::Vacant(first) => _ = first.insert(start()),
+    }
     match serving.join_next().await {
         Some(Ok(ended)) => ended,
         Some(Err(e)) if e.is_panic() => Err(io::Error::other(e)),
-        // This broker is stopping.
+        // A newer connection has replaced it, or this broker is stopping.
         Some(Err(_)) | None => Ok(()),
     }
 }

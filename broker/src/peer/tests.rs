@@ -9,6 +9,8 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
+const CONNECTIONS_MAX: usize = 32;
+
 struct One {
     peers: Arc<Peers>,
     address: String,
@@ -29,7 +31,7 @@ async fn one_on(control: Handle, id: i32, disk: u128) -> One {
         ..Introduction::new(BrokerId(id), DiskUuid(Uuid::from_u128(disk)), address.clone())
     };
     let peers = Peers::new(me, control.clone(), PeerMetrics::default(), None);
-    let serving = control.spawn(peers.clone().serve(listener));
+    let serving = control.spawn(peers.clone().serve(listener, CONNECTIONS_MAX));
     One { peers, address, serving }
 }
 
@@ -166,5 +168,18 @@ async fn anything_but_a_request_closes_the_connection() {
         });
         let got = got.await.unwrap();
         assert!(got.contains(expected) && got.is_empty() == expected.is_empty(), "{got}");
+    }
+}
+
+#[tokio::test]
+async fn idle_connections_keep_no_broker_out_and_displace_none() {
+    let (a, b, c) = (one(1, 1).await, one(2, 2).await, one(3, 3).await);
+    let mut idle = Vec::new();
+    for caller in [&a, &c, &a] {
+        caller.peers.learn(BrokerId(2), &b.address);
+        assert_eq!(caller.peers.call(BrokerId(2), PeerRequest::Ping).await, Ok(PeerResponse::Done));
+        for _ in 0..CONNECTIONS_MAX {
+            idle.push(tokio::net::TcpStream::connect(&b.address).await.unwrap());
+        }
     }
 }

@@ -95,7 +95,7 @@ impl Node {
             ..Introduction::new(broker_id, disk_uuid, address.to_string())
         };
         let peers = Peers::new(me, Handle::current(), PeerMetrics::default(), None);
-        let serving = tokio::spawn(peers.clone().serve(listener));
+        let serving = tokio::spawn(peers.clone().serve(listener, 1_000));
         if let Some(seed) = seed.filter(|_| is_new) {
             let join = Join {
                 feature_level: FEATURE_LEVEL,

@@ -61,6 +61,7 @@ pub(super) struct Open {
 /// Nothing is served before all of this is done.
 pub(super) async fn open(
     config: Config,
+    peer_connections: usize,
     health: &Health,
     metrics: &Arc<Metrics>,
     failure: watch::Sender<Option<String>>,
@@ -89,7 +90,7 @@ pub(super) async fn open(
         identity::open(&config.data_dir, &config.wal_dir, config.cluster_id.as_deref(), config.broker_id)?;
     clock::open(&config.data_dir);
     let listeners = bind_all(&config).await?;
-    let peers = listen_to_peers(&config, &data_id, metrics).await?;
+    let peers = listen_to_peers(&config, peer_connections, &data_id, metrics).await?;
     if let Some((peers, _)) = &peers
         && !data_id.bootstrapped
         && !seeds.addresses.is_empty()
@@ -292,6 +293,7 @@ fn store_bootstrapped(config: &Config, data: &mut DirIdentity, wal: &mut DirIden
 /// Begins to accept other brokers, if the configuration has a listener for them. The quorum needs it before anything else.
 async fn listen_to_peers(
     config: &Config,
+    connections_max: usize,
     data: &DirIdentity,
     metrics: &Metrics,
 ) -> Result<Option<(Arc<Peers>, AdvertisedListener)>> {
@@ -310,7 +312,7 @@ async fn listen_to_peers(
     };
     let peers = Peers::new(me, control.clone(), metrics.peers.clone(), config.tls.peer.clone());
     tracing::info!("listening for other brokers on {}, which reach it at {advertised}", listener.bind);
-    control.spawn(peers.clone().serve(socket));
+    control.spawn(peers.clone().serve(socket, connections_max));
     let registered = AdvertisedListener {
         name: PEER_LISTENER.to_string(),
         host: advertised.host,

@@ -60,15 +60,23 @@ pub fn start(dir: &Path, more: &str) -> Result<Broker> {
 
 /// The same with another version of the program.
 pub fn start_program(program: &Path, dir: &Path, more: &str) -> Result<Broker> {
-    start_at(program, dir, (free_port()?, free_port()?), more)
+    start_at(Command::new(program), dir, (free_port()?, free_port()?), more)
 }
 
 /// Starts a broker again that had these ports for Kafka clients and the admin server.
 pub fn start_again(dir: &Path, ports: (u16, u16), more: &str) -> Result<Broker> {
-    start_at(Path::new(env!("CARGO_BIN_EXE_chronik")), dir, ports, more)
+    start_at(Command::new(env!("CARGO_BIN_EXE_chronik")), dir, ports, more)
 }
 
-fn start_at(program: &Path, dir: &Path, (kafka, admin): (u16, u16), more: &str) -> Result<Broker> {
+/// Starts a broker with a soft and a hard limit of open files.
+pub fn start_limited(dir: &Path, soft: u32, hard: u32, more: &str) -> Result<Broker> {
+    let (mut shell, script) =
+        (Command::new("/bin/sh"), format!(r#"ulimit -Sn {soft} && ulimit -Hn {hard} && exec "$0" "$@""#));
+    shell.args(["-c", &script, env!("CARGO_BIN_EXE_chronik")]);
+    start_at(shell, dir, (free_port()?, free_port()?), more)
+}
+
+fn start_at(mut program: Command, dir: &Path, (kafka, admin): (u16, u16), more: &str) -> Result<Broker> {
     let config = dir.join("broker.yaml");
     let reserve =
         if more.contains("chronik.disk.reserve.bytes") { "" } else { "chronik.disk.reserve.bytes: 0\n" };
@@ -88,7 +96,7 @@ fn start_at(program: &Path, dir: &Path, (kafka, admin): (u16, u16), more: &str) 
     std::fs::write(&config, text)?;
     let id = Some(("CHRONIK_BROKER_ID", "3")).filter(|_| !more.contains("broker.id"));
     let clock = Some(dir.join(CLOCK)).filter(|clock| clock.exists());
-    let child = Command::new(program)
+    let child = program
         .args(["broker", "--config"])
         .arg(&config)
         .env_clear()
@@ -102,9 +110,14 @@ fn start_at(program: &Path, dir: &Path, (kafka, admin): (u16, u16), more: &str) 
 }
 
 pub fn get(port: u16, path: &str) -> std::io::Result<String> {
+    http(port, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"))
+}
+
+/// Sends a request, and returns the whole response.
+pub fn http(port: u16, request: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())?;
+    stream.write_all(request.as_bytes())?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)

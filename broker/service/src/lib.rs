@@ -1,0 +1,5 @@
+//! What the broker and the operator share as server processes.
+
+pub mod http;
+pub mod listener;
+pub mod panic;

@@ -1,0 +1,65 @@
+//! Divides the file descriptors of the process, so that no port can take those that the storage and the quorum need.
+
+use anyhow::{Result, ensure};
+use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::config::broker_value_of;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::config::Config;
+
+/// For segments, snapshots, the metadata WAL, listeners and runtimes. A segment is open only while a thread works on it, so this
+/// follows the number of threads, and not that of partitions.
+const OWN: usize = 256;
+/// The connections from other brokers get the limit divided by this. Those to them get as much.
+const PEERS_PART: usize = 8;
+const PEERS_MAX: usize = 1_000;
+/// With fewer, a broker is of no use.
+const CLIENTS_MIN: usize = 16;
+
+/// Raises the soft limit of open files to the hard one, since the usual 1,024 is meant for programs that use `select`. Returns the
+/// limit that applies.
+pub fn raise_limit() -> usize {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // If that is not allowed, the old limit counts.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
+}
+
+/// How many connections the ports may have.
+#[derive(Clone, Copy, Debug)]
+pub struct Shares {
+    limit: usize,
+    /// On all Kafka listeners together.
+    pub clients: usize,
+    /// On the peer listener.
+    pub peers: usize,
+}
+
+impl Shares {
+    /// # Errors
+    /// If this limit of open files leaves too little for clients.
+    pub fn of(config: &Config, limit: usize) -> Result<Shares> {
+        // Each may be open for reading.
+        let wal_files = usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1))?;
+        let admin = config.admin_listen.as_ref().map_or(0, |_| chronik_service::http::CONNECTIONS_MAX);
+        let peers = config.peer_listener.as_ref().map_or(0, |_| PEERS_MAX.min(limit / PEERS_PART));
+        let reserved = OWN + wal_files + admin + 2 * peers;
+        ensure!(
+            limit >= reserved + CLIENTS_MIN,
+            "the limit of open files is {limit}, and the broker needs {reserved} without any client, {wal_files} of them for its WAL files; raise the hard limit (ulimit -Hn, LimitNOFILE)"
+        );
+        Ok(Shares { limit, clients: limit - reserved, peers })
+    }
+
+    /// Tells the administrator if `max.connections` cannot be reached.
+    pub fn warn_if_short(&self, image: &MetadataImage) {
+        let wanted: usize = broker_value_of(image, "max.connections").parse().unwrap_or(0);
+        if self.clients < wanted {
+            tracing::warn!(
+                "the limit of {} open files leaves {} connections for clients, fewer than max.connections={wanted}; raise the hard limit (ulimit -Hn, LimitNOFILE)",
+                self.limit,
+                self.clients
+            );
+        }
+    }
+}
