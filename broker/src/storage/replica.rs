@@ -600,6 +600,7 @@ mod tests {
             leader: LEADER,
             leader_epoch: LeaderEpoch(partition.state().log.epoch().0 + 1),
             partition_epoch: PartitionEpoch(9),
+            unclean_epoch: None,
         };
         partition.decided(&Arc::new(Links::new(BrokerId(1))), &image, 1);
         image

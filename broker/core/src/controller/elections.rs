@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kafka_protocol::error::ResponseError;
 
 use super::ControllerError;
-use super::replicas::{is_active, is_in_service, partition_change, with_leader};
+use super::replicas::{is_active, is_in_service, partition_change, unclean_election, with_leader};
 use crate::metadata::image::{NO_LEADER, PartitionImage};
 use crate::metadata::{MetadataImage, MetadataRecord, TopicImage};
 
@@ -49,7 +49,7 @@ pub fn elect_leaders(
         if elected.contains(&(topic.to_string(), number)) {
             return Err(not_needed());
         }
-        records.push(elect(image, election, topic, number)?);
+        records.extend(elect(image, election, topic, number)?);
         elected.insert((topic.to_string(), number));
         Ok(())
     };
@@ -70,13 +70,13 @@ fn not_needed() -> ControllerError {
     ControllerError::new(ResponseError::ElectionNotNeeded, "Leader election not needed for topic partition.")
 }
 
-/// The record that elects the requested leader of one partition.
+/// The records that elect the requested leader of one partition.
 fn elect(
     image: &MetadataImage,
     election: ElectionType,
     name: &str,
     number: i32,
-) -> Result<MetadataRecord, ControllerError> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let unknown = |what: String| {
         ControllerError::new(ResponseError::UnknownTopicOrPartition, format!("No such {what}"))
     };
@@ -120,12 +120,17 @@ fn elect(
             "Eligible topic partition leaders are not available.",
         ),
     })?;
-    partition_change(topic, number, partition, next, false)?.ok_or_else(not_needed)
+    let unclean = unclean_election(image, (topic, number, partition));
+    let unclean = unclean.filter(|_| !partition.is_candidate(next.leader));
+    let change = partition_change(topic, number, partition, next, false)?.ok_or_else(not_needed)?;
+    Ok(unclean.into_iter().chain([change]).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{apply, cluster, registration, replicated, topic, with_topics};
+    use super::super::testing::{
+        apply, cluster, partition, registration, replicated, settled, topic, with_topics,
+    };
     use super::super::{NewTopic, fence_broker, register_broker, unfence_broker};
     use super::*;
     use crate::ids::{BrokerId, PartitionEpoch};
@@ -188,7 +193,7 @@ mod tests {
         let (records, by_topic) = elect_leaders(&image, ElectionType::Preferred, Some(&twice));
         assert_eq!(codes(&by_topic), [(0, None), (0, Some(ResponseError::ElectionNotNeeded))]);
         let image = apply(&image, &records);
-        assert_eq!(image.topic("t").unwrap().partitions[0].leader, BrokerId(1));
+        assert_eq!((partition(&image).leader, partition(&image).unclean_epoch), (BrokerId(1), None));
     }
 
     /// The disk of the only replica in sync is lost.
@@ -209,7 +214,8 @@ mod tests {
         assert_eq!(image.topic("t").unwrap().partitions[0].leader, NO_LEADER);
         let (records, by_topic) = elect_leaders(&image, ElectionType::Unclean, None);
         assert_eq!(codes(&by_topic), [(0, None)]);
-        let p = apply(&image, &records).topic("t").unwrap().partitions[0].clone();
+        let p = partition(&settled(&apply(&image, &records))).clone();
+        assert_eq!(p.unclean_epoch, Some(p.leader_epoch));
         assert_eq!((p.leader, p.isr, p.elr), (BrokerId(2), vec![BrokerId(2)], Vec::new()));
     }
 

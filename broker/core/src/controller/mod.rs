@@ -24,6 +24,7 @@ mod restart;
 mod sessions;
 mod topics;
 mod voters;
+mod withdrawal;
 
 pub use brokers::{
     Registration, change_registration, fence_broker, register_broker, unfence_broker, unregister_broker,
@@ -55,6 +56,7 @@ pub use topics::{
     delete_topics, delete_topics_within,
 };
 pub use voters::{Member, VoterChange, choose_voters, is_usual, next_voters, usual_voter_count};
+pub use withdrawal::{Withdrawal, withdraw};
 
 use kafka_protocol::error::ResponseError;
 

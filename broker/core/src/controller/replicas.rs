@@ -7,6 +7,7 @@ use kafka_protocol::error::ResponseError;
 use super::ControllerError;
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
 use crate::metadata::image::{NO_LEADER, PartitionImage};
+use crate::metadata::record::INTEGRITY_LEVEL;
 use crate::metadata::{MetadataImage, MetadataRecord, TopicImage};
 
 /// The most partitions that the controller changes by itself in one entry of the log. It must have reached the other voters
@@ -84,6 +85,17 @@ pub(super) fn partition_change(
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch: PartitionEpoch(partition_epoch),
     }))
+}
+
+/// The record that says that the next leader of a partition may lack committed records, if the feature level allows it. Replicas
+/// that have them then keep them until an administrator decides.
+pub(super) fn unclean_election(
+    image: &MetadataImage,
+    (topic, partition, p): Located<'_>,
+) -> Option<MetadataRecord> {
+    let leader_epoch = LeaderEpoch(p.leader_epoch.0.saturating_add(1));
+    let record = MetadataRecord::UncleanElection { topic_id: topic.id, partition, leader_epoch };
+    (image.feature_level() >= INTEGRITY_LEVEL).then_some(record)
 }
 
 /// A partition with its topic and its number.

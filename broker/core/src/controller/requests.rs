@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AlterOp, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest, MaintenanceRequest,
-    ProducerIdBlock, Registration, acquire_lease, allocate_producer_ids, auto_create_topics, change_isrs,
-    change_registration, create_internal_topic, incremental_alter_configs, join, maintain, register_broker,
-    release_lease,
+    ProducerIdBlock, Registration, Withdrawal, acquire_lease, allocate_producer_ids, auto_create_topics,
+    change_isrs, change_registration, create_internal_topic, incremental_alter_configs, join, maintain,
+    register_broker, release_lease, withdraw,
 };
 use crate::ids::{BrokerEpoch, BrokerId, TopicId};
 use crate::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
@@ -37,6 +37,12 @@ pub enum BrokerRequest {
         broker_id: BrokerId,
         broker_epoch: BrokerEpoch,
         changes: Vec<IsrChange>,
+    },
+    /// Takes replicas of the broker out of the ISR and the ELR. From feature level 5 on.
+    Withdraw {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+        replicas: Vec<Withdrawal>,
     },
     /// Creates an internal topic unless it exists.
     CreateInternalTopic {
@@ -111,6 +117,10 @@ pub fn decide(
         }
         BrokerRequest::ChangeIsrs { broker_id, broker_epoch, changes } => {
             let (records, results) = change_isrs(image, *broker_id, *broker_epoch, changes)?;
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::Withdraw { broker_id, broker_epoch, replicas } => {
+            let (records, results) = withdraw(image, *broker_id, *broker_epoch, replicas)?;
             Ok((records, BrokerAnswer::Isrs(results)))
         }
         BrokerRequest::CreateInternalTopic { name } => {

@@ -241,6 +241,7 @@ impl<'a> MetadataDelta<'a> {
                     leader: *leader,
                     leader_epoch: *leader_epoch,
                     partition_epoch: *partition_epoch,
+                    unclean_epoch: None,
                 };
                 self.edit_topic(*topic_id, |topic| {
                     if usize::try_from(*partition) != Ok(topic.partitions.len()) {
@@ -294,6 +295,16 @@ impl<'a> MetadataDelta<'a> {
                 p.partition_epoch = *partition_epoch;
                 Ok(())
             })?,
+            MetadataRecord::UncleanElection { topic_id, partition, leader_epoch } => {
+                self.edit_topic(*topic_id, |topic| {
+                    let at = usize::try_from(*partition).ok();
+                    let Some(p) = at.and_then(|at| topic.partitions.get_mut(at)) else {
+                        return inconsistent(format!("{} has no partition {partition}", topic.name));
+                    };
+                    p.unclean_epoch = Some(*leader_epoch);
+                    Ok(())
+                })?;
+            }
             MetadataRecord::Config { resource, name, value } => {
                 self.set_config(resource, name, value.as_deref())?;
             }

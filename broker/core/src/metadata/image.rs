@@ -74,6 +74,8 @@ pub struct PartitionImage {
     pub leader: BrokerId,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
+    /// The epoch of the last [unclean election](MetadataRecord::UncleanElection).
+    pub unclean_epoch: Option<LeaderEpoch>,
 }
 
 impl PartitionImage {
@@ -86,6 +88,16 @@ impl PartitionImage {
     /// Replicas that are being added do not count: the partition must stay available while they are copied.
     fn needs_in_sync(&self, min: i32) -> usize {
         usize::try_from(min).unwrap_or(1).min(self.original().len())
+    }
+
+    /// Whether this replica may be elected: it is in the ISR or the ELR.
+    pub fn is_candidate(&self, id: BrokerId) -> bool {
+        self.isr.contains(&id) || self.elr.contains(&id)
+    }
+
+    /// Whether any replica but this one may be elected.
+    pub fn has_candidate_besides(&self, id: BrokerId) -> bool {
+        self.isr.iter().chain(&self.elr).any(|other| *other != id)
     }
 
     /// The replicas before the reassignment, if one is in progress.
@@ -409,9 +421,10 @@ impl MetadataImage {
         }
         for topic in self.topics.values() {
             for (number, p) in topic.partitions.iter().enumerate() {
+                let (topic_id, partition) = (topic.id, i32::try_from(number).unwrap_or(i32::MAX));
                 records.push(MetadataRecord::Partition {
-                    topic_id: topic.id,
-                    partition: i32::try_from(number).unwrap_or(i32::MAX),
+                    topic_id,
+                    partition,
                     replicas: p.replicas.clone(),
                     reassignment: p.reassignment.clone(),
                     isr: p.isr.clone(),
@@ -420,6 +433,9 @@ impl MetadataImage {
                     leader_epoch: p.leader_epoch,
                     partition_epoch: p.partition_epoch,
                 });
+                if let Some(leader_epoch) = p.unclean_epoch {
+                    records.push(MetadataRecord::UncleanElection { topic_id, partition, leader_epoch });
+                }
             }
         }
         if self.next_producer_id > ProducerId(0) {

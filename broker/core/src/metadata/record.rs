@@ -223,6 +223,8 @@ pub enum MetadataRecord {
         /// The epoch after the change: one more than before.
         partition_epoch: PartitionEpoch,
     },
+    /// The leaders from this epoch on may lack records that were committed before it.
+    UncleanElection { topic_id: TopicId, partition: i32, leader_epoch: LeaderEpoch },
     /// A dynamic setting; `None` removes it.
     Config { resource: ConfigResource, name: String, value: Option<String> },
     /// A user-defined WAL profile; `None` removes it.
@@ -256,7 +258,7 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 27] = [
+    pub const NAMES: [&'static str; 28] = [
         "Cluster",
         "FeatureLevel",
         "DecidedIn",
@@ -278,6 +280,7 @@ impl MetadataRecord {
         "RemoveTopic",
         "Partition",
         "PartitionChange",
+        "UncleanElection",
         "Config",
         "WalProfile",
         "ProducerIds",

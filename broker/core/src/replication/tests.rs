@@ -23,6 +23,7 @@ fn image(leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage
         leader: BrokerId(1),
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch: PartitionEpoch(partition_epoch),
+        unclean_epoch: None,
     }
 }
 

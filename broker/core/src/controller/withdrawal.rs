@@ -1,0 +1,142 @@
+//! A running broker withdraws replicas that must not be elected: they are damaged, lack committed records, or are to be copied
+//! anew.
+//!
+//! The partition gets a new leader epoch, so that nothing counts that the replica has reported before. Only then may it drop its
+//! log.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::error::ResponseError;
+use serde::{Deserialize, Serialize};
+
+use super::brokers::check_epoch;
+use super::replicas::{is_active, partition_change, with_isr, with_leader};
+use super::{ControllerError, IsrResults};
+use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
+use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage};
+
+/// A replica that its broker withdraws.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Withdrawal {
+    pub partition: TopicIdPartition,
+    /// The epoch that the broker knows. In any other, the request is late.
+    pub leader_epoch: LeaderEpoch,
+    /// From a leader: the follower that has committed records which the leader lacks.
+    pub successor: Option<(BrokerId, BrokerEpoch)>,
+}
+
+/// Takes replicas of this broker out of the ISR and the ELR. Withdrawals that are rejected have no effect.
+///
+/// # Errors
+/// If the broker is not registered with this epoch.
+pub fn withdraw(
+    image: &MetadataImage,
+    broker_id: BrokerId,
+    broker_epoch: BrokerEpoch,
+    withdrawals: &[Withdrawal],
+) -> Result<(Vec<MetadataRecord>, IsrResults), ControllerError> {
+    check_epoch(image, broker_id, broker_epoch)?;
+    let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
+    let results = withdrawals.iter().map(|withdrawal| {
+        if !seen.insert(withdrawal.partition) {
+            return Err(ControllerError::new(
+                ResponseError::InvalidRequest,
+                "The partition is listed twice.",
+            ));
+        }
+        records.extend(withdraw_one(image, broker_id, withdrawal)?);
+        Ok(())
+    });
+    let results = results.collect();
+    Ok((records, results))
+}
+
+fn withdraw_one(
+    image: &MetadataImage,
+    id: BrokerId,
+    withdrawal: &Withdrawal,
+) -> Result<Option<MetadataRecord>, ControllerError> {
+    let reject = |code: ResponseError, why: &str| Err(ControllerError::new(code, why));
+    let TopicIdPartition { topic_id, partition: number } = withdrawal.partition;
+    let topic = image.topic_by_id(topic_id);
+    let Some((topic, p)) = topic.and_then(|topic| Some((topic, topic.partition(number)?))) else {
+        return reject(ResponseError::UnknownTopicOrPartition, "The partition does not exist.");
+    };
+    if withdrawal.leader_epoch != p.leader_epoch {
+        return reject(ResponseError::FencedLeaderEpoch, "The partition has another leader epoch.");
+    }
+    let next = match withdrawal.successor {
+        Some((leader, epoch)) => {
+            let is_there = is_active(image, leader) && check_epoch(image, leader, epoch).is_ok();
+            if p.leader != id || !p.replicas.contains(&leader) || !is_there {
+                return reject(
+                    ResponseError::IneligibleReplica,
+                    "The successor is fenced, or has started again.",
+                );
+            }
+            // Whoever is in sync with this leader lacks the same records.
+            PartitionImage { leader, isr: vec![leader], elr: Vec::new(), ..p.clone() }
+        }
+        None if p.is_candidate(id) && !p.has_candidate_besides(id) => {
+            return reject(ResponseError::NotEnoughReplicas, "No other replica has all committed records.");
+        }
+        None => {
+            let mut next = with_isr(topic, p, p.isr.iter().copied().filter(|other| *other != id).collect());
+            next.elr.retain(|other| *other != id);
+            with_leader(next, |other| is_active(image, other))
+        }
+    };
+    partition_change(topic, number, p, next, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{apply, brokers, in_sync, partition, replicated, shown};
+    use super::*;
+
+    fn withdrawn(
+        image: &MetadataImage,
+        id: i32,
+        successor: Option<i32>,
+    ) -> Result<MetadataImage, ResponseError> {
+        let known = |id| (BrokerId(id), image.broker(BrokerId(id)).unwrap().broker_epoch);
+        let withdrawal = Withdrawal {
+            partition: TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 },
+            leader_epoch: partition(image).leader_epoch,
+            successor: successor.map(known),
+        };
+        let (records, mut results) = withdraw(image, known(id).0, known(id).1, &[withdrawal]).unwrap();
+        results.remove(0).map_err(|e| e.code)?;
+        let after = apply(image, &records);
+        let (late, results) = withdraw(&after, known(id).0, known(id).1, &[withdrawal]).unwrap();
+        assert!(late.is_empty() && results[0].is_err(), "it is not applied twice");
+        assert!(!partition(&after).is_candidate(BrokerId(id)));
+        Ok(after)
+    }
+
+    #[test]
+    fn a_replica_withdraws_unless_it_is_the_last_complete_one() {
+        let image = replicated(&brokers(3), "t", &[1, 2, 3], 2);
+        let image = withdrawn(&image, 1, None).unwrap();
+        assert_eq!(shown(&image), "on 123, in sync 23, led by 2");
+        let image = withdrawn(&withdrawn(&image, 1, None).unwrap(), 3, None).unwrap();
+        assert_eq!(shown(&image), "on 123, in sync 2, led by 2");
+        assert_eq!(withdrawn(&image, 2, None), Err(ResponseError::NotEnoughReplicas));
+    }
+
+    #[test]
+    fn an_eligible_replica_succeeds_a_leader_that_withdraws() {
+        let image = in_sync(&in_sync(&replicated(&brokers(3), "t", &[1, 2, 3], 2), &[1, 3]), &[1]);
+        assert_eq!(shown(&withdrawn(&image, 1, None).unwrap()), "on 123, in sync 3, led by 3");
+    }
+
+    #[test]
+    fn a_leader_that_lacks_committed_records_hands_over_to_the_replica_that_has_them() {
+        let image = in_sync(&replicated(&brokers(4), "t", &[1, 2, 3], 2), &[1, 2]);
+        let after = withdrawn(&image, 1, Some(3)).unwrap();
+        assert_eq!(shown(&after), "on 123, in sync 3, led by 3");
+        assert!(partition(&after).elr.is_empty());
+        assert_eq!(withdrawn(&image, 2, Some(3)), Err(ResponseError::IneligibleReplica), "it does not lead");
+        assert_eq!(withdrawn(&image, 1, Some(4)), Err(ResponseError::IneligibleReplica), "no replica");
+    }
+}
