@@ -3,6 +3,7 @@
 mod certificates;
 mod open;
 mod wal_setup;
+mod watchdog;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -172,8 +173,18 @@ async fn serve(config: Config, descriptors: Shares) -> Result<()> {
     health.met("listening");
     log_startup_summary(&broker, &wal_setup, &addresses, admin_address, recovered_bytes, started);
 
+    let watchdog = watchdog::Watchdog {
+        health: health.clone(),
+        controller: controller.clone(),
+        connections: connections.clone(),
+        logs: logs.clone(),
+        metadata_wal: metadata_wal.clone(),
+        limit_ms: broker.config.disk_stall_timeout_ms,
+    };
+    // It runs on the main thread, since workers may wait for the disk.
     let failure = tokio::select! {
         () = signals.any() => None,
+        why = watchdog.run() => Some(why),
         why = wal_failure(&mut failed) => Some(format!("records can no longer be made durable: {why}")),
         why = broker.metadata.failed() => {
             Some(format!("records can no longer be made durable: the metadata log: {why}"))

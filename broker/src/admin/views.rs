@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronik_core::metadata::config::broker_value_of;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::record::FEATURE_LEVEL;
-use chronik_core::metadata::{MetadataImage, PartitionImage};
+use chronik_core::metadata::{Impairment, MetadataImage, PartitionImage};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +67,9 @@ pub struct ClusterBroker {
     pub draining: bool,
     pub cordoned: bool,
     pub decommissioning: bool,
+    /// Why it cannot do all of its work although it runs: `disk-full`, `disk-stalled` or `outdated`.
+    #[serde(default)]
+    pub impairment: Option<String>,
     /// Whether it votes in the metadata quorum, with its current disk.
     #[serde(default)]
     pub voter: bool,
@@ -131,7 +134,13 @@ impl Cluster {
         for id in image.topics().flat_map(|topic| &topic.partitions).flat_map(|p| &p.replicas) {
             *replicas.entry(*id).or_insert(0) += 1;
         }
+        // A broker alone sends no heartbeats, so this is not in its metadata.
+        let is_full = |id| id == broker.config.broker_id && broker.logs.refuses_produce().is_some();
         let brokers = image.brokers().values().map(|b| ClusterBroker {
+            impairment: b
+                .impairment
+                .or(is_full(b.broker_id).then_some(Impairment::Full))
+                .map(|it| it.name().to_string()),
             id: b.broker_id.0,
             epoch: b.broker_epoch.0,
             fenced: b.fenced,

@@ -25,6 +25,7 @@ type Found = Result<(i32, StrBytes, i32), ResponseError>;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<FindCoordinatorRequest>()?;
+    super::metadata::check_current(&request.broker)?;
     let version = request.head.version;
     let (broker, conn) = (request.broker.clone(), request.conn.clone());
     request.later(async move {

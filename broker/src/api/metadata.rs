@@ -42,8 +42,17 @@ struct View {
     creates: bool,
 }
 
+/// A broker that is known to lack changes of the metadata names no leaders. Its clients then ask another one.
+pub(super) fn check_current(broker: &super::Broker) -> Result<(), Close> {
+    match broker.metadata.controller().is_some_and(|controller| controller.is_outdated()) {
+        true => Err(Close("the metadata of this broker is outdated".to_string())),
+        false => Ok(()),
+    }
+}
+
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<MetadataRequest>()?;
+    check_current(&request.broker)?;
     let version = request.head.version;
     let mut response = MetadataResponse::default();
     let wanted = match wanted(&body, version) {

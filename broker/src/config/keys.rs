@@ -316,6 +316,12 @@ static OWN: &[Key] = &[
         "How long the active controller waits for a heartbeat of another broker until others lead its partitions, in milliseconds. If its process has ended, they do so after about a second. Brokers send one every 500 ms, and less than 1000 counts as 1000.",
     ),
     key(
+        "chronik.disk.stall.timeout.ms",
+        "8000",
+        int(0, INT_MAX, |c, n| c.disk_stall_timeout_ms = n),
+        "How long one write of the write-ahead log or the metadata log may take until the broker is not ready and others take over its partitions, in milliseconds. After five times as long it stops, if they have taken over all. 0: no limit.",
+    ),
+    key(
         "replica.lag.time.max.ms",
         "10000",
         int(0, i64::MAX, |c, n| c.replica_lag_max_ms = n),

@@ -104,6 +104,7 @@ pub struct Config {
     pub disk_reserve_bytes: u64,
     pub shutdown_timeout_ms: u64,
     pub session_timeout_ms: i64,
+    pub disk_stall_timeout_ms: i64,
     pub replica_lag_max_ms: i64,
     /// Whether consumers are sent to followers in their rack.
     pub selects_by_rack: bool,

@@ -10,7 +10,9 @@ mod tests;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use chronik_core::controller::{ControllerError, HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
+use chronik_core::controller::{
+    ControllerError, DiskDelay, HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions,
+};
 use chronik_core::ids::{BrokerEpoch, BrokerId};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
@@ -55,6 +57,7 @@ pub struct Controller {
     answer: watch::Sender<Option<HeartbeatAnswer>>,
     /// Whether this broker's disk has no space for records of producers.
     is_full: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    disk: watch::Sender<DiskDelay>,
 }
 
 impl Controller {
@@ -73,6 +76,7 @@ impl Controller {
             state: watch::Sender::new(None),
             answer: watch::Sender::new(None),
             is_full: OnceLock::new(),
+            disk: watch::Sender::default(),
         });
         metadata.control().spawn(lease::expire(Arc::downgrade(&metadata)));
         let Some(peers) = metadata.peers().cloned() else { return controller };
@@ -101,6 +105,21 @@ impl Controller {
     /// Has others lead this broker's partitions while its disk is full.
     pub fn watch_space(&self, is_full: impl Fn() -> bool + Send + Sync + 'static) {
         let _ = self.is_full.set(Box::new(is_full));
+    }
+
+    /// Sets what the next heartbeats say of this broker's disk.
+    pub fn report_disk(&self, disk: DiskDelay) {
+        self.disk.send_replace(disk);
+    }
+
+    /// See [`HeartbeatAnswer::is_outdated`].
+    pub fn is_outdated(&self) -> bool {
+        self.answer.borrow().is_some_and(|answer| answer.is_outdated)
+    }
+
+    /// See [`HeartbeatAnswer::is_replaceable`].
+    pub fn is_replaceable(&self) -> bool {
+        self.answer.borrow().is_some_and(|answer| answer.is_replaceable)
     }
 
     /// Waits until this broker is not fenced.
@@ -158,6 +177,11 @@ impl Controller {
     /// Calls `act` with the sessions of the term in which this broker is the active controller. `None` if it is not.
     fn with_sessions<T>(&self, act: impl FnOnce(&mut Sessions) -> T) -> Option<T> {
         let (leading, now_ms) = (self.metadata.leading_term(), steady_ms());
+        let voters = self.metadata.known_quorum().voters.into_iter().collect();
+        let reached_ms = |id| match id == self.broker_id {
+            true => Some(now_ms),
+            false => self.metadata.peers()?.reached_ms(id),
+        };
         let mut term = self.sessions();
         // After a pause of this process, nobody was silent but itself.
         let lasts = |term: &Term| now_ms - term.used_ms < self.session_timeout_ms / 2;
@@ -167,6 +191,7 @@ impl Controller {
         }
         let term = term.as_mut()?;
         term.used_ms = now_ms;
+        term.sessions.reached(voters, reached_ms, now_ms);
         Some(act(&mut term.sessions))
     }
 
@@ -221,6 +246,32 @@ impl Controller {
         }
     }
 
+    /// If the other voters cannot reach this controller, asks which brokers it can reach itself, and resigns if they can elect
+    /// another.
+    async fn resign_if_cut_off(&self, peers: &Arc<Peers>) {
+        if self.with_sessions(|sessions| sessions.is_cut_off()) != Some(true) {
+            return;
+        }
+        let mut pings = JoinSet::new();
+        for id in self.metadata.image().brokers().keys().copied().filter(|id| *id != self.broker_id) {
+            let peers = peers.clone();
+            pings.spawn(
+                async move { (id, peers.call_within(ANSWER_LIMIT, id, PeerRequest::Ping).await.is_ok()) },
+            );
+        }
+        while let Some(Ok((id, answers))) = pings.join_next().await {
+            self.with_sessions(|sessions| sessions.pinged(id, answers, steady_ms()));
+        }
+        if self.with_sessions(|sessions| sessions.should_resign(steady_ms())) == Some(true)
+            && self.metadata.resign()
+        {
+            tracing::warn!(
+                "resigning as the active controller: the other voters run, but do not reach this broker at {}",
+                peers.me().address
+            );
+        }
+    }
+
     async fn send_heartbeat(
         &self,
         peers: &Arc<Peers>,
@@ -235,6 +286,7 @@ impl Controller {
             metadata_offset,
             phase,
             feature_level: FEATURE_LEVEL,
+            disk: *self.disk.borrow(),
         };
         let controller = self.metadata.leader().ok_or("there is none")?;
         if controller == self.broker_id {
@@ -265,6 +317,12 @@ impl Controller {
                     MetadataRecord::UnfenceBroker { broker_id, .. } => {
                         tracing::info!("broker {broker_id} is ready to serve");
                     }
+                    MetadataRecord::Impairment { broker_id, impairment: Some(impairment), .. } => {
+                        tracing::warn!("broker {broker_id} is impaired: {}", impairment.name());
+                    }
+                    MetadataRecord::Impairment { broker_id, impairment: None, .. } => {
+                        tracing::info!("broker {broker_id} is no longer impaired");
+                    }
                     _ => {}
                 }
             }
@@ -288,6 +346,11 @@ async fn send_heartbeats(controller: Weak<Controller>, peers: Arc<Peers>) {
         }
         let state = *states.borrow_and_update();
         let Some(controller) = controller.upgrade() else { return };
+        if let (None, Some(active)) = (state, controller.metadata.leader()) {
+            // While this broker recovers its logs, the controller must not take its silence for a broken network.
+            let peers = peers.clone();
+            tokio::spawn(async move { peers.call_within(HEARTBEAT, active, PeerRequest::Ping).await });
+        }
         let Some(state) = state.filter(|_| controller.has_others()) else { continue };
         match controller.send_heartbeat(&peers, state).await {
             Ok(answer) => {
@@ -300,6 +363,7 @@ async fn send_heartbeats(controller: Weak<Controller>, peers: Arc<Peers>) {
                     tracing::debug!("no heartbeat has reached the active controller: {why}");
                 }
                 last_error = Some(why);
+                controller.answer.send_replace(None);
             }
         }
     }
@@ -308,7 +372,7 @@ async fn send_heartbeats(controller: Weak<Controller>, peers: Arc<Peers>) {
 /// Runs until the controller is dropped.
 async fn look_for_silent(controller: Weak<Controller>, peers: Arc<Peers>) {
     while let Some(controller) = controller.upgrade() {
-        controller.look_for_silent(&peers).await;
+        tokio::join!(controller.look_for_silent(&peers), controller.resign_if_cut_off(&peers));
         drop(controller);
         sleep(LOOK).await;
     }

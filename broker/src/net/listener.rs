@@ -144,6 +144,11 @@ impl Connections {
         }
     }
 
+    /// Closes the open connections without answering their requests. New ones are still accepted.
+    pub fn close_all(&self) {
+        self.open().tasks.abort_all();
+    }
+
     /// Stops reading requests, lets those being processed finish, and returns when all connections are
     /// closed, or after `limit`.
     pub async fn stop(&self, limit: Duration) {

@@ -106,6 +106,8 @@ pub struct Peers {
     links: Mutex<HashMap<(BrokerId, Purpose), Arc<Link>>>,
     /// Brokers to which no connection could be opened at last, and why.
     lost: Mutex<BTreeMap<BrokerId, PeerError>>,
+    /// When the last request of each broker has arrived on the control thread, by [`crate::clock::steady_ms`].
+    reached: Mutex<HashMap<BrokerId, i64>>,
     /// Changes when a broker has closed its connection for the quorum.
     departures: watch::Sender<()>,
     /// Why the other brokers will never accept this one again.
@@ -116,6 +118,9 @@ pub struct Peers {
     /// Nobody is reached, and nobody is answered, like behind a broken switch.
     #[cfg(test)]
     pub isolated: std::sync::atomic::AtomicBool,
+    /// Requests of others get lost, but this broker's own are answered, like behind a firewall.
+    #[cfg(test)]
+    pub unreachable: std::sync::atomic::AtomicBool,
     /// How long this broker takes for each message with entries of the metadata log.
     #[cfg(test)]
     pub entries_delay_ms: std::sync::atomic::AtomicU64,
@@ -142,6 +147,7 @@ impl Peers {
             addresses: Mutex::default(),
             links: Mutex::default(),
             lost: Mutex::default(),
+            reached: Mutex::default(),
             departures: watch::Sender::default(),
             excluded: watch::Sender::default(),
             services: Services::default(),
@@ -149,6 +155,8 @@ impl Peers {
             tls,
             #[cfg(test)]
             isolated: Default::default(),
+            #[cfg(test)]
+            unreachable: Default::default(),
             #[cfg(test)]
             entries_delay_ms: Default::default(),
         })
@@ -219,6 +227,11 @@ impl Peers {
         if lock(&self.lost).remove(&id).is_some() {
             tracing::info!("broker {id} is reached again");
         }
+    }
+
+    /// When a broker has last reached this one, by [`crate::clock::steady_ms`].
+    pub fn reached_ms(&self, id: BrokerId) -> Option<i64> {
+        lock(&self.reached).get(&id).copied()
     }
 
     /// Why other brokers cannot be reached, for a message; empty if all can.

@@ -172,6 +172,13 @@ async fn serve_requests(
         if peers.is_isolated() {
             continue;
         }
+        #[cfg(test)]
+        if peers.unreachable.load(std::sync::atomic::Ordering::SeqCst) {
+            continue;
+        }
+        if !purpose.is_bulk() {
+            super::lock(&peers.reached).insert(caller.broker_id, crate::clock::steady_ms());
+        }
         if let Some((why, _)) = handshake::objection(&peers.me.load(), &caller) {
             // This broker had no cluster at the handshake, and has another one now.
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));

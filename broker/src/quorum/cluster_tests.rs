@@ -178,7 +178,11 @@ pub async fn cluster_with<const N: usize>(session_ms: i64) -> [Node; N] {
 
 /// Three brokers that all vote.
 async fn three() -> [Node; 3] {
-    let nodes = cluster().await;
+    three_with(SESSION_MS).await
+}
+
+async fn three_with(session_ms: i64) -> [Node; 3] {
+    let nodes = cluster_with(session_ms).await;
     // The change of the voters has a first and a second half.
     let votes = |node: &Node| {
         let membership = node.store().raft.metrics().borrow().membership_config.clone();
@@ -320,6 +324,15 @@ async fn a_member_whose_snapshot_is_missing_fetches_one() {
     nodes[broken].start(None).await;
     assert!(nodes[broken].image().wal_profile("p0").is_some());
     agree(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_controller_that_nobody_reaches_resigns() {
+    let nodes = three_with(2_000).await;
+    let old = leader(&nodes).await;
+    nodes[old].peers().unreachable.store(true, Ordering::SeqCst);
+    until("another one leads", || (1..3).any(|n| nodes[(old + n) % 3].store().leads())).await;
+    until("it knows that it lacks changes", || nodes[old].controller().is_outdated()).await;
 }
 
 /// Both have voted for themselves, and go on with that: each time, one of them must win after all.

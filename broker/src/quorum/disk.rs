@@ -110,6 +110,11 @@ impl DiskWal {
         Ok((Arc::new(DiskWal { wal, dir: dir.to_path_buf() }), replayed))
     }
 
+    /// See [`Wal::write_age`].
+    pub fn write_age(&self) -> std::time::Duration {
+        self.wal.write_age()
+    }
+
     /// Writes all queued entries and ends the log's thread. Must be called after the store was shut down.
     pub fn stop(&self) {
         self.wal.stop();

@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use super::log::LogStore;
 use super::members::committed_voters;
 use super::network::{QuorumRequest, QuorumResponse, send};
+use super::resignation::Resignation;
 use super::types::{LogId, NodeId, Raft, broker_id};
 use crate::peer::Peers;
 
@@ -69,7 +70,13 @@ impl View {
 }
 
 /// Starts elections when they are needed, until the quorum stops.
-pub async fn run(raft: Raft, me: NodeId, log: LogStore, peers: Option<Arc<Peers>>) {
+pub async fn run(
+    raft: Raft,
+    me: NodeId,
+    log: LogStore,
+    peers: Option<Arc<Peers>>,
+    resignation: Arc<Resignation>,
+) {
     let mut departures = peers.as_ref().map(|peers| peers.departures());
     let mut ended = None;
     let mut patience = LEASE + up_to(SPREAD);
@@ -95,6 +102,11 @@ pub async fn run(raft: Raft, me: NodeId, log: LogStore, peers: Option<Arc<Peers>
             continue;
         }
         let has_ended_before = ended.is_some() && ended == leader;
+        let head_start = if resignation.is_recent() { 3 * LEASE } else { Duration::ZERO };
+        if let Some(rest) = silence.and_then(|silence| head_start.checked_sub(silence)) {
+            sleep(rest).await;
+            continue;
+        }
         if !has_ended_before || !has_ended(peers.as_ref(), leader, &LOOKS[..1]).await {
             ended = None;
             let limit = if leader.is_some() { patience } else { round };

@@ -18,6 +18,7 @@ mod members;
 mod missing_snapshot;
 mod network;
 mod recovery;
+mod resignation;
 mod snapshot;
 mod state;
 mod store;

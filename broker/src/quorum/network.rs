@@ -13,6 +13,7 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::resignation::Resignation;
 use super::types::{LogId, NodeId, SnapshotMeta, TypeConfig, Vote, Voter, broker_id};
 use crate::peer::{Blob, PeerError, PeerRequest, PeerResponse, Peers};
 
@@ -54,12 +55,14 @@ pub enum QuorumResponse {
 pub struct Network {
     /// `None`: this broker has no peer listener, and therefore no peers.
     pub peers: Option<Arc<Peers>>,
+    pub resignation: Arc<Resignation>,
 }
 
 /// Another member of the quorum.
 pub struct Remote {
     id: NodeId,
     peers: Option<Arc<Peers>>,
+    resignation: Arc<Resignation>,
     /// The end of the last message with entries, until it is answered.
     unanswered: Option<LogId>,
 }
@@ -68,7 +71,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Remote;
 
     async fn new_client(&mut self, target: NodeId, _node: &Voter) -> Remote {
-        Remote { id: target, peers: self.peers.clone(), unanswered: None }
+        Remote {
+            id: target,
+            peers: self.peers.clone(),
+            resignation: self.resignation.clone(),
+            unanswered: None,
+        }
     }
 }
 
@@ -102,6 +110,9 @@ impl Remote {
             let why = "this broker has no peer listener (chronik.peer.listener)";
             return Err(Unreachable::new(&io::Error::new(io::ErrorKind::Unsupported, why)).into());
         };
+        if self.resignation.is_silent() {
+            return Err(Unreachable::new(&io::Error::other("this controller has resigned")).into());
+        }
         let response = send(peers, self.id, option.hard_ttl(), request).await;
         let response = response.map_err(|e| Unreachable::new(&e))?;
         let wrong = || NetworkError::new(&io::Error::new(io::ErrorKind::InvalidData, "an unexpected answer"));

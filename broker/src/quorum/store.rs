@@ -28,9 +28,12 @@ use super::joining::{JoinError, check_seeds};
 use super::log::{LogError, LogStore};
 use super::machine::{Machine, Publisher, Shared};
 use super::network::{Network, QuorumRequest, QuorumResponse};
+use super::resignation::Resignation;
 use super::snapshot::{SnapshotDir, SnapshotError};
 use super::state::QuorumState;
-use super::types::{Applied, LogId, Membership, NodeId, Raft, Voter, broker_id as broker_id_of, node_id};
+use super::types::{
+    Applied, LogId, Membership, NodeId, Raft, Vote, Voter, broker_id as broker_id_of, node_id,
+};
 use super::waiting::Waiting;
 use super::wal::{MemoryWal, MetaWal, Replayed};
 use super::{election, members, missing_snapshot};
@@ -143,6 +146,9 @@ pub struct MetadataStore {
     producer_ids: Mutex<ProducerIdBlock>,
     snapshot_every: u64,
     tasks: StdMutex<JoinSet<()>>,
+    resignation: Arc<Resignation>,
+    /// The newest leader that has sent entries. While openraft waits for a disk that hangs, it does not learn of it.
+    last_sender: StdMutex<Option<Vote>>,
 }
 
 fn names(membership: &Membership) -> String {
@@ -278,7 +284,8 @@ impl MetadataStore {
             ..Config::default()
         };
         let config = Arc::new(config.validate().map_err(failed)?);
-        let network = Network { peers: options.peers.clone() };
+        let resignation = Arc::new(Resignation::default());
+        let network = Network { peers: options.peers.clone(), resignation: resignation.clone() };
         let control = options.peers.as_ref().map_or_else(Handle::current, |peers| peers.control().clone());
         // All of its tasks run where this one does.
         let raft = control.spawn(Raft::new(me, config, network, log.clone(), machine));
@@ -296,6 +303,8 @@ impl MetadataStore {
             producer_ids: Mutex::new(ProducerIdBlock { first: ProducerId(0), count: 0 }),
             snapshot_every: options.snapshot_every.max(1),
             tasks: StdMutex::default(),
+            resignation,
+            last_sender: StdMutex::default(),
         });
         if let Some(peers) = &options.peers {
             // From here on the other members are answered, so that they can elect a leader.
@@ -324,7 +333,13 @@ impl MetadataStore {
 
     /// Starts elections when they are needed.
     fn watch_leader(&self) {
-        self.spawn(election::run(self.raft.clone(), self.me, self.log.clone(), self.peers.clone()));
+        self.spawn(election::run(
+            self.raft.clone(),
+            self.me,
+            self.log.clone(),
+            self.peers.clone(),
+            self.resignation.clone(),
+        ));
         self.spawn(election::report(self.raft.clone()));
     }
 
@@ -740,14 +755,28 @@ impl MetadataStore {
 
     /// Whether this broker is the active controller.
     pub fn leads(&self) -> bool {
-        leads(&self.raft.metrics().borrow())
+        self.is_leading(&self.raft.metrics().borrow())
+    }
+
+    fn is_leading(&self, metrics: &RaftMetrics<NodeId, Voter>) -> bool {
+        leads(metrics) && !self.resignation.is_silent() && self.newer_leader(metrics).is_none()
+    }
+
+    fn newer_leader(&self, metrics: &RaftMetrics<NodeId, Voter>) -> Option<NodeId> {
+        let sender = (*self.last_sender.lock().unwrap_or_else(PoisonError::into_inner))?.leader_id;
+        (sender.term > metrics.current_term).then_some(sender.node_id)
+    }
+
+    /// Lets the other voters elect another controller, unless this one has done so too recently. Returns whether it does.
+    pub fn resign(&self) -> bool {
+        self.resignation.begin()
     }
 
     /// The term in which this broker is the active controller; `None` if it is not.
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        leads(&metrics).then_some(metrics.current_term)
+        self.is_leading(&metrics).then_some(metrics.current_term)
     }
 
     /// Resolves when another broker than `known` has become the active controller.
@@ -766,7 +795,7 @@ impl MetadataStore {
         match &metrics.running_state {
             Err(Fatal::Stopped) => Err(stopping()),
             Err(e) => Err(storage_error(format!("The metadata could not be written: {e}"))),
-            Ok(()) if leads(&metrics) => Ok(()),
+            Ok(()) if self.is_leading(&metrics) => Ok(()),
             Ok(()) => Err(elsewhere(metrics.current_leader.filter(|leader| *leader != self.me))),
         }
     }
@@ -775,8 +804,8 @@ impl MetadataStore {
     pub fn leader(&self) -> Option<BrokerId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        let leader = metrics.current_leader.filter(|leader| *leader != self.me || leads(&metrics));
-        leader.map(broker_id_of)
+        let leader = metrics.current_leader.filter(|leader| *leader != self.me || self.is_leading(&metrics));
+        self.newer_leader(&metrics).or(leader).map(broker_id_of)
     }
 
     /// The voters, and those of them that have all committed entries, as the active controller knows. Without one, nothing is
@@ -857,6 +886,12 @@ impl MetadataStore {
         let raft = &self.raft;
         match request {
             QuorumRequest::Append(rpc) => {
+                let is_newer = |last: &Option<Vote>| last.is_none_or(|last| last < rpc.vote);
+                if let Ok(mut last) = self.last_sender.lock()
+                    && is_newer(&last)
+                {
+                    *last = Some(rpc.vote);
+                }
                 raft.append_entries(rpc).await.map(QuorumResponse::Append).map_err(|e| e.to_string())
             }
             QuorumRequest::Vote(rpc) => {

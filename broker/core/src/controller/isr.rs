@@ -78,7 +78,7 @@ fn change_isr(
             let message = format!("Broker {id} with epoch {epoch} is fenced, or has started again.");
             return reject(ResponseError::IneligibleReplica, message);
         }
-        if image.maintenance(*id).draining && !p.isr.contains(id) && p.isr.len() >= topic.min_in_sync(p) {
+        if image.is_draining(*id) && !p.isr.contains(id) && p.isr.len() >= topic.min_in_sync(p) {
             return reject(ResponseError::IneligibleReplica, format!("Broker {id} is being drained."));
         }
     }

@@ -131,7 +131,8 @@ fn lack_of_room(image: &MetadataImage, id: BrokerId) -> Option<String> {
 
 fn layout(image: &MetadataImage) -> Layout<'_> {
     let hosts = image.brokers().iter().map(|(id, broker)| {
-        let takes_replicas = is_in_service(image, *id) && !image.is_cordoned(*id);
+        let takes_replicas =
+            is_in_service(image, *id) && !image.is_cordoned(*id) && broker.impairment.is_none();
         (*id, Host { rack: broker.rack.clone(), takes_replicas })
     });
     let absent = uncordoned(image).map(|b| b.broker_id).filter(|id| !is_in_service(image, *id));
@@ -161,7 +162,7 @@ pub(super) fn without_drained(
     p: &PartitionImage,
     serves: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionImage> {
-    let leaves = |id: &BrokerId| *id != p.leader && image.maintenance(*id).draining;
+    let leaves = |id: &BrokerId| *id != p.leader && image.is_draining(*id);
     if !p.isr.iter().any(leaves) {
         return None;
     }

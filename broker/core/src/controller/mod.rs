@@ -3,11 +3,13 @@
 //! Each returns the records to write in one batch, and the response to send once they are durable; those of `restart`
 //! only return a response. Rejections have Kafka's error codes. Randomness (topic ids) is an argument.
 
+mod backoff;
 mod brokers;
 mod configs;
 mod elections;
 mod error;
 mod features;
+mod fitness;
 mod internal;
 mod isr;
 mod joining;
@@ -16,6 +18,7 @@ mod lease;
 mod maintenance;
 mod placement;
 mod producer_ids;
+mod reach;
 mod reassignments;
 mod recovery;
 mod replicas;
@@ -26,6 +29,7 @@ mod topics;
 mod voters;
 mod withdrawal;
 
+pub use backoff::Backoff;
 pub use brokers::{
     Registration, change_registration, fence_broker, register_broker, unfence_broker, unregister_broker,
 };
@@ -36,6 +40,7 @@ pub use configs::{
 pub use elections::{Elected, ElectionType, elect_leaders};
 pub use error::ControllerError;
 pub use features::{FEATURE_NAME, raise_level, require_level};
+pub use fitness::DiskDelay;
 pub use internal::{create_internal_topic, internal_topic};
 pub use isr::{IsrChange, IsrResults, change_isrs};
 pub use joining::{Join, join};

@@ -139,6 +139,7 @@ fn carry_over(
         MetadataRecord::UnfenceBroker { .. }
         | MetadataRecord::BeginFencing { .. }
         | MetadataRecord::Maintenance { .. }
+        | MetadataRecord::Impairment { .. }
         | MetadataRecord::DisruptionLease { .. }
         | MetadataRecord::Voters { .. } => return None,
         // The handshake then refuses any process from before.

@@ -48,7 +48,7 @@ pub(super) fn is_active(image: &MetadataImage, id: BrokerId) -> bool {
 
 /// Whether a broker runs, and is not being drained.
 pub(super) fn is_in_service(image: &MetadataImage, id: BrokerId) -> bool {
-    is_active(image, id) && !image.maintenance(id).draining
+    is_active(image, id) && !image.is_draining(id)
 }
 
 /// The record that changes a partition to `next`. It gets a new leader epoch if its leader changes, or if `new_term`

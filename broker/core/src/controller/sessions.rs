@@ -6,6 +6,9 @@
 //! controller has heard nobody yet, and begins with a full session for every broker that is not fenced. What
 //! [`Sessions::next`] returns depends on the image alone apart from that, so that a new controller finishes what the last one
 //! has begun.
+//!
+//! A broker that is there but cannot do its work ([`Fitness`]) is drained where fit brokers can take over. A controller that the
+//! other voters cannot reach ([`Reach`]) fences no broker that answers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,14 +16,17 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::brokers::{check_epoch, fence_broker, unfence_broker};
+use super::fitness::{DiskDelay, Fitness};
 use super::maintenance::{evacuate, without_drained};
+use super::reach::Reach;
 use super::reassignments::completed;
 use super::replicas::{
-    PART, all_partitions, is_active, is_in_service, partition_changes, some_partitions, with_leader,
+    PART, all_partitions, is_active, is_in_service, partition_changes, some_partitions, with_isr, with_leader,
 };
 use crate::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
 use crate::metadata::config::broker_value_of;
 use crate::metadata::image::{NO_LEADER, PartitionImage};
+use crate::metadata::record::INTEGRITY_LEVEL;
 use crate::metadata::{BrokerRegistration, Changes, MetadataImage, MetadataRecord, TopicImage};
 
 /// How often a broker sends its heartbeat.
@@ -58,6 +64,8 @@ pub struct Heartbeat {
     /// The newest feature level that it supports.
     #[serde(default = "super::features::unreported_level")]
     pub feature_level: u16,
+    #[serde(default)]
+    pub disk: DiskDelay,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +73,12 @@ pub struct HeartbeatAnswer {
     pub fenced: bool,
     /// For [`Phase::Stopping`]: the broker leads only what nobody else could.
     pub may_stop: bool,
+    /// The broker lacks changes of the metadata, and is not getting them. It must not tell clients who leads.
+    #[serde(default)]
+    pub is_outdated: bool,
+    /// For a broker whose disk is stalled: its partitions and the quorum can do without it.
+    #[serde(default)]
+    pub is_replaceable: bool,
 }
 
 /// See the module's documentation. All times are those of one monotonic clock.
@@ -79,6 +93,10 @@ pub struct Sessions {
     /// Settled partitions that are not led by their first replica.
     moved: BTreeSet<TopicIdPartition>,
     balance_at_ms: i64,
+    began_ms: i64,
+    reach: Reach,
+    /// The brokers that can take over the work of others.
+    fit: BTreeSet<BrokerId>,
 }
 
 #[derive(Clone, Debug)]
@@ -99,12 +117,17 @@ struct Session {
     has_handed_over: bool,
     /// Its process has ended, and the next one waits to register.
     has_restarted: bool,
+    fitness: Fitness,
+    /// Whether it has answered the last ping since its last heartbeat.
+    answers: Option<bool>,
 }
 
 impl Session {
-    fn new(epoch: BrokerEpoch, now_ms: i64) -> Session {
+    fn new(epoch: BrokerEpoch, fitness: Fitness, now_ms: i64) -> Session {
         Session {
             epoch,
+            fitness,
+            answers: None,
             heard_ms: now_ms,
             refused_ms: None,
             last: None,
@@ -137,6 +160,9 @@ impl Sessions {
             seen: 0,
             moved: BTreeSet::new(),
             balance_at_ms: now_ms.saturating_add(BALANCE_MS),
+            began_ms: now_ms,
+            reach: Reach::default(),
+            fit: BTreeSet::new(),
         }
     }
 
@@ -158,10 +184,52 @@ impl Sessions {
         if is_news {
             self.unsettled = Unsettled::AllPartitions;
         }
-        let session = Session { last: Some(heartbeat), has_handed_over, ..Session::new(epoch, now_ms) };
+        let recorded = || Fitness::new(image.broker(id).and_then(|broker| broker.impairment));
+        let mut fitness = before.map_or_else(recorded, |session| session.fitness);
+        fitness.observe(&heartbeat, image.offset(), self.timeout_ms, now_ms);
+        let is_replaceable = heartbeat.disk.is_stalled() && self.can_do_without(image, id);
+        let session =
+            Session { last: Some(heartbeat), has_handed_over, ..Session::new(epoch, fitness, now_ms) };
         self.brokers.insert(id, session);
         let fenced = image.broker(id).is_none_or(|broker| broker.fenced);
-        Ok(HeartbeatAnswer { fenced, may_stop: has_handed_over })
+        Ok(HeartbeatAnswer {
+            fenced,
+            may_stop: has_handed_over,
+            is_outdated: fitness.is_outdated,
+            is_replaceable,
+        })
+    }
+
+    /// These are the voters, and `reached_ms` is when the last request of a broker has arrived at this controller.
+    pub fn reached(
+        &mut self,
+        voters: BTreeSet<BrokerId>,
+        reached_ms: impl Fn(BrokerId) -> Option<i64>,
+        now_ms: i64,
+    ) {
+        let age_ms = |id| now_ms.saturating_sub(reached_ms(id).unwrap_or(i64::MIN).max(self.began_ms));
+        self.reach.update(voters, |id| age_ms(id) < self.timeout_ms / 2, now_ms);
+    }
+
+    /// Whether no majority of the voters reaches this controller. [`Sessions::pinged`] should then know which brokers answer it.
+    pub fn is_cut_off(&self) -> bool {
+        self.reach.is_cut_off()
+    }
+
+    /// Another broker has answered this controller, or not. While it is cut off, an answer counts as a heartbeat.
+    pub fn pinged(&mut self, id: BrokerId, answers: bool, now_ms: i64) {
+        if let Some(session) = self.brokers.get_mut(&id).filter(|_| self.reach.is_cut_off()) {
+            session.answers = Some(answers);
+            if answers {
+                session.heard_ms = now_ms;
+            }
+        }
+    }
+
+    /// Whether this controller should let the other voters elect another.
+    pub fn should_resign(&self, now_ms: i64) -> bool {
+        let answers = |id| self.brokers.get(&id).is_some_and(|session| session.answers == Some(true));
+        self.reach.should_resign(answers, now_ms)
     }
 
     /// The newest feature level that the current process of a broker supports, if it runs.
@@ -241,6 +309,7 @@ impl Sessions {
             (self.unsettled, self.seen) = (Unsettled::AllPartitions, image.offset());
         }
         self.follow(image, now_ms);
+        self.review(image, now_ms);
         let is_gone = |(_, session): &(&BrokerId, &Session)| self.is_over(session, now_ms);
         let gone: Vec<BrokerId> = self.brokers.iter().filter(is_gone).map(|(id, _)| *id).collect();
         // Brokers that fail together are noticed one after the other. If they were fenced one by one, only the last could lead
@@ -258,9 +327,17 @@ impl Sessions {
             if may_fence && !broker.fenced && (is_over || broker.leaving) {
                 return fence_broker(image, id, epoch, &gone).map(|(records, _)| records);
             }
-            if broker.fenced && !is_over && has_caught_up(image, broker, session) {
+            if broker.fenced
+                && !is_over
+                && !session.fitness.is_unable()
+                && has_caught_up(image, broker, session)
+            {
                 return unfence_broker(image, id, epoch).map(|(records, ())| records);
             }
+        }
+        let changes = self.impairments(image);
+        if !changes.is_empty() {
+            return Ok(changes);
         }
         let changes = self.advance(image)?;
         if !changes.is_empty() {
@@ -285,13 +362,73 @@ impl Sessions {
         Ok(balanced)
     }
 
+    /// Judges anew which brokers are fit, and which are drained because they are not.
+    fn review(&mut self, image: &MetadataImage, now_ms: i64) {
+        let is_fit = |(id, session): &(&BrokerId, &Session)| {
+            let is_heard =
+                session.last.is_some() && now_ms.saturating_sub(session.heard_ms) < self.timeout_ms / 2;
+            is_heard && self.may_lead(image, **id) && session.fitness.is_fit(now_ms)
+        };
+        let fit: BTreeSet<BrokerId> = self.brokers.iter().filter(is_fit).map(|(id, _)| *id).collect();
+        for session in self.brokers.values_mut() {
+            let was_drained = session.fitness.is_drained();
+            session.fitness.review(!fit.is_empty(), now_ms);
+            if was_drained != session.fitness.is_drained() || (was_drained && fit != self.fit) {
+                self.unsettled = Unsettled::AllPartitions;
+            }
+        }
+        self.fit = fit;
+    }
+
+    /// The records that tell all brokers which ones are impaired.
+    fn impairments(&self, image: &MetadataImage) -> Vec<MetadataRecord> {
+        let record = |(id, session): (&BrokerId, &Session)| {
+            let impairment = session.fitness.held;
+            let record =
+                MetadataRecord::Impairment { broker_id: *id, broker_epoch: session.epoch, impairment };
+            (image.feature_level() >= INTEGRITY_LEVEL && image.broker(*id)?.impairment != impairment)
+                .then_some(record)
+        };
+        self.brokers.iter().filter_map(record).collect()
+    }
+
+    fn has_enough_fit(&self, topic: &TopicImage, p: &PartitionImage) -> bool {
+        p.replicas.iter().filter(|id| self.fit.contains(id)).count() >= topic.min_in_sync(p)
+    }
+
+    /// Whether fit brokers lead all partitions of this one, and are enough for them and for the quorum.
+    fn can_do_without(&self, image: &MetadataImage, id: BrokerId) -> bool {
+        let mut its = all_partitions(image).filter(|(_, _, p)| p.replicas.contains(&id));
+        !self.fit.contains(&id)
+            && self.reach.is_majority(|voter| self.fit.contains(&voter))
+            && its.all(|(topic, _, p)| self.fit.contains(&p.leader) && self.has_enough_fit(topic, p))
+    }
+
+    /// Replaces a leader that cannot do its work, if the partition can reach `min.insync.replicas` without it. It may have
+    /// removed its followers from the ISR by then. They are still eligible, since it has committed nothing without them.
+    fn relieve(&self, topic: &TopicImage, p: &PartitionImage) -> Option<PartitionImage> {
+        let first = |among: &[BrokerId]| {
+            p.replicas.iter().copied().find(|id| among.contains(id) && self.fit.contains(id))
+        };
+        if !self.has_enough_fit(topic, p) {
+            return None;
+        }
+        match first(&p.isr) {
+            Some(leader) => Some(PartitionImage { leader, ..p.clone() }),
+            None => first(&p.elr).map(|leader| PartitionImage { leader, ..with_isr(topic, p, vec![leader]) }),
+        }
+    }
+
     /// The next step for each partition that has one.
     fn advance(&self, image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
         let serves = |id: BrokerId| self.should_lead(image, id);
         let step = |(topic, _, p): (&TopicImage, i32, &PartitionImage)| {
             // A replica that is about to stop cannot take the place of one that is removed.
             let is_steady = || p.target().iter().all(|id| !p.isr.contains(id) || self.may_lead(image, *id));
-            let next = self.elect(image, p).or_else(|| completed(topic, p, serves).filter(|_| is_steady()));
+            let fitness = self.brokers.get(&p.leader).map(|session| session.fitness);
+            let is_unable = fitness.is_some_and(|it| it.is_drained() && it.is_unable());
+            let next = if is_unable { self.relieve(topic, p) } else { self.elect(image, p) };
+            let next = next.or_else(|| completed(topic, p, serves).filter(|_| is_steady()));
             Some((next.or_else(|| without_drained(image, topic, p, serves))?, false))
         };
         match &self.unsettled {
@@ -337,8 +474,9 @@ impl Sessions {
 
     fn is_over(&self, session: &Session, now_ms: i64) -> bool {
         let since = |ms: i64| now_ms.saturating_sub(ms);
+        let is_excused = self.reach.is_cut_off() && session.answers != Some(false);
         session.phase() == Phase::Stopped
-            || since(session.heard_ms) >= self.timeout_ms
+            || (since(session.heard_ms) >= self.timeout_ms && !is_excused)
             || session.refused_ms.is_some_and(|(first_ms, last_ms)| last_ms - first_ms >= REFUSED_MS)
     }
 
@@ -350,7 +488,7 @@ impl Sessions {
             known.is_some_and(|broker| !broker.fenced || !self.is_over(session, now_ms))
         });
         for broker in image.brokers().values().filter(|broker| !broker.fenced) {
-            let session = || Session::new(broker.broker_epoch, now_ms);
+            let session = || Session::new(broker.broker_epoch, Fitness::new(broker.impairment), now_ms);
             sessions.entry(broker.broker_id).or_insert_with(session);
         }
         self.brokers = sessions;
@@ -362,7 +500,10 @@ impl Sessions {
 
     fn should_lead(&self, image: &MetadataImage, id: BrokerId) -> bool {
         is_in_service(image, id)
-            && self.brokers.get(&id).is_none_or(|session| session.phase() == Phase::Serving)
+            && self
+                .brokers
+                .get(&id)
+                .is_none_or(|session| session.phase() == Phase::Serving && !session.fitness.is_drained())
     }
 
     /// Who leads a partition when its leader has gone; nobody if no other replica is in sync.

@@ -1,7 +1,8 @@
 use proptest::prelude::*;
 
 use super::super::testing::{
-    apply, apply_with_changes, cluster, registration, replicated, topic, with_topics,
+    apply, apply_with_changes, brokers, cluster, founded_at, in_sync, registration, replicated, shown, topic,
+    try_in_sync, with_topics,
 };
 use super::super::{IsrChange, NewTopic, change_isrs, register_broker};
 use super::*;
@@ -18,7 +19,14 @@ fn three() -> MetadataImage {
 
 fn heartbeat(image: &MetadataImage, id: i32, phase: Phase) -> Heartbeat {
     let broker_epoch = image.broker(BrokerId(id)).unwrap().broker_epoch;
-    Heartbeat { broker_id: BrokerId(id), broker_epoch, metadata_offset: u64::MAX, phase, feature_level: 3 }
+    Heartbeat {
+        broker_id: BrokerId(id),
+        broker_epoch,
+        metadata_offset: u64::MAX,
+        phase,
+        feature_level: 3,
+        disk: DiskDelay::default(),
+    }
 }
 
 fn beat(
@@ -80,6 +88,106 @@ fn a_broker_stays_fenced_until_it_has_caught_up_with_its_registration() {
         let behind = Heartbeat { metadata_offset, ..heartbeat(&image, 2, Phase::Serving) };
         assert!(sessions.heartbeat(&image, behind, 0).unwrap().fenced);
         assert_eq!(is_fenced(&settle(&mut sessions, image.clone(), 0), 2), fenced);
+    }
+}
+
+const STALL_MS: i64 = 8_000;
+
+/// The brokers 1 to 3 report writes of these ages.
+fn report(sessions: &mut Sessions, image: MetadataImage, ages_ms: [i64; 3], now_ms: i64) -> MetadataImage {
+    for (id, write_age_ms) in (1..).zip(ages_ms) {
+        let disk = DiskDelay { write_age_ms, limit_ms: STALL_MS };
+        sessions
+            .heartbeat(&image, Heartbeat { disk, ..heartbeat(&image, id, Phase::Serving) }, now_ms)
+            .unwrap();
+    }
+    settle(sessions, image, now_ms)
+}
+
+#[test]
+fn a_broker_whose_disk_stalls_is_drained_and_returns_with_back_off() {
+    let mut sessions = Sessions::new(TIMEOUT_MS, 0);
+    let image = replicated(&brokers(3), "t", &[1, 2, 3], 2);
+    let mut image = report(&mut sessions, image, [STALL_MS - 1, 0, 0], 0);
+    assert_eq!(shown(&image), "on 123, in sync 123, led by 1", "it is only busy");
+    for (at_ms, pause_ms) in [(500, 10_000), (40_000, 20_000)] {
+        image = report(&mut sessions, image, [STALL_MS, 0, 0], at_ms);
+        assert_eq!(shown(&image), "on 123, in sync 23, led by 2");
+        assert!(sessions.can_do_without(&image, BrokerId(1)));
+        image = report(&mut sessions, image, [0; 3], at_ms + 500);
+        image = report(&mut sessions, image, [0; 3], at_ms + pause_ms);
+        assert!(try_in_sync(&image, &[1, 2, 3]).is_err());
+        image = in_sync(&report(&mut sessions, image, [0; 3], at_ms + pause_ms + 500), &[1, 2, 3]);
+    }
+}
+
+#[test]
+fn a_stalled_broker_keeps_what_nobody_can_take_over() {
+    let mut sessions = Sessions::new(TIMEOUT_MS, 0);
+    let before = replicated(&three(), "c", &[3, 1], 2);
+    // One disk for all: they cross the limit, and recover, one after the other.
+    let image = report(&mut sessions, before.clone(), [STALL_MS, STALL_MS - 500, STALL_MS - 500], 0);
+    let image = report(&mut sessions, image, [STALL_MS, 0, 0], 500);
+    let image = report(&mut sessions, image, [0; 3], 5_000);
+    assert_eq!(image, before);
+    let image = report(&mut sessions, image, [0, 0, STALL_MS], 6_000);
+    assert_eq!(leaders(&image), [1, 3, 2, 3]);
+    assert_eq!(image.topic("c").unwrap().partitions[0].isr.len(), 2);
+    assert!(!sessions.can_do_without(&image, BrokerId(3)));
+}
+
+#[test]
+fn a_stalled_leader_is_replaced_before_the_upgrade_without_new_records() {
+    let image = founded_at(INTEGRITY_LEVEL - 1, &[(1, None), (2, None), (3, None)]);
+    let image = replicated(&image, "t", &[1, 2, 3], 2);
+    let image = report(&mut Sessions::new(TIMEOUT_MS, 0), image, [STALL_MS, 0, 0], 0);
+    assert_eq!(shown(&image), "on 123, in sync 123, led by 2");
+    assert_eq!(image.broker(BrokerId(1)).unwrap().impairment, None);
+}
+
+#[test]
+fn a_leader_whose_metadata_is_stuck_is_replaced_by_an_eligible_replica() {
+    let mut sessions = Sessions::new(TIMEOUT_MS, 0);
+    let mut image = in_sync(&replicated(&brokers(3), "t", &[1, 2, 3], 2), &[1]);
+    let stuck = Heartbeat { metadata_offset: image.offset() - 1, ..heartbeat(&image, 1, Phase::Serving) };
+    for (now_ms, leader) in [(0, 1), (TIMEOUT_MS - 1, 1), (TIMEOUT_MS, 2)] {
+        let answer = sessions.heartbeat(&image, stuck.clone(), now_ms).unwrap();
+        for id in [2, 3] {
+            beat(&mut sessions, &image, id, Phase::Serving, now_ms);
+        }
+        image = settle(&mut sessions, image, now_ms);
+        assert_eq!((leaders(&image), answer.is_outdated), (vec![leader], leader == 2));
+    }
+}
+
+#[test]
+fn a_full_broker_gets_new_replicas_only_if_the_others_are_too_few() {
+    let (mut sessions, image) = (Sessions::new(TIMEOUT_MS, 0), brokers(3));
+    beat(&mut sessions, &image, 3, Phase::Full, 0);
+    let image = settle(&mut sessions, image, 0);
+    for (replication_factor, on_full) in [(2, 0), (3, 6)] {
+        let image = with_topics(&image, &[NewTopic { replication_factor, ..topic("t", 6) }]);
+        let partitions = &image.topic("t").unwrap().partitions;
+        assert_eq!(partitions.iter().filter(|p| p.replicas.contains(&BrokerId(3))).count(), on_full);
+        assert!(partitions.iter().all(|p| p.leader != BrokerId(3)));
+    }
+}
+
+#[test]
+fn a_controller_that_nobody_reaches_fences_only_brokers_that_do_not_answer_it() {
+    for third_answers in [true, false] {
+        let (mut sessions, mut image) = (Sessions::new(TIMEOUT_MS, 0), three());
+        for now_ms in (0..20_000).step_by(500) {
+            let voters = image.brokers().keys().copied().collect();
+            sessions.reached(voters, |id| (id == BrokerId(1)).then_some(now_ms), now_ms);
+            beat(&mut sessions, &image, 1, Phase::Serving, now_ms);
+            image = settle(&mut sessions, image, now_ms);
+            sessions.pinged(BrokerId(2), true, now_ms);
+            sessions.pinged(BrokerId(3), third_answers, now_ms);
+            // Broker 2 alone could not elect another.
+            assert_eq!(sessions.should_resign(now_ms), third_answers && now_ms >= 4_000);
+        }
+        assert_eq!((is_fenced(&image, 2), is_fenced(&image, 3)), (false, !third_answers));
     }
 }
 

@@ -165,6 +165,7 @@ impl<'a> MetadataDelta<'a> {
                     fenced: true,
                     leaving: false,
                     log_dir: None,
+                    impairment: None,
                     maintenance: self.next.maintenance(*broker_id),
                 };
                 Arc::make_mut(&mut self.next.brokers).insert(*broker_id, Arc::new(registration));
@@ -193,6 +194,9 @@ impl<'a> MetadataDelta<'a> {
             }
             MetadataRecord::LogDir { broker_id, broker_epoch, dir } => {
                 self.edit_broker(*broker_id, *broker_epoch, |broker| broker.log_dir = Some(dir.clone()))?;
+            }
+            MetadataRecord::Impairment { broker_id, broker_epoch, impairment } => {
+                self.edit_broker(*broker_id, *broker_epoch, |broker| broker.impairment = *impairment)?;
             }
             MetadataRecord::Maintenance { broker_id, state } => {
                 let epoch = self.next.broker(*broker_id).map(|broker| broker.broker_epoch);

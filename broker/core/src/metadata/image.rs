@@ -12,7 +12,8 @@ use super::batch::Unfinished;
 use super::config::{CORDONED, LocalConfig, TopicConfig};
 use super::delta::MetadataDelta;
 use super::record::{
-    ConfigResource, Lease, Listener, LogDir, Maintenance, MetadataError, MetadataRecord, Reassignment,
+    ConfigResource, Impairment, Lease, Listener, LogDir, Maintenance, MetadataError, MetadataRecord,
+    Reassignment,
 };
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
 use crate::security::acl::Acls;
@@ -47,6 +48,7 @@ pub struct BrokerRegistration {
     /// `None` if it has registered at an older feature level.
     pub log_dir: Option<LogDir>,
     pub maintenance: Maintenance,
+    pub impairment: Option<Impairment>,
 }
 
 impl BrokerRegistration {
@@ -227,9 +229,15 @@ impl MetadataImage {
         self.broker(id).map(|broker| broker.maintenance).unwrap_or_default()
     }
 
+    /// Whether a broker is being drained: for an administrator, or because of an [`Impairment`].
+    pub fn is_draining(&self, id: BrokerId) -> bool {
+        self.broker(id)
+            .is_some_and(|b| b.maintenance.draining || b.impairment.is_some_and(Impairment::drains))
+    }
+
     /// The brokers that are being drained.
     pub fn draining(&self) -> BTreeSet<BrokerId> {
-        self.brokers.keys().copied().filter(|id| self.maintenance(*id).draining).collect()
+        self.brokers.keys().copied().filter(|id| self.is_draining(*id)).collect()
     }
 
     /// Whether a broker gets no new replicas (KIP-1066). It has only one directory, so any value of the setting means that one.
@@ -370,6 +378,13 @@ impl MetadataImage {
             }
             if let Some(dir) = b.log_dir.clone() {
                 records.push(MetadataRecord::LogDir { broker_id, broker_epoch, dir });
+            }
+            if b.impairment.is_some() {
+                records.push(MetadataRecord::Impairment {
+                    broker_id,
+                    broker_epoch,
+                    impairment: b.impairment,
+                });
             }
             if b.maintenance != Maintenance::default() {
                 records.push(MetadataRecord::Maintenance { broker_id, state: b.maintenance });

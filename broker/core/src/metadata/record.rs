@@ -108,6 +108,32 @@ pub struct Maintenance {
     pub decommissioning: bool,
 }
 
+/// Why a running broker cannot do all of its work. It gets no new replicas where others can take them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Impairment {
+    /// Its disk has no space for records of producers.
+    Full,
+    /// A write to its disk does not finish.
+    Stalled,
+    /// It does not get the changes of the metadata.
+    Outdated,
+}
+
+impl Impairment {
+    /// Whether the broker leads, and is in sync, only where a partition needs it.
+    pub fn drains(self) -> bool {
+        self != Impairment::Full
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Impairment::Full => "disk-full",
+            Impairment::Stalled => "disk-stalled",
+            Impairment::Outdated => "outdated",
+        }
+    }
+}
+
 /// The right to take brokers out of service, which one operation has at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -173,6 +199,8 @@ pub enum MetadataRecord {
     LogDir { broker_id: BrokerId, broker_epoch: BrokerEpoch, dir: LogDir },
     /// A broker is taken out of service, or put back.
     Maintenance { broker_id: BrokerId, state: Maintenance },
+    /// A running broker cannot do all of its work; `None`: it can again. From [`INTEGRITY_LEVEL`] on.
+    Impairment { broker_id: BrokerId, broker_epoch: BrokerEpoch, impairment: Option<Impairment> },
     /// The lease was granted or renewed; `None` ends it.
     DisruptionLease { lease: Option<Lease> },
     /// The brokers that an administrator wants to vote; with `None`, the cluster chooses them.
@@ -272,6 +300,7 @@ impl MetadataRecord {
         "UnregisterBroker",
         "LogDir",
         "Maintenance",
+        "Impairment",
         "DisruptionLease",
         "Voters",
         "RetireDisk",

@@ -260,6 +260,7 @@ impl Cluster {
                 metadata_offset,
                 phase,
                 feature_level: FEATURE_LEVEL,
+                disk: Default::default(),
             };
             self.send(broker, controller, Message::Heartbeat(heartbeat));
         }

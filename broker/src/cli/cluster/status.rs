@@ -90,7 +90,12 @@ impl Status {
             let cordon = if b.decommissioning { ",decommissioning" } else { ",cordoned" };
             b.draining.then_some(",drained").into_iter().chain(b.cordoned.then_some(cordon))
         });
-        [if fenced { "fenced" } else { "ready" }].into_iter().chain(marks).collect()
+        let state = if fenced { "fenced" } else { self.impairment(id).unwrap_or("ready") };
+        [state].into_iter().chain(marks).collect()
+    }
+
+    fn impairment(&self, id: i32) -> Option<&str> {
+        self.details.as_ref()?.brokers.iter().find(|broker| broker.id == id)?.impairment.as_deref()
     }
 
     /// All brokers, and controllers that are no brokers.
@@ -126,6 +131,11 @@ impl Status {
             |id: i32| self.members.brokers.iter().any(|(broker, fenced)| broker.id == id && *fenced);
         for (broker, _) in self.members.brokers.iter().filter(|(broker, _)| is_lost(broker.id)) {
             problems.push(format!("broker {} has stopped, or cannot be reached", broker.id));
+        }
+        for (broker, _) in self.members.brokers.iter().filter(|(_, fenced)| !fenced) {
+            if let Some(impairment) = self.impairment(broker.id) {
+                problems.push(format!("broker {} is impaired ({impairment}): see its log", broker.id));
+            }
         }
         let Ok(quorum) = &self.quorum else {
             problems.push(

@@ -4,6 +4,7 @@
 //! one are notified while the device is busy. If this thread writes the group itself, it does so after notifying them.
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -123,6 +124,8 @@ struct Committer {
     timer: Timer,
     /// Groups that are being written: sequence, result, buffer.
     in_flight: JoinSet<(u64, io::Result<()>, Bytes)>,
+    /// Their sequences, and when they were sent; the oldest first.
+    sent_at: VecDeque<(u64, Instant)>,
     /// Whether a file is being created or extended.
     preparing: Cell<bool>,
     /// After a failure, no file is created or extended before this time, in microseconds.
@@ -149,6 +152,7 @@ impl Committer {
             timer: Timer::new()?,
             started: Instant::now(),
             in_flight: JoinSet::new(),
+            sent_at: VecDeque::new(),
             preparing: Cell::new(false),
             prepare_after_us: 0,
             reported_full: false,
@@ -170,6 +174,8 @@ impl Committer {
         let mut durable: Vec<Done<Arc<dyn WalClient>, Bytes>> = Vec::new();
         self.create_spare_file();
         loop {
+            // This thread may hang itself, for example when it opens the next file.
+            self.shared.progress.busy_since(self.oldest_write().or_else(|| Some(Instant::now())));
             self.take_inbox(&mut entries);
             let (sent, wait) = self.write_due_groups();
             if !durable.is_empty() {
@@ -179,11 +185,16 @@ impl Committer {
                 self.deliver(durable.drain(..));
                 continue; // New entries may have arrived meanwhile.
             }
+            self.shared.progress.busy_since(self.oldest_write());
             if self.stopping && (self.commit.is_quiet() || self.commit.has_failed()) {
                 return Ok(());
             }
             self.sleep(wait, &mut durable).await?;
         }
+    }
+
+    fn oldest_write(&self) -> Option<Instant> {
+        self.sent_at.front().map(|(_, at)| *at)
     }
 
     fn take_inbox(&mut self, entries: &mut Vec<(Entry, Instant)>) {
@@ -230,6 +241,7 @@ impl Committer {
                     for run in self.commit.newest_runs() {
                         run.client.sealed(logged(run, &group));
                     }
+                    self.sent_at.push_back((s.sequence, self.started + Duration::from_micros(now_us)));
                     self.in_flight.spawn_local(async move {
                         let (result, group) = file.write(flush, group, s.file_offset).await;
                         (s.sequence, result, group)
@@ -361,6 +373,7 @@ impl Committer {
         let mut done = done;
         while let Some(finished) = done {
             let (sequence, result, buf) = finished.map_err(io::Error::other)?;
+            self.sent_at.retain(|(sent, _)| *sent != sequence);
             match result {
                 Ok(()) => durable.extend(self.commit.written(sequence, buf, self.now_us())),
                 Err(e) => self.fail(&e),

@@ -9,6 +9,7 @@ pub mod engine;
 pub mod files;
 pub mod inbox;
 pub mod probe;
+mod progress;
 pub mod reader;
 mod timer;
 
@@ -215,6 +216,7 @@ impl Recovering {
             delivered: AtomicU64::new(recovered.end.0),
             cached: Arc::new(AtomicUsize::new(0)),
             failed: AtomicBool::new(false),
+            progress: Default::default(),
             open_for_reading: Mutex::default(),
         });
         let inbox = Arc::new(Inbox::default());
@@ -233,6 +235,7 @@ pub struct Shared {
     /// The total size of the group buffers that are still in use.
     pub cached: Arc<AtomicUsize>,
     failed: AtomicBool,
+    progress: progress::Progress,
     /// The files that are open for reading, by slot. A slot keeps the same file as long as the log runs.
     open_for_reading: Mutex<BTreeMap<u32, Arc<File>>>,
 }
@@ -301,6 +304,11 @@ impl Wal {
     /// The total size of the group buffers that readers and caches still use.
     pub fn cached_bytes(&self) -> usize {
         self.shared.cached.load(Ordering::Relaxed)
+    }
+
+    /// The age of the oldest unfinished write. The time that entries wait in the queue does not count.
+    pub fn write_age(&self) -> std::time::Duration {
+        self.shared.progress.age()
     }
 
     pub fn has_failed(&self) -> bool {

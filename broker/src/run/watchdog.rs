@@ -1,0 +1,71 @@
+//! Notices when a running broker cannot do its work: a write hangs, or its metadata is outdated. It never touches the disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::controller::DiskDelay;
+
+use crate::admin::Health;
+use crate::controller::Controller;
+use crate::net::listener::Connections;
+use crate::quorum::DiskWal;
+use crate::storage::logs::LogManager;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The most that one interval counts. While the process is paused, its writes only seem to take long.
+const STEP_MAX_MS: i64 = 1_000;
+/// The broker stops after this many times `chronik.disk.stall.timeout.ms`, if others have taken over.
+const STOP_FACTOR: i64 = 5;
+
+pub(super) struct Watchdog {
+    pub health: Arc<Health>,
+    pub controller: Arc<Controller>,
+    pub connections: Arc<Connections>,
+    pub logs: Arc<LogManager>,
+    pub metadata_wal: Arc<DiskWal>,
+    pub limit_ms: i64,
+}
+
+impl Watchdog {
+    /// Resolves with the reason when the broker should stop.
+    pub async fn run(self) -> String {
+        let mut disk = DiskDelay { write_age_ms: 0, limit_ms: self.limit_ms };
+        let mut was_outdated = false;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let (age, log) = std::cmp::max(
+                (self.logs.disk.wal.write_age(), "write-ahead log"),
+                (self.metadata_wal.write_age(), "metadata log"),
+            );
+            let was_stalled = disk.is_stalled();
+            disk.write_age_ms = (age.as_millis() as i64).min(disk.write_age_ms + STEP_MAX_MS);
+            self.controller.report_disk(disk);
+            if disk.is_stalled() {
+                let why = format!("a write of the {log} has not finished for {} s", age.as_secs());
+                self.health.unmet("disk-responding", &why);
+                if !was_stalled {
+                    tracing::error!("the disk is stalled: {why}. Other brokers take over where they can");
+                }
+                if disk.write_age_ms >= self.limit_ms * STOP_FACTOR && self.controller.is_replaceable() {
+                    return format!("the disk is stalled, and other brokers have taken over: {why}");
+                }
+            } else if was_stalled {
+                self.health.met("disk-responding");
+                tracing::info!("the disk responds again");
+            }
+            let is_outdated = self.controller.is_outdated();
+            if is_outdated && !was_outdated {
+                let why =
+                    "the active controller cannot reach this broker, or its disk does not take the changes";
+                self.health.unmet("metadata-caught-up", why);
+                tracing::error!("the metadata is outdated, so clients have to ask other brokers: {why}");
+                // Their requests may wait here for partitions that have other leaders by now.
+                self.connections.close_all();
+            } else if was_outdated && !is_outdated {
+                self.health.met("metadata-caught-up");
+                tracing::info!("the metadata is no longer known to be outdated");
+            }
+            was_outdated = is_outdated;
+        }
+    }
+}
