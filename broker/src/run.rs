@@ -2,6 +2,7 @@
 
 mod certificates;
 mod open;
+mod restored;
 mod wal_setup;
 mod watchdog;
 

@@ -199,6 +199,8 @@ impl Fixture {
             rack: None,
             damaged: Default::default(),
             log_dir: None,
+            start: None,
+            is_restored: false,
         };
         let store = &self.broker.metadata;
         let epoch = store.change(|image| register_broker(image, &registration)).await.unwrap().unwrap();
@@ -259,6 +261,8 @@ impl Fixture {
             rack: None,
             damaged: Default::default(),
             log_dir: None,
+            start: None,
+            is_restored: false,
         };
         let store = &self.broker.metadata;
         store.change(|image| register_broker(image, &registration)).await.unwrap();

@@ -126,6 +126,9 @@ fn inspect(args: &DiskArgs, json: bool, out: &mut impl Write) -> Result<()> {
         disks.newest.broker_id,
         missing(&disks)
     )?;
+    for id in disks.restored() {
+        writeln!(out, "The disk of broker {id} is from before its last start, as in a backup.")?;
+    }
     let next = "These disks are no majority of the voters. If no other can be brought back, see `chronik quorum recover`.";
     Ok(writeln!(out, "{}", if disks.have_majority() { HAVE_MAJORITY } else { next })?)
 }

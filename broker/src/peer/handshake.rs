@@ -5,6 +5,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use chronik_core::controller::DiskClaim;
 use chronik_core::ids::{BrokerEpoch, BrokerId, DiskUuid, Uuid};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -61,6 +62,9 @@ pub struct Introduction {
     #[serde(default)]
     pub process: Uuid,
     pub disk_uuid: DiskUuid,
+    /// `None`: it runs an older version, or is about to become a new member of the quorum.
+    #[serde(default)]
+    pub disk: Option<DiskClaim>,
     /// `None`: it has not registered yet.
     pub broker_epoch: Option<BrokerEpoch>,
     /// Where other brokers reach it, as `HOST:PORT`.
@@ -76,6 +80,7 @@ impl Introduction {
             broker_id,
             process: Uuid::new_v4(),
             disk_uuid,
+            disk: None,
             broker_epoch: None,
             address,
         }
@@ -128,6 +133,8 @@ pub enum Reason {
     OtherCluster,
     /// The cluster will never take this disk, or this process, again.
     Excluded,
+    /// Its disk is an old copy, and has to become a new member. Only for a broker that has sent [`Introduction::disk`].
+    Restored,
 }
 
 impl Message for Hello {}
@@ -193,6 +200,9 @@ pub async fn connect(
             if reason == Reason::Excluded {
                 peers.excluded.send_replace(Some(why.clone()));
             }
+            if let Some(claim) = me.disk.filter(|_| reason == Reason::Restored) {
+                peers.restored.send_replace(Some((claim, why.clone())));
+            }
             Err(refused(why, reason))
         }
         Reply::Itself => Err(PeerError::Itself { address: address.to_string() }),
@@ -205,7 +215,7 @@ pub async fn connect(
             let wrong =
                 wrong.map(|to| (format!("broker {to} was expected there, but it is {from}"), Reason::Other));
             // It is the other one that is excluded then.
-            let admitted = || peers.services.admit(&from).err().map(|why| (why, Reason::Other));
+            let admitted = || peers.services.admit(&from).err().map(|(why, _)| (why, Reason::Other));
             if let Some((why, reason)) = wrong.or_else(|| objection(&me, &from)).or_else(admitted) {
                 return Err(refused(why, reason));
             }
@@ -245,7 +255,7 @@ pub async fn accept(
         } else if to.is_some_and(|to| to != me.broker_id) {
             Some((format!("this is {me}"), Reason::Other))
         } else {
-            let admitted = || peers.services.admit(&from).err().map(|why| (why, Reason::Excluded));
+            let admitted = || peers.services.admit(&from).err();
             objection(&me, &from).or_else(admitted)
         };
         if let Some((why, reason)) = refusal {

@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use chronik_core::controller::DiskClaim;
 use chronik_core::ids::{BrokerId, Uuid};
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -112,6 +113,8 @@ pub struct Peers {
     departures: watch::Sender<()>,
     /// Why the other brokers will never accept this one again.
     excluded: watch::Sender<Option<String>>,
+    /// The claim of this broker that another one has found to be that of an old disk, and its words.
+    restored: watch::Sender<Option<(DiskClaim, String)>>,
     services: Services,
     metrics: PeerMetrics,
     tls: Option<PeerTls>,
@@ -150,6 +153,7 @@ impl Peers {
             reached: Mutex::default(),
             departures: watch::Sender::default(),
             excluded: watch::Sender::default(),
+            restored: watch::Sender::default(),
             services: Services::default(),
             metrics,
             tls,
@@ -260,12 +264,26 @@ impl Peers {
         !routes.is_empty()
     }
 
-    /// Resolves with the reason when another broker has said that this one can never be a part of the cluster again.
+    /// Resolves with the reason when another broker has said that this one can never be a part of the cluster again, or
+    /// not as the member of the quorum that it claims to be: see [`Peers::is_restored`].
     pub async fn excluded(&self) -> String {
         let mut excluded = self.excluded.subscribe();
-        let why = excluded.wait_for(Option::is_some).await;
-        // The sender exists as long as `self`.
-        why.map(|why| why.clone().unwrap_or_default()).unwrap_or_default()
+        let mut restored = self.restored.subscribe();
+        // The senders exist as long as `self`.
+        let why = tokio::select! {
+            why = excluded.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()),
+            why = restored.wait_for(|it| self.is_own(it.as_ref())) => why.ok().and_then(|it| Some(it.as_ref()?.1.clone())),
+        };
+        why.unwrap_or_default()
+    }
+
+    /// Whether another broker has said that this one runs on an old copy of its disk.
+    pub fn is_restored(&self) -> bool {
+        self.is_own(self.restored.borrow().as_ref())
+    }
+
+    fn is_own(&self, refused: Option<&(DiskClaim, String)>) -> bool {
+        refused.is_some_and(|(claim, _)| Some(*claim) == self.me().disk)
     }
 
     /// Connects to all known brokers, and to whoever is at the addresses `seeds`, so that they learn where this one is.

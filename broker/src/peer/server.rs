@@ -183,10 +183,10 @@ async fn serve_requests(
             // This broker had no cluster at the handshake, and has another one now.
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        if request.body.purpose() == Purpose::Heartbeat
-            && let Err(why) = peers.services.admit(&caller)
+        if !purpose.is_bulk()
+            && let Err((why, _)) = peers.services.admit(&caller)
         {
-            // It was replaced while it was away. The next handshake tells it.
+            // It was replaced while it was away, or this broker had no metadata at the handshake. The next handshake tells it.
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
         let Ok(permit) = permits.clone().acquire_owned().await else { return Ok(()) };

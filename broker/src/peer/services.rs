@@ -3,9 +3,10 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use arc_swap::ArcSwapOption;
 use chronik_core::controller::BrokerRequest;
 
-use super::{Introduction, PeerRequest, PeerResponse};
+use super::{Introduction, PeerRequest, PeerResponse, Reason};
 use crate::api::{Broker, relay};
 use crate::controller::Controller;
 use crate::quorum::MetadataStore;
@@ -14,8 +15,8 @@ use crate::replication::{Replication, progress};
 /// See the module's documentation.
 #[derive(Default)]
 pub struct Services {
-    /// Set once the broker belongs to a cluster.
-    pub metadata: OnceLock<Weak<MetadataStore>>,
+    /// Set once the broker belongs to a cluster, and again if its disk becomes a new member.
+    pub metadata: ArcSwapOption<Weak<MetadataStore>>,
     /// Set together with `metadata`.
     pub controller: OnceLock<Weak<Controller>>,
     /// Set once the logs have been recovered.
@@ -26,7 +27,7 @@ pub struct Services {
 
 impl Services {
     fn metadata(&self) -> Result<Arc<MetadataStore>, String> {
-        let metadata = self.metadata.get().ok_or("the broker is starting")?;
+        let metadata = self.metadata.load_full().ok_or("the broker is starting")?;
         metadata.upgrade().ok_or_else(|| "the broker is stopping".to_string())
     }
 
@@ -48,8 +49,21 @@ impl Services {
     ///
     /// # Errors
     /// The reason why no connection with it is possible.
-    pub fn admit(&self, other: &Introduction) -> Result<(), String> {
-        self.metadata().map_or(Ok(()), |metadata| metadata.admit(other))
+    pub fn admit(&self, other: &Introduction) -> Result<(), (String, Reason)> {
+        let Ok(metadata) = self.metadata() else { return Ok(()) };
+        metadata.admit(other).map_err(|why| (why, Reason::Excluded))?;
+        match metadata.is_restored(other) {
+            true => Err((
+                format!("the disk of {other} is from before its last start, as in a backup"),
+                Reason::Restored,
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether [`Services::admit`] can check anything yet.
+    pub fn has_metadata(&self) -> bool {
+        self.metadata().is_ok()
     }
 
     /// Answers a request.

@@ -282,6 +282,8 @@ mod tests {
             rack: None,
             damaged: Default::default(),
             log_dir: None,
+            start: None,
+            is_restored: false,
         };
         let broker_epoch =
             metadata.change(|image| register_broker(image, &registration)).await.unwrap().unwrap();

@@ -98,6 +98,7 @@ impl Node {
         let serving = tokio::spawn(peers.clone().serve(listener, 1_000));
         if let Some(seed) = seed.filter(|_| is_new) {
             let join = Join {
+                is_restored: false,
                 feature_level: FEATURE_LEVEL,
                 cluster_id: None,
                 broker_id,
@@ -140,6 +141,8 @@ impl Node {
             rack: None,
             damaged: Default::default(),
             log_dir: None,
+            start: None,
+            is_restored: false,
         };
         let registered = store.request(BrokerRequest::Register(registration)).await.unwrap();
         let BrokerAnswer::Registered(epoch) = registered else { panic!("{registered:?}") };
@@ -237,6 +240,7 @@ async fn a_cluster_survives_the_loss_of_its_controller() {
     // A broker whose disk was lost takes its place with another one, but not while it still runs.
     let replaced = (next + 1) % 3;
     let join = Join {
+        is_restored: false,
         feature_level: FEATURE_LEVEL,
         cluster_id: None,
         broker_id: BrokerId(nodes[replaced].id),
@@ -420,6 +424,7 @@ async fn trap_a_controller_that_is_deposed_while_it_decides_decides_again() {
 async fn a_founder_takes_nobody_until_it_is_sure_to_go_on() {
     let [founder] = cluster().await;
     let join = Join {
+        is_restored: false,
         feature_level: FEATURE_LEVEL,
         cluster_id: None,
         broker_id: BrokerId(2),

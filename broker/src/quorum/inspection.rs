@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use chronik_core::controller::LogEnd;
+use chronik_core::controller::{DiskClaim, LogEnd};
 use chronik_core::ids::{BrokerId, DiskUuid, TopicIdPartition};
-use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::{DiskStart, MetadataImage};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -18,6 +18,7 @@ use super::types::{LogId, NodeId, broker_id, node_id};
 use super::wal::MemoryWal;
 use crate::storage::identity::{self, DirLock, IdentityError};
 use crate::storage::logs::{self, OpenError};
+use crate::storage::starts::Starts;
 
 /// The directories of a broker.
 #[derive(Clone, Debug)]
@@ -64,6 +65,12 @@ pub struct DiskReport {
     voters: Vec<BTreeSet<NodeId>>,
     pub brokers: BTreeSet<BrokerId>,
     pub replicas: Vec<(TopicIdPartition, LogEnd)>,
+    /// The counter of starts in the metadata directory, and those in the directories with records.
+    #[serde(default)]
+    starts: (Option<u64>, Vec<Starts>),
+    /// What it knows of the starts of all disks.
+    #[serde(default)]
+    last_starts: BTreeMap<DiskUuid, DiskStart>,
 }
 
 impl DiskReport {
@@ -112,10 +119,30 @@ impl<'a> Disks<'a> {
         Ok(Disks { all, newest })
     }
 
+    fn last_start(&self, disk: &DiskReport) -> Option<&DiskStart> {
+        self.all.values().filter_map(|other| other.last_starts.get(&disk.disk_uuid)).max()
+    }
+
+    /// The brokers whose records are known to be those of a backup.
+    pub fn restored(&self) -> BTreeSet<BrokerId> {
+        let is_old = |disk: &&&DiskReport| {
+            let last = self.last_start(disk).map_or(0, |last| last.count);
+            disk.starts.1.iter().any(|starts| starts.is_older(last))
+        };
+        self.all.values().filter(is_old).map(|disk| disk.broker_id).collect()
+    }
+
+    /// The others do not let a backup vote.
+    fn may_vote(&self, disk: &DiskReport) -> bool {
+        let claim = DiskClaim { generation: disk.generation, starts: disk.starts.0 };
+        !self.last_start(disk).is_some_and(|last| claim.is_behind(last))
+    }
+
     /// Whether they can elect a controller as they are.
     pub fn have_majority(&self) -> bool {
-        let present =
-            |voters: &BTreeSet<NodeId>| self.all.values().filter(|d| voters.contains(&d.node_id())).count();
+        let present = |voters: &BTreeSet<NodeId>| {
+            self.all.values().filter(|d| voters.contains(&d.node_id()) && self.may_vote(d)).count()
+        };
         self.newest.voters.iter().all(|voters| present(voters) > voters.len() / 2)
     }
 }
@@ -160,6 +187,11 @@ impl StoppedDisk {
             voters: machine.membership().membership().get_joint_config().clone(),
             brokers: image.brokers().keys().copied().collect(),
             replicas: logs::inspect(&dirs.data, &dirs.wal, identity.paired_with)?,
+            starts: (
+                Starts::load(&dirs.metadata)?.map(|starts| starts.count),
+                Starts::load(&dirs.data)?.into_iter().chain(Starts::load(&dirs.wal)?).collect(),
+            ),
+            last_starts: image.disk_starts().clone(),
         };
         Ok(StoppedDisk { dirs, report, image, _lock: lock })
     }

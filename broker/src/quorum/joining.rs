@@ -74,12 +74,17 @@ pub async fn join_cluster(
                 Ok((_, PeerResponse::Controller(Err(e)))) => reasons.push(format!("{seed}: {}", e.message)),
                 Ok(_) => reasons.push(format!("{seed}: an unexpected answer")),
                 // Where brokers are placed, addresses are reused: a name may still lead to a stranger.
-                Err(PeerError::Refused { why, .. }) if !is_placed => return Err(refused(why)),
+                Err(PeerError::Refused { why, .. }) if !is_placed && !join.is_restored => {
+                    return Err(refused(why));
+                }
                 Err(e) => reasons.push(e.to_string()),
             }
         }
         let reasons = reasons.join("; ");
         let why = match is_placed {
+            _ if join.is_restored => format!(
+                "this disk is a backup, and waits until the other voters have elected a controller: {reasons}. If they are too few, see `chronik quorum recover`"
+            ),
             true => format!("waiting for a cluster to join: {reasons}"),
             false => format!(
                 "waiting for a cluster to join (controller.quorum.bootstrap.servers): {reasons}. If there is none yet, start one broker without this setting"

@@ -7,9 +7,9 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use chronik_core::ids::WalPosition;
-use chronik_core::metadata::MetadataRecord;
+use chronik_core::ids::{DiskUuid, WalPosition};
 use chronik_core::metadata::record::MetadataError;
+use chronik_core::metadata::{DiskStart, MetadataRecord};
 use openraft::entry::RaftPayload;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
@@ -86,9 +86,23 @@ struct State {
     positions: BTreeMap<u64, WalPosition>,
     purged: Option<LogId>,
     vote: Option<Vote>,
+    /// The last start of each disk in the entries, and its index. Even one that is never committed has happened.
+    starts: BTreeMap<DiskUuid, (DiskStart, u64)>,
 }
 
 impl State {
+    fn insert(&mut self, entry: Entry) {
+        let index = entry.log_id.index;
+        if let EntryPayload::Normal(records) = &entry.payload {
+            for record in records {
+                if let MetadataRecord::DiskStart { disk_uuid, start } = record {
+                    self.starts.insert(*disk_uuid, (*start, index));
+                }
+            }
+        }
+        self.entries.insert(index, entry);
+    }
+
     fn last(&self) -> Option<LogId> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
@@ -102,6 +116,7 @@ impl State {
         let keep = upto.index.saturating_add(1);
         self.entries = self.entries.split_off(&keep);
         self.positions = self.positions.split_off(&keep);
+        self.starts.retain(|_, (_, index)| *index >= keep);
         self.purged = self.purged.max(Some(upto));
     }
 
@@ -109,7 +124,7 @@ impl State {
         match entry.kind {
             MetaEntryKind::Append => {
                 self.truncate(entry.index);
-                self.entries.insert(entry.index, decode_entry(&entry.body)?);
+                self.insert(decode_entry(&entry.body)?);
                 self.positions.insert(entry.index, position);
             }
             MetaEntryKind::Truncate => self.truncate(entry.index),
@@ -180,6 +195,11 @@ impl LogStore {
             Some(StoredMembership::new(Some(entry.log_id), membership))
         };
         state.entries.values().rev().find_map(stored)
+    }
+
+    /// The last start of a disk in the log. After a stop of all brokers, the image lacks it until there is a leader.
+    pub fn last_start(&self, disk: DiskUuid) -> Option<DiskStart> {
+        self.state().starts.get(&disk).map(|(start, _)| *start)
     }
 
     /// The newest entry.
@@ -291,7 +311,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in entries {
             let index = entry.log_id.index;
             bodies.push((index, encode(&entry).map_err(write_error)?));
-            self.state().entries.insert(index, entry);
+            self.state().insert(entry);
         }
         let last = bodies.len().saturating_sub(1);
         let mut callback = Some(callback);

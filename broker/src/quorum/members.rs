@@ -15,7 +15,7 @@ use openraft::{ChangeMembers, RaftMetrics};
 use tokio::task::JoinSet;
 
 use super::MetadataStore;
-use super::store::is_replaced;
+use super::store::{is_former, is_replaced};
 use super::types::{NodeId, Voter, broker_id};
 use crate::peer::PeerRequest;
 
@@ -86,8 +86,9 @@ async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instan
         store.change(forget).await.map_err(|e| e.to_string())?;
     }
     // Disks that were replaced never come back.
-    let retired =
-        membership.nodes().filter(|(id, voter)| is_replaced(&image, broker_id(**id), voter.disk_uuid));
+    let retired = membership.nodes().filter(|(id, voter)| {
+        is_replaced(&image, broker_id(**id), voter.disk_uuid) || is_former(&image, **id, voter)
+    });
     let retired: BTreeSet<NodeId> =
         retired.map(|(id, _)| *id).filter(|id| membership.voter_ids().all(|voter| voter != *id)).collect();
     if !retired.is_empty() {
@@ -104,7 +105,9 @@ impl MetadataStore {
         let (membership, newest) =
             (metrics.membership_config.membership(), metrics.last_log_index.unwrap_or_default());
         let member = |(id, voter): (&NodeId, &Voter)| {
-            let registration = image.broker(broker_id(*id)).filter(|b| b.disk_uuid == voter.disk_uuid);
+            let registration = image
+                .broker(broker_id(*id))
+                .filter(|b| b.disk_uuid == voter.disk_uuid && !is_former(image, *id, voter));
             let matched = metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
             let has_newest = *id == metrics.id || matched.is_some_and(|log| log.index + LAG_MAX >= newest);
             Member {

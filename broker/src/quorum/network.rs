@@ -110,6 +110,10 @@ impl Remote {
             let why = "this broker has no peer listener (chronik.peer.listener)";
             return Err(Unreachable::new(&io::Error::new(io::ErrorKind::Unsupported, why)).into());
         };
+        if !peers.services().has_metadata() {
+            // The handshake could not check the other member's disk yet.
+            return Err(Unreachable::new(&io::Error::other("this broker is starting")).into());
+        }
         if self.resignation.is_silent() {
             return Err(Unreachable::new(&io::Error::other("this controller has resigned")).into());
         }

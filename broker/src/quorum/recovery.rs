@@ -88,7 +88,7 @@ impl<'a> RecoveryPlan<'a> {
         {
             return Err(RecoveryError::Unaccounted(*id));
         }
-        let outcome = recover(&disk.image, &logs, DiskUuid(Uuid::new_v4()))?;
+        let outcome = recover(&disk.image, &logs, &survivors.restored(), DiskUuid(Uuid::new_v4()))?;
         let (me, index) = (disk.report.node_id(), outcome.image.offset());
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(term, me), index));
         let membership = Membership::new(vec![BTreeSet::from([me])], members);

@@ -32,7 +32,7 @@ use super::resignation::Resignation;
 use super::snapshot::{SnapshotDir, SnapshotError};
 use super::state::QuorumState;
 use super::types::{
-    Applied, LogId, Membership, NodeId, Raft, Vote, Voter, broker_id as broker_id_of, node_id,
+    Applied, LogId, Membership, NodeId, Raft, Vote, Voter, broker_id as broker_id_of, generation, node_id,
 };
 use super::waiting::Waiting;
 use super::wal::{MemoryWal, MetaWal, Replayed};
@@ -266,6 +266,11 @@ impl MetadataStore {
         }
         if let Some(peers) = options.peers.as_ref().filter(|_| is_alone && !founds) {
             check_seeds(peers, &options.seeds).await?;
+            // It would lead without asking anybody whether its disk is current.
+            let _ = timeout(ANNOUNCE, peers.announce(&[])).await;
+            if peers.is_restored() {
+                return Err(QuorumError::Excluded(peers.excluded().await));
+            }
         }
 
         let config = Config {
@@ -308,7 +313,7 @@ impl MetadataStore {
         });
         if let Some(peers) = &options.peers {
             // From here on the other members are answered, so that they can elect a leader.
-            let _ = peers.services().metadata.set(Arc::downgrade(&store));
+            peers.services().metadata.store(Some(Arc::new(Arc::downgrade(&store))));
         }
         let opened = match is_alone {
             true => store.lead(&options, founds).await,
@@ -650,11 +655,19 @@ impl MetadataStore {
                 return Err(not_controller("The cluster is still being founded"));
             }
             self.check_not_running(join.broker_id, join.disk_uuid).await?;
+            if join.is_restored {
+                self.check_original_stopped(join).await?;
+            }
         }
         if let BrokerRequest::Register(registration) = request {
             // Two may have joined at the same time.
             self.check_not_running(registration.broker_id, registration.disk_uuid).await?;
-            if let Some(other) = self.controller().and_then(|it| it.in_doubt(registration.broker_id)) {
+            // A restored disk goes first, or the others could leave it as the last one in sync.
+            if let Some(other) = self
+                .controller()
+                .filter(|_| !registration.is_restored)
+                .and_then(|it| it.in_doubt(registration.broker_id))
+            {
                 return Err(not_controller(format!("It is not known yet whether broker {other} is there")));
             }
         }
@@ -697,6 +710,21 @@ impl MetadataStore {
         let address = format!("{}:{}", listener.host, listener.port);
         match peers.ask(&address, PeerRequest::Ping).await {
             Ok((found, _)) if found.disk_uuid == other.disk_uuid => taken(&address),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the broker of which a backup wants to join does not run itself.
+    async fn check_original_stopped(&self, join: &Join) -> Result<(), ControllerError> {
+        let image = self.image();
+        let listener = image.broker(join.broker_id).and_then(|broker| broker.listener(PEER_LISTENER));
+        let (Some(listener), Some(peers)) = (listener, &self.peers) else { return Ok(()) };
+        let address = format!("{}:{}", listener.host, listener.port);
+        match timeout(VOTERS_LIMIT, peers.ask(&address, PeerRequest::Ping)).await {
+            Ok(Ok((found, _))) if found.disk_uuid == join.disk_uuid && found.broker_epoch.is_some() => {
+                let why = format!("{found} runs with the disk of which this one is a copy");
+                Err(ControllerError::new(ResponseError::DuplicateBrokerRegistration, why))
+            }
             _ => Ok(()),
         }
     }
@@ -845,7 +873,9 @@ impl MetadataStore {
     pub fn votes(&self, disk_uuid: DiskUuid) -> bool {
         let config = self.raft.metrics().borrow().membership_config.clone();
         let membership = config.membership();
-        membership.voter_ids().filter_map(|id| membership.get_node(&id)).any(|v| v.disk_uuid == disk_uuid)
+        let image = self.image();
+        let is_it = |id, voter: &Voter| voter.disk_uuid == disk_uuid && !is_former(&image, id, voter);
+        membership.voter_ids().any(|id| membership.get_node(&id).is_some_and(|voter| is_it(id, voter)))
     }
 
     /// The log ends of all replicas; `None` if this broker is not the leader.
@@ -873,6 +903,15 @@ impl MetadataStore {
             Some(_) => Err(format!("{other} has been started again since, and this is its earlier process")),
             None => Ok(()),
         }
+    }
+
+    /// Whether another broker runs on an old copy of its disk, which may have forgotten votes and entries.
+    pub fn is_restored(&self, other: &Introduction) -> bool {
+        let (Some(claim), image) = (other.disk, self.image()) else { return false };
+        let last =
+            image.disk_starts().get(&other.disk_uuid).copied().max(self.log.last_start(other.disk_uuid));
+        image.is_former_generation(other.disk_uuid, claim.generation)
+            || last.is_some_and(|last| last.process != other.process && claim.is_behind(&last))
     }
 
     /// Answers another member of the quorum.
@@ -968,6 +1007,11 @@ pub(super) fn is_replaced(image: &MetadataImage, id: BrokerId, disk: DiskUuid) -
     // One that has joined later may still take its place.
     let is_older = || now.is_some_and(|now| generation(disk).is_some() && generation(now) > generation(disk));
     image.is_retired(disk) || is_older()
+}
+
+/// Whether a member's disk was restored from a backup, and is another member since.
+pub(super) fn is_former(image: &MetadataImage, id: NodeId, voter: &Voter) -> bool {
+    image.is_former_generation(voter.disk_uuid, generation(id))
 }
 
 /// Resolves some time after the term of a write has ended. If the next leader sends a snapshot, openraft never answers the

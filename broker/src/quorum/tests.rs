@@ -391,6 +391,8 @@ async fn producer_ids_are_never_allocated_twice() {
             rack: None,
             damaged: Default::default(),
             log_dir: None,
+            start: None,
+            is_restored: false,
         };
         store.change(|image| register_broker(image, &request)).await.unwrap();
         for _ in 0..1_500 {

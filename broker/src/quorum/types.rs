@@ -51,6 +51,11 @@ pub fn node_id(id: BrokerId, generation: u32) -> NodeId {
     NodeId::from(id.0.unsigned_abs()) | (NodeId::from(generation) << 32)
 }
 
+/// The generation of a member's disk.
+pub fn generation(id: NodeId) -> u32 {
+    (id >> 32) as u32
+}
+
 /// The broker id of a member.
 pub fn broker_id(id: NodeId) -> BrokerId {
     i32::try_from(id & NodeId::from(u32::MAX)).map(BrokerId).unwrap_or(NO_LEADER)

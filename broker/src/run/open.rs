@@ -18,6 +18,7 @@ use chronik_core::metadata::{
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use super::restored;
 use super::wal_setup::WalSetup;
 use crate::admin::Health;
 use crate::api::{self, Broker};
@@ -30,7 +31,7 @@ use crate::net::listener::bind;
 use crate::partition::Logs;
 use crate::peer::{Introduction, PEER_LISTENER, Peers};
 use crate::placement::{self, Placement, PlacementWatcher};
-use crate::quorum::{DiskWal, MetadataStore, QuorumOptions, Seeds, join_cluster};
+use crate::quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Seeds, join_cluster};
 use crate::replication::Replication;
 use crate::sasl::new_users;
 use crate::storage::admission::Admission;
@@ -106,23 +107,32 @@ pub(super) async fn open(
 
     let metadata_dir = config.metadata_dir.clone();
     let (engine, flush, disk_uuid) = (wal_setup.engine, wal_setup.metadata_flush, data_id.disk_uuid);
-    let opening = {
-        let (dir, metrics) = (metadata_dir.clone(), metrics.wal("metadata"));
-        tokio::task::spawn_blocking(move || DiskWal::open(&dir, disk_uuid, engine, flush, metrics))
+    let (metadata, metadata_wal) = loop {
+        let opening = {
+            let (dir, metrics) = (metadata_dir.clone(), metrics.wal("metadata"));
+            tokio::task::spawn_blocking(move || DiskWal::open(&dir, disk_uuid, engine, flush, metrics))
+        };
+        let (metadata_wal, replayed) = opening.await??;
+        let options = QuorumOptions {
+            cluster_id: data_id.cluster_id.clone(),
+            disk_uuid,
+            generation: data_id.generation,
+            local: Arc::new(config.local()),
+            snapshot_dir: metadata_dir.clone(),
+            bootstrap: !data_id.bootstrapped,
+            snapshot_every: QuorumOptions::SNAPSHOT_EVERY,
+            peers: peers.as_ref().map(|(peers, _)| peers.clone()),
+            seeds: seeds.clone(),
+        };
+        match (MetadataStore::open(options, metadata_wal.clone(), &replayed).await, &peers) {
+            (Err(QuorumError::Excluded(why)), Some((peers, _))) if peers.is_restored() => {
+                tracing::warn!("joining the metadata quorum as a new member: {why}");
+                metadata_wal.stop();
+                restored::rejoin(&config, health, peers, &seeds, &mut data_id).await?;
+            }
+            (opened, _) => break (opened?, metadata_wal),
+        }
     };
-    let (metadata_wal, replayed) = opening.await??;
-    let options = QuorumOptions {
-        cluster_id: data_id.cluster_id.clone(),
-        disk_uuid,
-        generation: data_id.generation,
-        local: Arc::new(config.local()),
-        snapshot_dir: metadata_dir.clone(),
-        bootstrap: !data_id.bootstrapped,
-        snapshot_every: QuorumOptions::SNAPSHOT_EVERY,
-        peers: peers.as_ref().map(|(peers, _)| peers.clone()),
-        seeds: seeds.clone(),
-    };
-    let metadata = MetadataStore::open(options, metadata_wal.clone(), &replayed).await?;
     let controller = Controller::start(config.broker_id, metadata.clone(), config.session_timeout_ms);
     if !data_id.bootstrapped {
         store_bootstrapped(&config, &mut data_id, &mut wal_id)?;
@@ -185,7 +195,13 @@ pub(super) async fn open(
     let mut advertised = placement::advertised(configured, &bound);
     advertised.extend(peer_listener.clone());
     config.set_protocols(&mut advertised, metadata.image().feature_level());
+    let process = peers.as_ref().map_or_else(Uuid::new_v4, |(peers, _)| peers.me().process);
+    let last_start = metadata.image().disk_starts().get(&disk_uuid).copied();
+    let (start, is_restored) =
+        restored::count_start(&config, last_start.as_ref(), data_id.generation, process)?;
     let registration = Registration {
+        start,
+        is_restored,
         cluster_id: data_id.cluster_id.clone(),
         broker_id: config.broker_id,
         incarnation: Uuid::new_v4(),
@@ -201,6 +217,9 @@ pub(super) async fn open(
     };
     // Everything is recovered and may be served, as soon as the active controller knows that.
     let broker_epoch = register(&metadata, &seeds, registration).await?;
+    if is_restored {
+        restored::forget(&config)?;
+    }
     if let Some((peers, _)) = &peers {
         peers.introduce(|me| me.broker_epoch = Some(broker_epoch));
         // Any of them may need this broker next, while its name still leads to where it was before.
@@ -308,6 +327,7 @@ async fn listen_to_peers(
     let me = Introduction {
         cluster_id: data.bootstrapped.then(|| data.cluster_id.clone()),
         configured_cluster_id: config.cluster_id.clone(),
+        disk: data.bootstrapped.then(|| restored::claim(config, data)).transpose()?,
         ..Introduction::new(config.broker_id, data.disk_uuid, advertised.to_string())
     };
     let peers = Peers::new(me, control.clone(), metrics.peers.clone(), config.tls.peer.clone());
@@ -332,6 +352,7 @@ async fn join_seeds(
     wal: &mut DirIdentity,
 ) -> Result<()> {
     let join = Join {
+        is_restored: false,
         cluster_id: config.cluster_id.clone(),
         broker_id: config.broker_id,
         disk_uuid: data.disk_uuid,

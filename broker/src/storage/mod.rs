@@ -21,6 +21,7 @@ pub mod replica;
 mod scrub;
 mod segment_writer;
 pub mod segments;
+pub mod starts;
 mod tail_cache;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -481,6 +481,8 @@ impl TestStorage {
             rack: None,
             damaged: Default::default(),
             log_dir: None,
+            start: None,
+            is_restored: false,
         };
         let (records, _) = register_broker(&self.image, &registration).unwrap();
         self.change(&records);

@@ -22,8 +22,10 @@ use super::replicas::{
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, TopicId, Uuid};
 use crate::metadata::config::CORDONED;
 use crate::metadata::image::PartitionImage;
-use crate::metadata::record::MAINTENANCE_LEVEL;
-use crate::metadata::{BrokerRegistration, ConfigResource, Listener, LogDir, MetadataImage, MetadataRecord};
+use crate::metadata::record::{INTEGRITY_LEVEL, MAINTENANCE_LEVEL};
+use crate::metadata::{
+    BrokerRegistration, ConfigResource, DiskStart, Listener, LogDir, MetadataImage, MetadataRecord,
+};
 
 /// The registration request of a broker that has started and has recovered its logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +44,11 @@ pub struct Registration {
     pub damaged: BTreeMap<TopicId, Vec<i32>>,
     #[serde(default)]
     pub log_dir: Option<LogDir>,
+    #[serde(default)]
+    pub start: Option<DiskStart>,
+    /// Its records are those of a backup. It stays eligible to lead only where no other broker has a replica.
+    #[serde(default)]
+    pub is_restored: bool,
 }
 
 /// Checks that the broker is registered with exactly this epoch.
@@ -146,7 +153,9 @@ pub fn register_broker(
         let mut next = with_isr(topic, p, others);
         let is_damaged = request.damaged.get(&topic.id).is_some_and(|numbers| numbers.contains(&number));
         let have_others = next.isr.iter().chain(&next.elr).any(|other| *other != id);
-        if disk_lost || (is_damaged && have_others) {
+        // Even a replica that was out of sync may have more than a backup.
+        let has_copies = || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
+        if disk_lost || (is_damaged && have_others) || (request.is_restored && has_copies()) {
             next.elr.retain(|other| *other != id);
         }
         let may_lead = |other| if other == id { alone } else { is_active(image, other) };
@@ -170,6 +179,9 @@ pub fn register_broker(
     });
     if let Some(dir) = request.log_dir.clone().filter(|_| image.feature_level() >= MAINTENANCE_LEVEL) {
         records.push(MetadataRecord::LogDir { broker_id: id, broker_epoch, dir });
+    }
+    if let Some(start) = request.start.filter(|_| image.feature_level() >= INTEGRITY_LEVEL) {
+        records.push(MetadataRecord::DiskStart { disk_uuid: request.disk_uuid, start });
     }
     if alone {
         records.push(MetadataRecord::UnfenceBroker { broker_id: id, broker_epoch });
@@ -416,6 +428,17 @@ mod tests {
         assert_eq!(state(&damaged(&two, 3)), (vec![], vec![3], -1));
         let alone = replicated(&cluster(&[(1, None), (2, None)]), "t", &[1], 1);
         assert_eq!(state(&damaged(&alone, 1)), (vec![], vec![1], -1));
+    }
+
+    #[test]
+    fn a_restored_disk_stays_eligible_only_as_the_last_copy() {
+        let restored = Registration { is_restored: true, ..registration(1) };
+        let three = cluster(&[(1, None), (2, None), (3, None)]);
+        let stopped =
+            |replicas: &[i32], min| fence(&fence(&fence(&replicated(&three, "t", replicas, min), 3), 2), 1);
+        assert_eq!(state(&registered(&stopped(&[1, 2, 3], 3), &restored)), (vec![], vec![2, 3], -1));
+        assert_eq!(state(&registered(&stopped(&[1, 2], 1), &restored)), (vec![], vec![], -1));
+        assert_eq!(state(&registered(&stopped(&[1], 1), &restored)), (vec![1], vec![], 1));
     }
 
     #[test]

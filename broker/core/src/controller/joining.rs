@@ -21,9 +21,12 @@ pub struct Join {
     /// The newest feature level that it supports.
     #[serde(default = "super::features::unreported_level")]
     pub feature_level: u16,
+    /// The disk belongs to the cluster, but is an old copy, and needs a new generation.
+    #[serde(default)]
+    pub is_restored: bool,
 }
 
-/// Gives a disk its generation, the same one for each request. The first broker that joins raises the feature level of a
+/// Gives a disk its generation, the same one for each request unless it was restored. The first broker that joins raises the feature level of a
 /// cluster that was founded by a version without clusters, as far as both brokers support it.
 ///
 /// # Errors
@@ -63,11 +66,13 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         rack: None,
         damaged: Default::default(),
         log_dir: None,
+        start: None,
+        is_restored: false,
     };
     register_broker(image, &registration)?;
 
     let generations = image.disk_generations();
-    if let Some(generation) = generations.get(&request.disk_uuid) {
+    if let Some(generation) = generations.get(&request.disk_uuid).filter(|_| !request.is_restored) {
         return Ok((Vec::new(), *generation));
     }
     let last = generations.values().max().copied().unwrap_or(0);
@@ -115,6 +120,7 @@ mod tests {
     fn request(id: i32, disk: u128) -> Join {
         let address = "b:9095".to_string();
         Join {
+            is_restored: false,
             feature_level: FEATURE_LEVEL,
             cluster_id: None,
             broker_id: BrokerId(id),

@@ -25,6 +25,7 @@ mod replicas;
 mod requests;
 mod restart;
 mod sessions;
+mod starts;
 mod topics;
 mod voters;
 mod withdrawal;
@@ -55,6 +56,7 @@ pub use restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
 };
 pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
+pub use starts::DiskClaim;
 pub use topics::{
     Admit, CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
     check_topic_name, create_partitions, create_partitions_within, create_topics, create_topics_within,

@@ -3,7 +3,7 @@
 //! The lost voters may have committed changes that no survivor knows. So every number that must not be given twice skips far
 //! ahead, and partitions get their leaders by what the surviving logs contain: the last known ISR may be out of date.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,12 @@ pub struct Recovery {
 }
 
 /// `None` if no replica has survived.
-fn choose(id: TopicIdPartition, p: &PartitionImage, survivors: &Survivors) -> Option<RecoveredPartition> {
+fn choose(
+    id: TopicIdPartition,
+    p: &PartitionImage,
+    survivors: &Survivors,
+    restored: &BTreeSet<BrokerId>,
+) -> Option<RecoveredPartition> {
     let log_of =
         |broker: &BrokerId| Some((*broker, survivors.get(broker)?.get(&id).copied().unwrap_or_default()));
     let logs: Vec<(BrokerId, LogEnd)> = p.replicas.iter().filter_map(log_of).collect();
@@ -72,8 +77,9 @@ fn choose(id: TopicIdPartition, p: &PartitionImage, survivors: &Survivors) -> Op
     // As in Raft, the longest log of the newest epoch has all committed records that any other has.
     let rank = |log: &LogEnd| (!log.is_damaged, log.end >= committed, log.epoch, log.end);
     let best = logs.iter().map(|(_, log)| *log).max_by_key(rank)?;
-    let was_in_sync =
-        logs.iter().any(|(id, log)| !log.is_damaged && (p.isr.contains(id) || p.elr.contains(id)));
+    let was_in_sync = logs.iter().any(|(id, log)| {
+        !log.is_damaged && !restored.contains(id) && (p.isr.contains(id) || p.elr.contains(id))
+    });
     Some(RecoveredPartition {
         survival: if was_in_sync { Survival::InSync } else { Survival::Behind },
         eligible: logs.iter().filter(|(_, log)| rank(log) == rank(&best)).map(|(id, _)| *id).collect(),
@@ -82,13 +88,15 @@ fn choose(id: TopicIdPartition, p: &PartitionImage, survivors: &Survivors) -> Op
 }
 
 /// Fences the survivors, unregisters all other brokers and retires their disks. These keep their places in the lists of
-/// replicas, for new brokers with the same ids. `unused` is a random id, which takes the skipped generations.
+/// replicas, for new brokers with the same ids. `unused` is a random id, which takes the skipped generations. The disks of the
+/// `restored` survivors are backups.
 ///
 /// # Errors
 /// If there are no survivors.
 pub fn recover(
     image: &MetadataImage,
     survivors: &Survivors,
+    restored: &BTreeSet<BrokerId>,
     unused: DiskUuid,
 ) -> Result<Recovery, ControllerError> {
     let invalid = |why: String| ControllerError::new(ResponseError::InvalidRequest, why);
@@ -98,7 +106,7 @@ pub fn recover(
         let anew = || {
             Some(RecoveredPartition { survival: Survival::Nothing, eligible: vec![hosts.next()?], end: 0 })
         };
-        let chosen = choose(id, p, survivors).or_else(anew);
+        let chosen = choose(id, p, survivors, restored).or_else(anew);
         partitions.insert(id, chosen.ok_or_else(|| invalid("no broker has survived".to_string()))?);
     }
     let offset = image.offset().saturating_add(SKIPPED_OFFSETS);
@@ -142,6 +150,8 @@ fn carry_over(
         | MetadataRecord::Impairment { .. }
         | MetadataRecord::DisruptionLease { .. }
         | MetadataRecord::Voters { .. } => return None,
+        // Leaders are chosen by what the logs contain, so a restored disk is as good as any other.
+        MetadataRecord::DiskStart { .. } => return None,
         // The handshake then refuses any process from before.
         MetadataRecord::RegisterBroker { broker_epoch, .. } | MetadataRecord::LogDir { broker_epoch, .. } => {
             *broker_epoch = BrokerEpoch(i64::try_from(offset).unwrap_or(i64::MAX));
@@ -192,7 +202,7 @@ mod tests {
             ([(5, LogEnd::default()), (4, LogEnd::default())], 4, Survival::Nothing),
         ] {
             let survivors = logs.map(|(broker, log)| (BrokerId(broker), [(id, log)].into())).into();
-            let recovery = recover(&image, &survivors, DiskUuid::default()).unwrap();
+            let recovery = recover(&image, &survivors, &BTreeSet::new(), DiskUuid::default()).unwrap();
             assert_eq!(recovery.partitions[&id].survival, survival, "{logs:?}");
             assert!(recovery.image.is_retired(registration(1).disk_uuid));
             let started =

@@ -170,6 +170,7 @@ mod tests {
         let fields = BTreeMap::from([("chronik.wal.profile.mine.max.delay.us".into(), "7".into())]);
         let disk_uuid = crate::ids::DiskUuid(crate::ids::Uuid::from_u128(7));
         let join = Join {
+            is_restored: false,
             cluster_id: None,
             broker_id: BrokerId(2),
             disk_uuid,

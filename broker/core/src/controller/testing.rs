@@ -28,6 +28,8 @@ pub fn registration(id: i32) -> Registration {
         rack: None,
         damaged: Default::default(),
         log_dir: None,
+        start: None,
+        is_restored: false,
     }
 }
 

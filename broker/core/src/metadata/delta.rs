@@ -132,10 +132,14 @@ impl<'a> MetadataDelta<'a> {
             MetadataRecord::DecidedIn { .. } | MetadataRecord::Part { .. } => {}
             MetadataRecord::DiskGeneration { disk_uuid, generation } => {
                 let known = &self.next.disk_generations;
-                if known.contains_key(disk_uuid) || known.values().any(|given| given == generation) {
+                if known.get(disk_uuid) > Some(generation) || known.values().any(|given| given == generation)
+                {
                     return inconsistent(format!("generation {generation} for disk {disk_uuid}"));
                 }
                 Arc::make_mut(&mut self.next.disk_generations).insert(*disk_uuid, *generation);
+            }
+            MetadataRecord::DiskStart { disk_uuid, start } => {
+                Arc::make_mut(&mut self.next.disk_starts).insert(*disk_uuid, *start);
             }
             MetadataRecord::RegisterBroker {
                 broker_id,
@@ -219,6 +223,7 @@ impl<'a> MetadataDelta<'a> {
             MetadataRecord::Voters { brokers } => self.next.chosen_voters = brokers.clone().map(Arc::new),
             MetadataRecord::RetireDisk { disk_uuid } => {
                 Arc::make_mut(&mut self.next.retired_disks).insert(*disk_uuid);
+                Arc::make_mut(&mut self.next.disk_starts).remove(disk_uuid);
             }
             MetadataRecord::Topic { name, topic_id } => self.add_topic(name, *topic_id)?,
             MetadataRecord::KafkaPlacement { topic_id } => self.edit_topic(*topic_id, |topic| {

@@ -12,8 +12,8 @@ use super::batch::Unfinished;
 use super::config::{CORDONED, LocalConfig, TopicConfig};
 use super::delta::MetadataDelta;
 use super::record::{
-    ConfigResource, Impairment, Lease, Listener, LogDir, Maintenance, MetadataError, MetadataRecord,
-    Reassignment,
+    ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataError,
+    MetadataRecord, Reassignment,
 };
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
 use crate::security::acl::Acls;
@@ -160,6 +160,7 @@ pub struct MetadataImage {
     pub(super) brokers: Arc<BTreeMap<BrokerId, Arc<BrokerRegistration>>>,
     pub(super) retired_disks: Arc<BTreeSet<DiskUuid>>,
     pub(super) disk_generations: Arc<BTreeMap<DiskUuid, u32>>,
+    pub(super) disk_starts: Arc<BTreeMap<DiskUuid, DiskStart>>,
     pub(super) topics: RedBlackTreeMapSync<Arc<str>, Arc<TopicImage>>,
     pub(super) topic_names: RedBlackTreeMapSync<TopicId, Arc<str>>,
     pub(super) configs: RedBlackTreeMapSync<ConfigResource, Arc<ConfigMap>>,
@@ -187,6 +188,7 @@ impl MetadataImage {
             brokers: Arc::default(),
             retired_disks: Arc::default(),
             disk_generations: Arc::default(),
+            disk_starts: Arc::default(),
             topics: RedBlackTreeMapSync::new_sync(),
             topic_names: RedBlackTreeMapSync::new_sync(),
             configs: RedBlackTreeMapSync::new_sync(),
@@ -280,6 +282,16 @@ impl MetadataImage {
         &self.disk_generations
     }
 
+    /// The last start on each disk that has registered one.
+    pub fn disk_starts(&self) -> &BTreeMap<DiskUuid, DiskStart> {
+        &self.disk_starts
+    }
+
+    /// Whether a disk was restored from a backup since it had this generation.
+    pub fn is_former_generation(&self, disk: DiskUuid, generation: u32) -> bool {
+        self.disk_generations.get(&disk).is_some_and(|now| *now > generation)
+    }
+
     pub fn topic(&self, name: &str) -> Option<&Arc<TopicImage>> {
         self.topics.get(name)
     }
@@ -359,6 +371,8 @@ impl MetadataImage {
             generations
                 .map(|(&disk_uuid, &generation)| MetadataRecord::DiskGeneration { disk_uuid, generation }),
         );
+        let starts = self.disk_starts.iter();
+        records.extend(starts.map(|(&disk_uuid, &start)| MetadataRecord::DiskStart { disk_uuid, start }));
         for b in self.brokers.values() {
             records.push(MetadataRecord::RegisterBroker {
                 broker_id: b.broker_id,

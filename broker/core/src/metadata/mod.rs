@@ -15,8 +15,8 @@ pub use config::{LocalConfig, TopicConfig};
 pub use delta::{Changes, MetadataDelta};
 pub use image::{BrokerRegistration, MetadataImage, PartitionImage, TopicImage};
 pub use record::{
-    ConfigResource, Impairment, Lease, Listener, LogDir, Maintenance, MetadataRecord, Reassignment,
-    SecurityProtocol,
+    ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataRecord,
+    Reassignment, SecurityProtocol,
 };
 
 #[cfg(test)]

@@ -134,6 +134,18 @@ impl Impairment {
     }
 }
 
+/// One start of a broker on its disk. A later one is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DiskStart {
+    /// Of the disk as a member of the quorum.
+    pub generation: u32,
+    /// The counter that the broker has flushed before it registered.
+    pub count: u64,
+    /// The process that has raised the counter. It has introduced itself to others with the one before.
+    pub process: Uuid,
+}
+
 /// The right to take brokers out of service, which one operation has at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -162,8 +174,11 @@ pub enum MetadataRecord {
     /// The second record of a batch that is only a part of a decision, with its number, from 0 on. Nothing has an effect before
     /// the last part.
     Part { number: usize, is_last: bool },
-    /// A disk may take part in the metadata quorum, with a generation that no other disk ever gets.
+    /// A disk may take part in the metadata quorum, with a generation that no other disk ever gets. From
+    /// [`INTEGRITY_LEVEL`] on, a disk that was restored from a backup gets a greater one.
     DiskGeneration { disk_uuid: DiskUuid, generation: u32 },
+    /// The last start on a disk. From [`INTEGRITY_LEVEL`] on.
+    DiskStart { disk_uuid: DiskUuid, start: DiskStart },
     /// A broker started. It is fenced until [`MetadataRecord::UnfenceBroker`].
     RegisterBroker {
         broker_id: BrokerId,
@@ -286,12 +301,13 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 28] = [
+    pub const NAMES: [&'static str; 29] = [
         "Cluster",
         "FeatureLevel",
         "DecidedIn",
         "Part",
         "DiskGeneration",
+        "DiskStart",
         "RegisterBroker",
         "BeginFencing",
         "FenceBroker",

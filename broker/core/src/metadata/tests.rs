@@ -78,6 +78,8 @@ fn decide(image: &MetadataImage, op: &Op, fresh: &mut dyn FnMut() -> TopicId) ->
                 rack: (*id > 1).then(|| "r".to_string()),
                 damaged: Default::default(),
                 log_dir: None,
+                start: None,
+                is_restored: false,
             };
             controller::register_broker(image, &request).map(|(r, _)| r)
         }

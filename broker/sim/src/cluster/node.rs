@@ -111,6 +111,7 @@ impl Cluster {
         let is_known =
             self.quorum.newest().broker(id(broker)).is_some_and(|known| known.disk_uuid == disk_uuid);
         let join = Join {
+            is_restored: false,
             cluster_id: None,
             broker_id: id(broker),
             disk_uuid,

@@ -84,6 +84,8 @@ pub fn registration(broker: usize, incarnation: u64, disk: DiskUuid) -> Registra
         rack: None,
         damaged: BTreeMap::new(),
         log_dir: None,
+        start: None,
+        is_restored: false,
     }
 }
 
