@@ -134,12 +134,13 @@ impl Cluster {
         for id in image.topics().flat_map(|topic| &topic.partitions).flat_map(|p| &p.replicas) {
             *replicas.entry(*id).or_insert(0) += 1;
         }
-        // A broker alone sends no heartbeats, so this is not in its metadata.
-        let is_full = |id| id == broker.config.broker_id && broker.logs.refuses_produce().is_some();
+        // This broker knows more of itself than its metadata does, above all if it is alone or outdated.
+        let own = broker.metadata.controller().and_then(|controller| controller.inability());
+        let own = own.or(broker.logs.refuses_produce().map(|_| Impairment::Full));
         let brokers = image.brokers().values().map(|b| ClusterBroker {
-            impairment: b
-                .impairment
-                .or(is_full(b.broker_id).then_some(Impairment::Full))
+            impairment: own
+                .filter(|_| b.broker_id == broker.config.broker_id)
+                .or(b.impairment)
                 .map(|it| it.name().to_string()),
             id: b.broker_id.0,
             epoch: b.broker_epoch.0,

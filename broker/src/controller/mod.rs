@@ -15,7 +15,7 @@ use chronik_core::controller::{
 };
 use chronik_core::ids::{BrokerEpoch, BrokerId};
 use chronik_core::metadata::record::FEATURE_LEVEL;
-use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_core::metadata::{Impairment, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -115,6 +115,12 @@ impl Controller {
     /// See [`HeartbeatAnswer::is_outdated`].
     pub fn is_outdated(&self) -> bool {
         self.answer.borrow().is_some_and(|answer| answer.is_outdated)
+    }
+
+    /// What keeps this broker from following. Its own metadata may be too old to say so.
+    pub fn inability(&self) -> Option<Impairment> {
+        let is_stalled = self.disk.borrow().is_stalled();
+        is_stalled.then_some(Impairment::Stalled).or(self.is_outdated().then_some(Impairment::Outdated))
     }
 
     /// See [`HeartbeatAnswer::is_replaceable`].
