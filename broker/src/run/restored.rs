@@ -29,6 +29,7 @@ pub(super) async fn rejoin(
     seeds: &[String],
     data: &mut DirIdentity,
 ) -> Result<()> {
+    health.unmet("joined", "this disk is a backup, and joins the metadata quorum as a new member");
     peers.introduce(|me| me.disk = None);
     let join = Join {
         cluster_id: Some(data.cluster_id.clone()),
