@@ -56,12 +56,13 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         return Err(ControllerError::new(ResponseError::UnsupportedVersion, why));
     }
     // It will have to register with this disk, and had better know now if it cannot.
+    let known = image.broker(request.broker_id).filter(|broker| broker.disk_uuid == request.disk_uuid);
     let registration = Registration {
         cluster_id: image.cluster_id().to_string(),
         broker_id: request.broker_id,
         incarnation: Uuid::nil(),
         disk_uuid: request.disk_uuid,
-        wal_disk_uuid: request.disk_uuid,
+        wal_disk_uuid: known.map_or(request.disk_uuid, |broker| broker.wal_disk_uuid),
         listeners: Vec::new(),
         rack: None,
         damaged: Default::default(),
