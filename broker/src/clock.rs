@@ -1,15 +1,20 @@
 //! The system clock, with a memory of its steps. `chronik_core::clock` has the rules.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chronik_core::clock::{Clock, Now, STORE_EVERY_MS, Span};
+use chronik_core::coordinator::Terms;
+use chronik_core::ids::{TopicId, TopicIdPartition};
+use chronik_core::metadata::TopicImage;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::durable;
 
-/// The file in the data directory with the clock's spans.
+/// The file in the data directory with the clock's spans, and the terms of coordinators.
 const FILE: &str = "clock.json";
 /// How often the clock is checked for steps when nobody reads it.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -21,10 +26,15 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 /// The machine has one clock, so the process has one, too.
 static CLOCK: Mutex<Option<Clock>> = Mutex::new(None);
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+/// For each partition of the coordinators' topics. They are times of [`CLOCK`], and stored with it.
+static TERMS: Mutex<BTreeMap<TopicId, Vec<Terms>>> = Mutex::new(BTreeMap::new());
+static HAS_UNSTORED_TERMS: AtomicBool = AtomicBool::new(false);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
     spans: Vec<Span>,
+    #[serde(default)]
+    terms: BTreeMap<TopicId, Vec<Terms>>,
 }
 
 /// The time, in milliseconds since 1970.
@@ -100,18 +110,46 @@ fn log_step(step_ms: i64) {
     );
 }
 
+fn lock_terms() -> MutexGuard<'static, BTreeMap<TopicId, Vec<Terms>>> {
+    TERMS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Notes who leads the partitions of a coordinator's topic now.
+pub fn see_terms(topic: &TopicImage) {
+    let (now_ms, mut all) = (now().clock_ms, lock_terms());
+    let known = all.entry(topic.id).or_default();
+    known.resize_with(topic.partitions.len(), Terms::default);
+    for (terms, partition) in known.iter_mut().zip(&topic.partitions) {
+        if terms.see(partition.leader_epoch, partition.leader, now_ms) {
+            HAS_UNSTORED_TERMS.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Forgets the terms of a deleted topic.
+pub fn forget_terms(topic: TopicId) {
+    lock_terms().remove(&topic);
+}
+
+/// Who has led a partition of a coordinator's topic, and since when.
+pub fn terms(id: TopicIdPartition) -> Terms {
+    let number = usize::try_from(id.partition).unwrap_or(usize::MAX);
+    lock_terms().get(&id.topic_id).and_then(|known| known.get(number)).cloned().unwrap_or_default()
+}
+
 /// Continues with the spans of earlier lives. Must be called before anything stored is read.
 pub fn open(data_dir: &Path) {
     let read = durable::read(data_dir, FILE).and_then(|bytes| match bytes {
         Some(bytes) => Ok(serde_json::from_slice(&bytes)?),
         None => Ok(Stored::default()),
     });
-    let Stored { mut spans } = read.unwrap_or_else(|e| {
+    let Stored { mut spans, terms } = read.unwrap_or_else(|e| {
         tracing::warn!(
             "cannot read {FILE}; all retention times of offsets and transactions start again: {e}"
         );
         Stored::default()
     });
+    lock_terms().extend(terms);
     spans.retain(|span| span.from_ms <= span.to_ms);
     let mut clock = lock();
     let (clock_ms, steady_ms) = self::read();
@@ -126,7 +164,8 @@ pub fn open(data_dir: &Path) {
 pub fn store(data_dir: &Path) {
     static STORING: Mutex<()> = Mutex::new(());
     let _one_at_a_time = STORING.lock().unwrap_or_else(PoisonError::into_inner);
-    let stored = serde_json::to_vec(&Stored { spans: now().spans() }).map_err(std::io::Error::from);
+    let terms = lock_terms().clone();
+    let stored = serde_json::to_vec(&Stored { spans: now().spans(), terms }).map_err(std::io::Error::from);
     if let Err(e) = stored.and_then(|bytes| durable::replace(data_dir, FILE, &bytes)) {
         // Only the last minutes are missing then: what was stored in them expires later.
         tracing::debug!("cannot write {FILE}: {e}");
@@ -141,7 +180,7 @@ pub async fn watch(data_dir: PathBuf) {
         let is_stored = |(known_ms, at): (i64, Instant)| {
             known_ms == from_ms && at.elapsed() < Duration::from_millis(STORE_EVERY_MS)
         };
-        if !stored.is_some_and(is_stored) {
+        if HAS_UNSTORED_TERMS.swap(false, Ordering::Relaxed) || !stored.is_some_and(is_stored) {
             stored = Some((from_ms, Instant::now()));
             let data_dir = data_dir.clone();
             let _ = tokio::task::spawn_blocking(move || store(&data_dir)).await;
@@ -164,7 +203,7 @@ mod tests {
         std::fs::write(dir.path().join(FILE), "{").unwrap();
         open(dir.path());
         let spans = vec![Span { from_ms: begin, to_ms: begin + 1_000_000 }, Span { from_ms: 9, to_ms: 1 }];
-        std::fs::write(dir.path().join(FILE), serde_json::to_vec(&Stored { spans }).unwrap()).unwrap();
+        std::fs::write(dir.path().join(FILE), serde_json::json!({ "spans": spans }).to_string()).unwrap();
         open(dir.path());
         store(dir.path());
         open(dir.path());

@@ -11,6 +11,9 @@
 //! long, over any number of restarts. For this the broker stores its [`Span`]s. Where they leave a doubt, the time counts
 //! as younger.
 //!
+//! This holds for the times of this machine only. Coordinators replace those that other brokers have stored: see
+//! [`crate::coordinator::Terms`].
+//!
 //! Deadlines within one life of the process need no stored time: see [`Now::steady_ms`]. The timestamps of records come
 //! from their producers, and are compared with the clock itself: see [`Now::confirmed_ms`].
 

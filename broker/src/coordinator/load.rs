@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_client::compression;
-use chronik_core::ids::Offset;
+use chronik_core::ids::{LeaderEpoch, Offset};
 use chronik_core::record_batch::{Batches, Crc, EndMarker, HEADER_LEN, RecordIter};
 use tokio::sync::Notify;
 
@@ -25,7 +25,7 @@ pub struct LoadStats {
     pub unreadable: u64,
 }
 
-/// Replays everything below `to` into `machine`.
+/// Replays everything below `to` into `machine`. `times` returns the time that replaces those in the records of an epoch.
 ///
 /// # Errors
 /// When the partition cannot be read. Records that cannot be decoded are skipped, as in Kafka.
@@ -33,6 +33,7 @@ pub async fn load<M: Machine>(
     reader: &Arc<dyn PartitionReader>,
     mut machine: M,
     to: Offset,
+    times: impl Fn(LeaderEpoch) -> Option<i64> + Clone + Send + 'static,
 ) -> Result<(M, LoadStats), ReadError> {
     let mut stats = LoadStats { began: Instant::now(), records: 0, unreadable: 0 };
     let mut from = reader.offsets().log_start;
@@ -42,11 +43,12 @@ pub async fn load<M: Machine>(
             // Compaction has removed the rest.
             break;
         }
+        let times = times.clone();
         // Decoding may take long, and must not block the runtime's threads.
         let replayed = tokio::task::spawn_blocking(move || {
             let mut next = from;
             for piece in &read.pieces {
-                next = replay(&mut machine, piece, from, &mut stats).max(next);
+                next = replay(&mut machine, piece, from, &times, &mut stats).max(next);
             }
             (machine, stats, next)
         });
@@ -95,7 +97,13 @@ pub async fn committed(
 }
 
 /// Replays the batches of a piece, from the offset `from` on. Returns the offset after the last one.
-fn replay<M: Machine>(machine: &mut M, piece: &Bytes, from: Offset, stats: &mut LoadStats) -> Offset {
+fn replay<M: Machine>(
+    machine: &mut M,
+    piece: &Bytes,
+    from: Offset,
+    times: impl Fn(LeaderEpoch) -> Option<i64>,
+    stats: &mut LoadStats,
+) -> Offset {
     let mut next = from;
     for batch in Batches::new(piece, Crc::Skip) {
         let (header, range) = match batch {
@@ -124,6 +132,7 @@ fn replay<M: Machine>(machine: &mut M, piece: &Bytes, from: Offset, stats: &mut 
             continue;
         }
         let origin = Origin { producer_id: header.producer_id, producer_epoch: header.producer_epoch };
+        let at_ms = times(header.leader_epoch);
         let body = piece.slice(range.start + HEADER_LEN..range.end);
         let opened = match compression::decompress(header.attributes, &body) {
             Ok(opened) => opened,
@@ -141,7 +150,7 @@ fn replay<M: Machine>(machine: &mut M, piece: &Bytes, from: Offset, stats: &mut 
             let replayed = match &record {
                 Ok(record) if record.offset < from => continue,
                 Ok(record) => machine
-                    .replay(origin, record.key.unwrap_or_default(), record.value)
+                    .replay(at_ms, origin, record.key.unwrap_or_default(), record.value)
                     .map_err(|why| (record.offset, why)),
                 Err(e) => Err((header.base_offset, e.to_string())),
             };

@@ -8,7 +8,6 @@ use chronik_core::expired::Expired;
 use chronik_core::ids::{ProducerEpoch, ProducerId};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::record_batch::{BatchBuilder, EndMarker, Verified};
-use kafka_protocol::messages::TopicName;
 
 /// A state machine without I/O, which holds the state of one partition of an internal topic. A step changes the state
 /// immediately. Its answer is sent to the client only when its records, and those of all earlier steps, are durable. If they
@@ -29,17 +28,23 @@ pub trait Machine: Send + Sized + 'static {
     /// can make an append fail.
     fn new(config: &Self::Config, batch_bytes_max: usize) -> Self;
 
-    /// Applies a record while loading. Records are replayed in the order of their offsets.
+    /// Applies a record while loading. Records are replayed in the order of their offsets. If another broker has
+    /// written it, `at_ms` replaces its times: see [`chronik_core::coordinator::Terms`].
     ///
     /// # Errors
     /// When the record cannot be decoded. The state is unchanged then.
-    fn replay(&mut self, origin: Origin, key: &[u8], value: Option<&[u8]>) -> Result<(), String>;
+    fn replay(
+        &mut self,
+        at_ms: Option<i64>,
+        origin: Origin,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), String>;
 
     /// Applies the end of a producer's transaction while loading.
     fn replay_end(&mut self, _marker: EndMarker) {}
 
-    /// Passes the cluster's metadata to the machine: after everything is replayed but before [`Machine::loaded`], and
-    /// whenever it changes.
+    /// Passes the cluster's metadata to the machine: before anything is replayed, and whenever it has changed.
     fn metadata(&mut self, _now: Now, _image: Arc<MetadataImage>) -> Outcome<Self> {
         Outcome::default()
     }
@@ -73,11 +78,6 @@ pub trait Machine: Send + Sized + 'static {
 
     /// When [`Machine::tick`] must be called next, by [`Now::steady_ms`].
     fn next_tick_ms(&self) -> Option<i64>;
-
-    /// The call that notifies the machine of deleted topics, if it needs to know.
-    fn topics_deleted(_topics: &[TopicName]) -> Option<Self::Call> {
-        None
-    }
 }
 
 /// The producer of a batch; -1 and -1 for batches without one.

@@ -23,11 +23,10 @@ use chronik_core::metadata::config::broker_value_of;
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_core::record_batch::Verified;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::TopicName;
-use kafka_protocol::protocol::StrBytes;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::clock;
 use crate::metrics::Histogram;
 use crate::partition::Logs;
 use crate::partition::led::LedPartition;
@@ -214,12 +213,11 @@ impl<M: Machine> Coordinator<M> {
         if self.stopping.load(Ordering::SeqCst) {
             return;
         }
-        let deleted: Vec<TopicName> =
-            changes.topics_deleted.iter().map(|topic| name_of(&topic.name)).collect();
-        let current = self.shards.load_full();
-        if !deleted.is_empty() {
-            current.values().for_each(|shard| shard.topics_deleted(&deleted));
+        changes.topics_deleted.iter().for_each(|topic| clock::forget_terms(topic.id));
+        if let Some(topic) = image.topic(M::TOPIC) {
+            clock::see_terms(topic);
         }
+        let current = self.shards.load_full();
         if !changes.is_empty() {
             current.values().for_each(|shard| shard.metadata_changed());
         }
@@ -302,10 +300,6 @@ pub async fn gather<A, T>(
         }
     }
     Ok(all)
-}
-
-fn name_of(name: &str) -> TopicName {
-    TopicName(StrBytes::from_string(name.to_string()))
 }
 
 /// In place of a call that is not made.

@@ -11,7 +11,6 @@ use chronik_core::ids::{LeaderEpoch, ProducerEpoch, ProducerId, TopicIdPartition
 use chronik_core::log::AppendError;
 use chronik_core::record_batch::Verified;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::TopicName;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Answered, Machine, Origin, Outcome, Parts, Record, Setup, Term, Transactional, load};
@@ -23,6 +22,8 @@ use crate::storage::waiting::Confirmation;
 
 /// How long to wait before another attempt to load a partition.
 const RETRY_LOAD_AFTER: Duration = Duration::from_secs(5);
+/// How long to wait before a partition is loaded again after a failed write.
+const RELOAD_AFTER: Duration = Duration::from_millis(100);
 /// The maximum size of a record in a batch in addition to its key and value: lengths, timestamp, offset.
 const RECORD_OVERHEAD: usize = 32;
 /// The maximum size of a batch in addition to its records.
@@ -49,19 +50,20 @@ enum State<M: Machine> {
 
 /// What happens while the machine is loaded, in order.
 struct Loading<M: Machine> {
-    deleted: Vec<TopicName>,
     /// Requests, and how long they wait. Some clients give up soon if they are refused.
     calls: VecDeque<(Instant, M::Call, AnswerSender<M::Answer>)>,
 }
 
 impl<M: Machine> Loading<M> {
     fn begin() -> State<M> {
-        State::Loading(Loading { deleted: Vec::new(), calls: VecDeque::new() })
+        State::Loading(Loading { calls: VecDeque::new() })
     }
 }
 
 struct Active<M: Machine> {
     machine: M,
+    /// The offset of the metadata that the machine has.
+    metadata_offset: Option<u64>,
     last_ticket: u64,
     waiting: Waiting<M::Answer>,
     release: mpsc::UnboundedSender<Release<M>>,
@@ -113,7 +115,10 @@ impl<M: Machine> Slot<M> {
                     if is_closed() {
                         return;
                     }
-                    load::load(&self.reader, self.empty(), to).await
+                    let (terms, me) = (clock::terms(self.id), self.parts.setup.broker_id);
+                    let now_ms = clock::now().clock_ms;
+                    let times = move |epoch| terms.replacement_ms(epoch, me, now_ms);
+                    load::load(&self.reader, self.empty(), to, times).await
                 }
                 Err(closed) => Err(closed),
             };
@@ -155,23 +160,24 @@ impl<M: Machine> Slot<M> {
         let topic = image.topic_by_id(self.id.topic_id);
         let allowed = topic.and_then(|topic| usize::try_from(topic.config.max_message_bytes).ok());
         let batch_bytes_max = allowed.unwrap_or(usize::MAX).min(self.journal.batch_bytes_max());
-        M::new(&self.parts.setup.config, batch_bytes_max)
+        let mut machine = M::new(&self.parts.setup.config, batch_bytes_max);
+        // An empty machine has nothing to write.
+        machine.metadata(clock::now(), image);
+        machine
     }
 
     fn loaded(self: &Arc<Self>, machine: M) {
         let mut state = self.state();
         // Otherwise, it was closed meanwhile.
         let State::Loading(loading) = std::mem::replace(&mut *state, State::Closed) else { return };
-        let Loading { deleted, calls } = loading;
+        let Loading { calls } = loading;
         let (release, released) = mpsc::unbounded_channel();
         tokio::spawn(release_in_order(self.term(), self.parts.setup.clone(), released));
-        let active = Active { machine, last_ticket: 0, waiting: HashMap::new(), release };
+        let active =
+            Active { machine, metadata_offset: None, last_ticket: 0, waiting: HashMap::new(), release };
         *state = State::Active(Box::new(active));
         self.pass_metadata(&mut state);
         self.act(&mut state, |active, now| active.machine.loaded(now));
-        if !deleted.is_empty() {
-            self.pass_deleted_topics(&mut state, &deleted);
-        }
         for (_, call, sender) in calls {
             self.enter(&mut state, call, sender);
         }
@@ -190,6 +196,8 @@ impl<M: Machine> Slot<M> {
         call: M::Call,
         sender: AnswerSender<M::Answer>,
     ) {
+        // The handler may have seen a change of which this slot has not been told yet.
+        self.pass_metadata(state);
         let is_answered_at_once = M::is_answered_at_once(&call);
         let refusal = match &mut **state {
             State::Loading(loading) if !is_answered_at_once => {
@@ -243,15 +251,6 @@ impl<M: Machine> Slot<M> {
         partition.is_none_or(|(topic, partition)| partition.isr.len() >= topic.min_in_sync(partition))
     }
 
-    pub fn topics_deleted(self: &Arc<Self>, names: &[TopicName]) {
-        let mut state = self.state();
-        if let State::Loading(loading) = &mut *state {
-            loading.deleted.extend_from_slice(names);
-            return;
-        }
-        self.pass_deleted_topics(&mut state, names);
-    }
-
     /// Passes changed metadata to the machine. If it is still loading, this happens after that.
     pub fn metadata_changed(self: &Arc<Self>) {
         self.pass_metadata(&mut self.state());
@@ -261,12 +260,9 @@ impl<M: Machine> Slot<M> {
     /// is held, the machine never gets an older image after a newer one.
     fn pass_metadata(self: &Arc<Self>, state: &mut MutexGuard<'_, State<M>>) {
         let image = self.parts.setup.metadata.image();
-        self.act(state, |active, now| active.machine.metadata(now, image));
-    }
-
-    fn pass_deleted_topics(self: &Arc<Self>, state: &mut MutexGuard<'_, State<M>>, names: &[TopicName]) {
-        if let Some(call) = M::topics_deleted(names) {
-            self.act(state, |active, now| active.handle(now, call).0);
+        let State::Active(active) = &mut **state else { return };
+        if active.metadata_offset.replace(image.offset()) != Some(image.offset()) {
+            self.act(state, |active, now| active.machine.metadata(now, image));
         }
     }
 
@@ -316,7 +312,12 @@ impl<M: Machine> Slot<M> {
                 **state = Loading::begin();
                 self.tick_at(None);
                 refuse_all(waiting, error_of(&why));
-                self.clone().open();
+                let slot = self.clone();
+                tokio::spawn(async move {
+                    // Loading may write, too, and fail for the same reason.
+                    tokio::time::sleep(RELOAD_AFTER).await;
+                    slot.load().await;
+                });
             }
         }
     }

@@ -22,7 +22,6 @@ use chronik_core::metadata::config::{ConfigSource, broker_value_of, broker_value
 use chronik_core::metadata::image::OFFSETS_TOPIC;
 use chronik_core::record_batch::EndMarker;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::TopicName;
 
 use crate::api::{Access, Request};
 use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup, Transactional};
@@ -60,9 +59,15 @@ impl Machine for Shard {
         Shard::new(GroupConfig { max_batch_bytes: batch_bytes_max, ..config.clone() })
     }
 
-    fn replay(&mut self, origin: Origin, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+    fn replay(
+        &mut self,
+        at_ms: Option<i64>,
+        origin: Origin,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), String> {
         let producer = (origin != Origin::NONE).then_some(origin.producer_id);
-        Shard::replay(self, producer, key, value).map_err(|e| e.to_string())
+        Shard::replay_at(self, at_ms, producer, key, value).map_err(|e| e.to_string())
     }
 
     fn replay_end(&mut self, marker: EndMarker) {
@@ -117,10 +122,6 @@ impl Machine for Shard {
 
     fn next_tick_ms(&self) -> Option<i64> {
         Shard::next_tick_ms(self)
-    }
-
-    fn topics_deleted(topics: &[TopicName]) -> Option<Call> {
-        Some(Call::TopicsDeleted(topics.to_vec()))
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use chronik_core::ids::TopicIdPartition;
 use kafka_protocol::messages::GroupId;
+use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use kafka_protocol::protocol::StrBytes;
 use proptest::prelude::*;
@@ -80,6 +81,7 @@ impl TestGroups {
         let id = storage.create_topic("offsets");
         let fixture = storage.runtime.block_on(async {
             let fixture = Fixture::with(&[("offsets.topic.num.partitions", "1")]).await;
+            fixture.create_topic("t", PARTITIONS).await;
             fixture.broker.groups.ensure_topic().await.unwrap();
             fixture
         });

@@ -200,6 +200,7 @@ mod tests {
         let name = |(_, request): &(u64, TransactionRequest)| match request {
             TransactionRequest::Include { producer, .. } => producer.id.0,
             TransactionRequest::End { marker, .. } => marker.producer_id.0,
+            other => panic!("{other:?}"),
         };
         batch.requests.iter().map(name).collect()
     }

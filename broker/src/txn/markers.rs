@@ -246,7 +246,7 @@ impl Writer {
                 let (own_epoch, topic) = (markers.own_epoch, topic.to_string());
                 let request =
                     TransactionRequest::End { marker, own_epoch, topic, partition: index, leader_epoch };
-                let answered = self.others.ask(leader, request);
+                let answered = self.others.ask(leader, request.by_id(&image));
                 Box::pin(async move {
                     match answered.await {
                         Ok(TransactionAnswer::End(written)) => written.map_err(error_of),

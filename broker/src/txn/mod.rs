@@ -189,7 +189,7 @@ impl Transactions {
         let partitions = partitions.into_iter().map(|(topic, index)| (topic.to_string(), index)).collect();
         let request =
             TransactionRequest::Include { transactional_id: id.to_string(), producer, partitions, add };
-        match self.others.ask(coordinator, request).await {
+        match self.others.ask(coordinator, request.by_id(&image)).await {
             Ok(TransactionAnswer::Include(included)) => included.map_err(|code| match error_of(code) {
                 // Another broker is about to take over.
                 ResponseError::NotCoordinator => unavailable,
@@ -236,7 +236,17 @@ impl Transactions {
 
     fn begin(&self, request: TransactionRequest) -> BoxFuture<'static, TransactionAnswer> {
         let (image, text) = (self.metadata.image(), StrBytes::from_string);
+        // No topic has the empty name.
+        let name_of = |id| image.topic_by_id(id).map(|topic| topic.name.to_string()).unwrap_or_default();
         match request {
+            TransactionRequest::IncludeById { transactional_id, producer, partitions, add } => {
+                let partitions = partitions.into_iter().map(|(id, index)| (name_of(id), index)).collect();
+                self.begin(TransactionRequest::Include { transactional_id, producer, partitions, add })
+            }
+            TransactionRequest::EndById { marker, own_epoch, topic, partition, leader_epoch } => {
+                let topic = name_of(topic);
+                self.begin(TransactionRequest::End { marker, own_epoch, topic, partition, leader_epoch })
+            }
             TransactionRequest::Include { transactional_id, producer, partitions, add } => {
                 let is_known = |(topic, index): &(String, i32)| {
                     image.topic(topic).is_some_and(|topic| topic.partition(*index).is_some())
@@ -340,8 +350,14 @@ impl Machine for Shard {
         Shard::new(TxnConfig { max_batch_bytes: batch_bytes_max, ..config.clone() })
     }
 
-    fn replay(&mut self, _: Origin, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
-        Shard::replay(self, key, value).map_err(|e| e.to_string())
+    fn replay(
+        &mut self,
+        at_ms: Option<i64>,
+        _: Origin,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), String> {
+        Shard::replay_at(self, at_ms, key, value).map_err(|e| e.to_string())
     }
 
     fn loaded(&mut self, now: Now) -> Outcome<Shard> {

@@ -4,8 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerId, LeaderEpoch};
+use chronik_core::ids::{BrokerId, LeaderEpoch, TopicId, Uuid};
 use chronik_core::log::EndMarker;
+use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use chronik_core::txn::Producer;
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -28,6 +30,11 @@ pub enum TransactionRequest {
     /// To the leader of a partition: ends the transaction there. The same as Kafka's WriteTxnMarkers. A request that was held up
     /// until there is another leader must not end a later transaction, so it has the epoch in which the partition is led.
     End { marker: EndMarker, own_epoch: bool, topic: String, partition: i32, leader_epoch: LeaderEpoch },
+    /// `Include`, from [`INTEGRITY_LEVEL`] on. A coordinator that still knows a deleted topic of the same name would send
+    /// the marker there, or none at all, and the transaction would stay open in the new one.
+    IncludeById { transactional_id: String, producer: Producer, partitions: Vec<(TopicId, i32)>, add: bool },
+    /// `End`, from [`INTEGRITY_LEVEL`] on. A broker that still leads a deleted topic of the same name must not take the marker.
+    EndById { marker: EndMarker, own_epoch: bool, topic: TopicId, partition: i32, leader_epoch: LeaderEpoch },
 }
 
 impl TransactionRequest {
@@ -35,7 +42,31 @@ impl TransactionRequest {
     pub fn partitions(&self) -> usize {
         match self {
             TransactionRequest::Include { partitions, .. } => partitions.len(),
-            TransactionRequest::End { .. } => 1,
+            TransactionRequest::IncludeById { partitions, .. } => partitions.len(),
+            TransactionRequest::End { .. } | TransactionRequest::EndById { .. } => 1,
+        }
+    }
+
+    /// The same request with the ids of its topics, if all brokers understand that.
+    pub(super) fn by_id(self, image: &MetadataImage) -> TransactionRequest {
+        // No broker knows the id that stands for a topic which was deleted just now.
+        let id_of = |name: &str| image.topic(name).map_or(TopicId(Uuid::nil()), |topic| topic.id);
+        match self {
+            _ if image.feature_level() < INTEGRITY_LEVEL => self,
+            TransactionRequest::Include { transactional_id, producer, partitions, add } => {
+                let partitions = partitions.iter().map(|(topic, index)| (id_of(topic), *index)).collect();
+                TransactionRequest::IncludeById { transactional_id, producer, partitions, add }
+            }
+            TransactionRequest::End { marker, own_epoch, topic, partition, leader_epoch } => {
+                TransactionRequest::EndById {
+                    marker,
+                    own_epoch,
+                    topic: id_of(&topic),
+                    partition,
+                    leader_epoch,
+                }
+            }
+            by_id => by_id,
         }
     }
 }
@@ -115,5 +146,28 @@ mod tests {
         assert_eq!(ended.await, Ok(TransactionAnswer::End(Err(unknown))));
         let unavailable = ResponseError::CoordinatorNotAvailable.code();
         assert_eq!(included.await, Ok(TransactionAnswer::Include(Err(unavailable))));
+    }
+
+    #[tokio::test]
+    async fn a_broker_that_knows_another_topic_of_the_same_name_takes_no_part() {
+        let (asking, asked) = (Fixture::with(&[]).await, Fixture::with(&[]).await);
+        asking.create_topic("t", 1).await;
+        asked.create_topic("t", 1).await;
+        let producer = Producer::new(7, 0);
+        let (producer_id, producer_epoch) = (producer.id, producer.epoch);
+        let marker = EndMarker { producer_id, producer_epoch, coordinator_epoch: 0, commit: true };
+        let leader_epoch = asked.broker.metadata.image().topic("t").unwrap().partitions[0].leader_epoch;
+        let topic = "t".to_string();
+        let (transactional_id, partitions) = ("tx".to_string(), vec![(topic.clone(), 0)]);
+        let include = TransactionRequest::Include { transactional_id, producer, partitions, add: true };
+        let end = TransactionRequest::End { marker, own_epoch: false, topic, partition: 0, leader_epoch };
+        let ask = |from: &Fixture, request: &TransactionRequest| {
+            asked.broker.txn.begin(request.clone().by_id(&from.broker.metadata.image()))
+        };
+        let unavailable = ResponseError::CoordinatorNotAvailable.code();
+        assert_eq!(ask(&asking, &include).await, TransactionAnswer::Include(Err(unavailable)));
+        let unknown = ResponseError::UnknownTopicOrPartition.code();
+        assert_eq!(ask(&asking, &end).await, TransactionAnswer::End(Err(unknown)));
+        assert_eq!(ask(&asked, &end).await, TransactionAnswer::End(Ok(())));
     }
 }

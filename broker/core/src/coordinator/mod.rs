@@ -2,6 +2,7 @@
 //! pending requests.
 
 mod placement;
+mod terms;
 mod timers;
 mod wire;
 
@@ -10,6 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 use thiserror::Error;
 
 pub use placement::partition_of_id;
+pub use terms::Terms;
 pub(crate) use timers::Timers;
 pub(crate) use wire::{Reader, Writer, writable};
 

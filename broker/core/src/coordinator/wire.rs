@@ -148,6 +148,10 @@ impl<'a> Reader<'a> {
         Ok(version)
     }
 
+    pub fn is_at_end(&self) -> bool {
+        self.rest.is_empty()
+    }
+
     pub fn i8(&mut self) -> Result<i8> {
         self.fixed().map(i8::from_be_bytes)
     }

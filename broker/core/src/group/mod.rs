@@ -32,7 +32,7 @@ use kafka_protocol::messages::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, GroupId, HeartbeatRequest,
     HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse,
     OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, SyncGroupRequest,
-    SyncGroupResponse, TopicName, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    SyncGroupResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
@@ -89,7 +89,6 @@ pub enum Call {
         types: Vec<String>,
     },
     DeleteGroup(GroupId),
-    TopicsDeleted(Vec<TopicName>),
 }
 
 /// The answer to the [`Call`] of the same name.
@@ -110,7 +109,6 @@ pub enum Answer {
     ConsumerGroupDescribe(DescribedConsumerGroup),
     ListGroups(Vec<ListedGroup>),
     DeleteGroup(DeletableGroupResult),
-    TopicsDeleted,
 }
 
 /// The result of a call or a tick. The records of a call form one batch. Those of a tick and tombstones may exceed
@@ -179,14 +177,18 @@ impl Shard {
         }
     }
 
-    /// Sets the current metadata: topics and group settings. Must be called before [`Shard::loaded`], and after each
-    /// change.
-    pub fn metadata(&mut self, _now: impl Into<Now>, image: Arc<MetadataImage>) -> Step {
+    /// Sets the current metadata: topics and group settings. Must be called before anything is replayed, and after each
+    /// change. Removes the offsets of deleted topics.
+    pub fn metadata(&mut self, now: impl Into<Now>, image: Arc<MetadataImage>) -> Step {
         self.image = image;
-        Step::default()
+        let mut ctx = Context::new(now.into(), &self.config, &self.image, &mut self.timers);
+        if self.offsets.has_deleted_topics(ctx.image) {
+            self.offsets.delete_topics(&mut ctx);
+        }
+        ctx.step
     }
 
-    /// Applies a record while loading. Records must come in offset order. `producer` is set for records of a
+    /// Applies a record of this broker while loading. Records must come in offset order. `producer` is set for records of a
     /// transaction.
     ///
     /// # Errors
@@ -197,9 +199,28 @@ impl Shard {
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
+        self.replay_at(None, producer, key, value)
+    }
+
+    /// Like [`Shard::replay`], for a record of any broker. `at_ms` [replaces](crate::coordinator::Terms) its times.
+    ///
+    /// # Errors
+    /// When the record cannot be decoded. The state is unchanged then.
+    pub fn replay_at(
+        &mut self,
+        at_ms: Option<i64>,
+        producer: Option<ProducerId>,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), RecordError> {
         match (Key::decode(key)?, value) {
             (Key::Offset { group, topic, partition }, Some(value)) => {
-                let value = OffsetValue::decode(value)?;
+                let mut value = OffsetValue::decode(value)?;
+                if let Some(at_ms) = at_ms {
+                    value = value.committed_at(at_ms);
+                }
+                // A record of an earlier version has only the name.
+                value.topic_id = value.topic_id.or_else(|| self.image.topic(&topic).map(|topic| topic.id));
                 // Groups that only commit offsets have no other record.
                 if !self.groups.contains_key(&group) {
                     let simple = ClassicGroup::new(group.clone(), value.commit_timestamp_ms);
@@ -209,7 +230,9 @@ impl Shard {
             }
             (Key::Offset { group, topic, partition }, None) => self.offsets.remove(&group, &topic, partition),
             (Key::Group(id), Some(value)) => {
-                let group = ClassicGroup::load(id.clone(), GroupValue::decode(value)?)?;
+                let mut value = GroupValue::decode(value)?;
+                value.state_since_ms = value.state_since_ms.map(|stored_ms| at_ms.unwrap_or(stored_ms));
+                let group = ClassicGroup::load(id.clone(), value)?;
                 self.groups.insert(id, Group::Classic(group));
             }
             (Key::Group(id), None) => {
@@ -247,7 +270,7 @@ impl Shard {
         self.offsets.end(producer, commit);
     }
 
-    /// Ends loading. The sessions of all members start again.
+    /// Ends loading. The sessions of all members start again, and the offsets of topics that were deleted meanwhile are removed.
     pub fn loaded(&mut self, now: impl Into<Now>) -> Step {
         let mut ctx = Context::new(now.into(), &self.config, &self.image, &mut self.timers);
         for group in self.groups.values_mut() {
@@ -256,6 +279,7 @@ impl Shard {
                 Group::Consumer(group) => group.loaded(&mut ctx),
             }
         }
+        self.offsets.delete_topics(&mut ctx);
         schedule_expiry(&mut ctx);
         ctx.step
     }
@@ -307,10 +331,6 @@ impl Shard {
             }
             Call::ListGroups { states, types } => Answer::ListGroups(describe::list(groups, &states, &types)),
             Call::DeleteGroup(id) => Answer::DeleteGroup(expiry::delete_group(&mut ctx, groups, offsets, id)),
-            Call::TopicsDeleted(topics) => {
-                offsets.delete_topics(&mut ctx, &topics);
-                Answer::TopicsDeleted
-            }
         };
         ctx.answer(ticket, answer);
         ctx.step

@@ -206,15 +206,32 @@ impl Shard {
         Shard { config, transactions: Transactions::new(), timers: Timers::default(), loaded_ms: 0 }
     }
 
-    /// Applies a record while loading. Records must come in offset order.
+    /// Applies a record of this broker while loading. Records must come in offset order.
     ///
     /// # Errors
     /// When the record cannot be decoded. The state is unchanged then.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
+        self.replay_at(None, key, value)
+    }
+
+    /// Like [`Shard::replay`], for a record of any broker. `at_ms` [replaces](crate::coordinator::Terms) its times.
+    ///
+    /// # Errors
+    /// When the record cannot be decoded. The state is unchanged then.
+    pub fn replay_at(
+        &mut self,
+        at_ms: Option<i64>,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), RecordError> {
         let id = record::decode_key(key)?;
         match value {
             Some(value) => {
-                let transaction = Transaction::decode(value)?;
+                let mut transaction = Transaction::decode(value)?;
+                if let Some(at_ms) = at_ms {
+                    transaction.updated_ms = at_ms;
+                    transaction.started_ms = transaction.started_ms.map(|_| at_ms);
+                }
                 self.transactions.insert(id, transaction);
             }
             None => {

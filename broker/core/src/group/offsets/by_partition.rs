@@ -71,12 +71,12 @@ impl<T> ByPartition<T> {
         })
     }
 
-    /// The partitions of a topic, in all groups.
-    pub fn of_topic(&self, topic: &StrBytes) -> impl Iterator<Item = (StrBytes, (StrBytes, i32))> {
-        let groups =
-            self.0.iter().filter_map(move |(group, topics)| Some((group, topics.get_key_value(topic)?)));
-        groups.flat_map(|(group, (topic, partitions))| {
-            partitions.keys().map(move |partition| (group.clone(), (topic.clone(), *partition)))
+    /// All values, with their group, topic and partition.
+    pub fn iter(&self) -> impl Iterator<Item = (&StrBytes, &StrBytes, i32, &T)> {
+        self.0.iter().flat_map(|(group, topics)| {
+            topics.iter().flat_map(move |(topic, partitions)| {
+                partitions.iter().map(move |(partition, value)| (group, topic, *partition, value))
+            })
         })
     }
 }

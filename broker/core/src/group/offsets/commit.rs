@@ -21,8 +21,8 @@ use super::super::consumer::CommitCheck;
 use super::super::context::{Context, own};
 use super::super::record::{self, OffsetValue};
 use super::super::{Group, GroupRecord, Groups};
-use super::Offsets;
-use crate::ids::{ProducerEpoch, ProducerId};
+use super::{Offsets, is_missing};
+use crate::ids::{ProducerEpoch, ProducerId, TopicId};
 
 type Result<T> = std::result::Result<T, ResponseError>;
 
@@ -153,8 +153,8 @@ fn transactional(topic: OffsetCommitResponseTopic) -> TxnOffsetCommitResponseTop
 }
 
 impl Commit<'_> {
-    fn each(&self) -> impl Iterator<Item = (&TopicName, &OffsetCommitRequestPartition)> {
-        self.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| (&topic.name, partition)))
+    fn each(&self) -> impl Iterator<Item = (&OffsetCommitRequestTopic, &OffsetCommitRequestPartition)> {
+        self.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
     }
 
     /// Commits all valid offsets as one batch. A missing group is created.
@@ -163,10 +163,10 @@ impl Commit<'_> {
         let mut records = Vec::new();
         for (topic, partition) in self.each() {
             if error_of(ctx, topic, partition).is_none() {
-                let value = self.value(ctx, partition);
-                let key = record::offset_key(self.group, topic, partition.partition_index);
+                let value = self.value(ctx, &topic.name, partition);
+                let key = record::offset_key(self.group, &topic.name, partition.partition_index);
                 records.push(GroupRecord { key, value: Some(value.encode()) });
-                values.push((topic, partition.partition_index, value));
+                values.push((&topic.name, partition.partition_index, value));
             }
         }
         if !ctx.fits(&records) {
@@ -183,7 +183,12 @@ impl Commit<'_> {
         Ok(())
     }
 
-    fn value(&self, ctx: &Context<'_>, partition: &OffsetCommitRequestPartition) -> OffsetValue {
+    fn value(
+        &self,
+        ctx: &Context<'_>,
+        topic: &TopicName,
+        partition: &OffsetCommitRequestPartition,
+    ) -> OffsetValue {
         let expires = self.expire_timestamp_ms.is_some();
         OffsetValue {
             offset: partition.committed_offset,
@@ -192,6 +197,7 @@ impl Commit<'_> {
             metadata: partition.committed_metadata.as_ref().map(own).unwrap_or_default(),
             commit_timestamp_ms: ctx.now_ms,
             expire_timestamp_ms: self.expire_timestamp_ms,
+            topic_id: ctx.image.topic(topic).map(|topic| topic.id),
         }
     }
 
@@ -199,7 +205,7 @@ impl Commit<'_> {
     fn answer(&self, ctx: &Context<'_>, rejected: Option<ResponseError>) -> Vec<OffsetCommitResponseTopic> {
         let topics = self.topics.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
-                let error = rejected.or_else(|| error_of(ctx, &topic.name, partition));
+                let error = rejected.or_else(|| error_of(ctx, topic, partition));
                 OffsetCommitResponsePartition::default()
                     .with_partition_index(partition.partition_index)
                     .with_error_code(error.map_or(0, |error| error.code()))
@@ -216,7 +222,7 @@ impl Commit<'_> {
 /// Why the offset of a partition cannot be committed.
 fn error_of(
     ctx: &Context<'_>,
-    topic: &TopicName,
+    topic: &OffsetCommitRequestTopic,
     partition: &OffsetCommitRequestPartition,
 ) -> Option<ResponseError> {
     let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
@@ -224,8 +230,13 @@ fn error_of(
     let max = ctx.config.offset_metadata_max_bytes;
     if metadata.len() > max && metadata.encode_utf16().count() > max || !record::writable(metadata) {
         Some(ResponseError::OffsetMetadataTooLarge)
-    } else if !record::writable(topic) {
+    } else if !record::writable(&topic.name) {
         Some(ResponseError::InvalidTopicException)
+    } else if !topic.topic_id.is_nil() && ctx.image.topic_by_id(TopicId(topic.topic_id)).is_none() {
+        // It was deleted while the request waited.
+        Some(ResponseError::UnknownTopicId)
+    } else if is_missing(ctx.image, &topic.name) {
+        Some(ResponseError::UnknownTopicOrPartition)
     } else {
         None
     }

@@ -6,7 +6,6 @@ mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
 
 use self::by_partition::{ByPartition, OfGroup};
@@ -14,7 +13,8 @@ pub(super) use self::commit::{commit, commit_in_transaction};
 pub(super) use self::requests::{delete, fetch};
 use super::context::{Context, own};
 use super::record::{self, OffsetValue};
-use crate::ids::ProducerId;
+use crate::ids::{ProducerId, TopicId};
+use crate::metadata::MetadataImage;
 
 /// A committed offset.
 #[derive(Clone, Debug)]
@@ -36,7 +36,14 @@ pub(super) struct Offsets {
     pending: ByPartition<BTreeMap<ProducerId, Committed>>,
     /// The pending partitions of each producer: group, topic, partition. No set is empty.
     producers: BTreeMap<ProducerId, BTreeSet<(StrBytes, StrBytes, i32)>>,
+    /// At least the topics that have offsets, so that a change of the metadata need not visit each offset.
+    topics: BTreeSet<TopicId>,
     commits: u64,
+}
+
+/// Whether there is no topic of this name. Metadata without any topic, not even the coordinator's own, is not known yet.
+fn is_missing(image: &MetadataImage, topic: &str) -> bool {
+    image.topic_count() > 0 && image.topic(topic).is_none()
 }
 
 impl Offsets {
@@ -77,6 +84,7 @@ impl Offsets {
         value: OffsetValue,
     ) {
         self.commits += 1;
+        self.topics.extend(value.topic_id);
         let committed = Committed { value, order: self.commits };
         let Some(producer) = producer else {
             return self.committed.put(group, topic, partition, committed);
@@ -141,12 +149,22 @@ impl Offsets {
         self.delete(ctx, group, deleted);
     }
 
-    /// Like [`Offsets::delete`], for all offsets of these topics.
-    pub fn delete_topics(&mut self, ctx: &mut Context<'_>, topics: &[TopicName]) {
+    /// Whether a topic that had offsets was deleted.
+    pub fn has_deleted_topics(&self, image: &MetadataImage) -> bool {
+        self.topics.iter().any(|id| image.topic_by_id(*id).is_none())
+    }
+
+    /// Like [`Offsets::delete`], for all offsets of topics that were deleted, even if their names are in use again.
+    pub fn delete_topics(&mut self, ctx: &mut Context<'_>) {
+        let image = ctx.image;
+        self.topics.retain(|id| image.topic_by_id(*id).is_some());
+        let pending = self.pending.iter().flat_map(|(group, topic, partition, of_producers)| {
+            of_producers.values().map(move |pending| (group, topic, partition, pending))
+        });
         let mut deleted: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for topic in topics {
-            for (group, partition) in self.committed.of_topic(topic).chain(self.pending.of_topic(topic)) {
-                deleted.entry(group).or_default().insert(partition);
+        for (group, topic, partition, Committed { value, .. }) in self.committed.iter().chain(pending) {
+            if value.topic_id.map_or_else(|| is_missing(image, topic), |id| !self.topics.contains(&id)) {
+                deleted.entry(group.clone()).or_default().insert((topic.clone(), partition));
             }
         }
         for (group, of_group) in deleted {

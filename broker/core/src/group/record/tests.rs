@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::ids::{TopicId, Uuid};
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_string())
@@ -13,6 +14,7 @@ fn offset(expires: Option<i64>) -> OffsetValue {
         metadata: text("m"),
         commit_timestamp_ms: 3,
         expire_timestamp_ms: expires,
+        topic_id: None,
     }
 }
 
@@ -48,12 +50,13 @@ fn keys_are_kafkas() {
 }
 
 #[test]
-fn offsets_are_written_as_version_3_and_with_an_expire_timestamp_as_version_1() {
-    let plain = b"\0\x03\0\0\0\0\0\0\x01\x02\0\0\0\x07\0\x01m\0\0\0\0\0\0\0\x03";
-    assert_eq!(&*offset(None).encode(), plain);
+fn offsets_are_written_as_version_4_and_with_an_expire_timestamp_as_version_1() {
+    let of_topic = |value| OffsetValue { topic_id: Some(TopicId(Uuid::from_bytes([9; 16]))), ..value };
+    let plain = b"\0\x04\0\0\0\0\0\0\x01\x02\0\0\0\x07\x02m\0\0\0\0\0\0\0\x03\x01\0\x10";
+    assert_eq!(of_topic(offset(None)).encode(), [&plain[..], &[9; 16]].concat());
     let expiring = b"\0\x01\0\0\0\0\0\0\x01\x02\0\x01m\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x09";
-    assert_eq!(&*offset(Some(9)).encode(), expiring);
-    for value in [offset(None), offset(Some(9))] {
+    assert_eq!(of_topic(offset(Some(9))).encode(), [&expiring[..], &[9; 16]].concat());
+    for value in [offset(None), offset(Some(9)), of_topic(offset(None)), of_topic(offset(Some(9)))] {
         assert_eq!(OffsetValue::decode(&value.encode()), Ok(value));
     }
 }
@@ -67,8 +70,10 @@ fn offsets_are_read_in_all_versions() {
     }
     let never = b"\0\x01\0\0\0\0\0\0\x01\x02\0\x01m\0\0\0\0\0\0\0\x03\xff\xff\xff\xff\xff\xff\xff\xff";
     assert_eq!(OffsetValue::decode(never), Ok(old));
-    // A flexible version with a tagged field, such as a topic id, which is skipped.
-    let flexible = b"\0\x04\0\0\0\0\0\0\x01\x02\0\0\0\x07\x02m\0\0\0\0\0\0\0\x03\x01\0\x02xx";
+    let with_epoch = b"\0\x03\0\0\0\0\0\0\x01\x02\0\0\0\x07\0\x01m\0\0\0\0\0\0\0\x03";
+    assert_eq!(OffsetValue::decode(with_epoch), Ok(offset(None)));
+    // An unknown tagged field is skipped.
+    let flexible = b"\0\x04\0\0\0\0\0\0\x01\x02\0\0\0\x07\x02m\0\0\0\0\0\0\0\x03\x01\x07\x02xx";
     assert_eq!(OffsetValue::decode(flexible), Ok(offset(None)));
     assert_eq!(
         OffsetValue::decode(&[0, 5]),

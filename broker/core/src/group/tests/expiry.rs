@@ -139,3 +139,25 @@ fn offsets_expire_by_the_time_in_which_the_broker_ran() {
         assert_eq!(expired, expected, "{stopped}");
     }
 }
+
+#[test]
+fn offsets_of_a_coordinator_with_a_wrong_clock_stay_for_their_retention_time() {
+    for error_ms in [30_000, YEAR, -8 * DAY, -YEAR] {
+        let mut machine = Machine::new();
+        let mut fixture = Fixture::new();
+        fixture.now_ms = machine.run(30 * DAY).clock_ms + error_ms;
+        fixture.commit_without_member("t", &[(0, 1)]);
+        let brief = Fixture::commit_request("brief", &[(0, 1)]).with_retention_time_ms(DAY);
+        assert_eq!(fixture.commit(brief, 4), [0]);
+        let mut shard = Shard::new(GroupConfig::default());
+        for record in &fixture.records {
+            shard.replay_at(Some(machine.clock_ms), None, &record.key, record.value.as_deref()).unwrap();
+        }
+        shard.loaded(machine.now());
+        let left = [CHECK_MS, DAY, 5 * DAY, DAY].map(|ms| {
+            shard.tick(machine.run(ms).now());
+            shard.counts().offsets
+        });
+        assert_eq!(left, [2, 1, 1, 0], "{error_ms}");
+    }
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 pub use bytes::Bytes;
+use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::offset_commit_request::{
@@ -164,8 +165,6 @@ impl Fixture {
     /// Restarts the broker: only the state in the log remains.
     pub fn restart(&mut self) {
         self.shard = self.replayed();
-        let step = self.shard.metadata(self.now_ms, self.image.clone());
-        self.take(step);
         let step = self.shard.loaded(self.now_ms);
         self.take(step);
     }
@@ -177,6 +176,7 @@ impl Fixture {
     /// Loads the log without the records that a cleaner has removed, given by their numbers.
     pub fn replayed_without(&self, cleaned: impl Fn(usize) -> bool) -> Shard {
         let mut shard = Shard::new(self.shard.config.clone());
+        shard.metadata(self.now_ms, self.image.clone());
         let mut ends = self.ends.iter().peekable();
         for (at, record) in self.records.iter().enumerate() {
             while let Some((_, marker)) = ends.next_if(|(before, _)| *before <= at) {

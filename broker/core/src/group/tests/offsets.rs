@@ -221,15 +221,58 @@ fn a_group_is_deleted_with_its_offsets_when_it_is_empty() {
 
 #[test]
 fn the_offsets_of_a_deleted_topic_are_deleted() {
-    let mut fixture = Fixture::new();
+    let mut fixture = Fixture::with_topics(&[("t", 6), ("u", 1)]);
     fixture.commit_without_member("t", &[(0, 1), (1, 2)]);
     fixture.commit_without_member("u", &[(0, 3)]);
     let other = Fixture::commit_request("t", &[(5, 4)]).with_group_id(group_id("other"));
     fixture.commit(other, 9);
     let before = fixture.records.len();
-    let ticket = fixture.call(Call::TopicsDeleted(vec![topic_name("t"), topic_name("none")]));
-    assert_eq!(fixture.answer(ticket), Answer::TopicsDeleted);
+    fixture.set_topics(&[("u", 1)]);
     assert_eq!(fixture.records.len() - before, 3);
     assert!(fixture.records[before..].iter().all(|record| record.value.is_none()));
     assert_eq!(fixture.offsets(), [("u".to_string(), 0, 3)]);
+}
+
+#[test]
+fn offsets_do_not_survive_the_recreation_of_their_topic() {
+    for is_away in [false, true] {
+        let mut fixture = Fixture::with_topics(&[("t", 3), ("u", 1)]);
+        fixture.commit_without_member("t", &[(0, 1)]);
+        fixture.commit(Fixture::commit_request("t", &[(1, 2)]).with_retention_time_ms(60_000), 4);
+        fixture.txn_commit_without_member(5, "t", &[(2, 3)]);
+        fixture.commit_without_member("u", &[(0, 4)]);
+        let old_id = fixture.image.topic("t").unwrap().id;
+        fixture.recreate("t");
+        if is_away {
+            fixture.restart();
+        } else {
+            let step = fixture.shard.metadata(fixture.now_ms, fixture.image.clone());
+            fixture.take(step);
+        }
+        fixture.end(5, true);
+        assert_eq!(fixture.offsets(), [("u".to_string(), 0, 4)], "{is_away}");
+        // Requests that have waited for the coordinator meanwhile.
+        let mut late = Fixture::commit_request("t", &[(0, 5)]);
+        late.topics[0].topic_id = old_id.0;
+        assert_eq!(fixture.commit(late, 10), [100]);
+        assert_eq!(fixture.commit(Fixture::commit_request("gone", &[(0, 5)]), 9), [3]);
+        fixture.commit_without_member("t", &[(1, 6)]);
+        fixture.restart();
+        assert_eq!(fixture.offsets(), [("t".to_string(), 1, 6), ("u".to_string(), 0, 4)]);
+    }
+}
+
+#[test]
+fn offsets_without_a_topic_id_belong_to_the_topic_that_exists_when_they_are_loaded() {
+    let mut fixture = Fixture::new();
+    for topic in ["t", "u", "gone"] {
+        fixture.commit_without_member(topic, &[(0, 1)]);
+    }
+    fixture.set_topics(&[("t", 1), ("u", 1)]);
+    fixture.restart();
+    assert_eq!(fixture.offsets().len(), 2);
+    fixture.recreate("t");
+    let step = fixture.shard.metadata(fixture.now_ms, fixture.image.clone());
+    fixture.take(step);
+    assert_eq!(fixture.offsets(), [("u".to_string(), 0, 1)]);
 }

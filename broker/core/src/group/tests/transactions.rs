@@ -209,12 +209,13 @@ fn deleting_offsets_removes_pending_ones() {
         fixture.restart();
         fixture.offsets()
     };
+    fixture.set_topics(&[("t", 2), ("u", 1)]);
     let before = pending(&mut fixture);
-    let ticket = fixture.call(Call::TopicsDeleted(vec![topic_name("t")]));
-    assert_eq!(fixture.answer(ticket), Answer::TopicsDeleted);
+    fixture.set_topics(&[("u", 1)]);
     assert_eq!((tombstones(&fixture, before), fixture.pending()), (2, vec![(6, "u".to_string(), 0, 5)]));
     assert_eq!(over(&mut fixture), [("u".to_string(), 0, 5)]);
 
+    fixture.set_topics(&[("t", 2), ("u", 1)]);
     let before = pending(&mut fixture);
     assert_eq!(fixture.delete(), 0);
     assert_eq!(

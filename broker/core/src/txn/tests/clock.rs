@@ -126,3 +126,21 @@ fn a_start_that_the_clock_shows_twice_puts_no_abort_off() {
     machine.run(20_000);
     assert_eq!(add(&mut machine, 1), first);
 }
+
+#[test]
+fn a_transaction_of_a_coordinator_with_a_wrong_clock_gets_its_timeout() {
+    for error_ms in [30_000, YEAR, -120_000, -YEAR] {
+        let mut machine = Machine::new();
+        let mut fixture = Fixture::new();
+        fixture.now_ms = machine.run(DAY).clock_ms + error_ms;
+        let producer = fixture.init();
+        fixture.add(producer, &[("t", 0)]).unwrap();
+        let mut shard = Shard::new(TxnConfig::default());
+        for record in &fixture.records {
+            shard.replay_at(Some(machine.clock_ms), &record.key, record.value.as_deref()).unwrap();
+        }
+        shard.loaded(machine.now());
+        let aborted = [59_999, 10_002].map(|ms| shard.tick(machine.run(ms).now()).markers.len());
+        assert_eq!(aborted, [0, 1], "{error_ms}");
+    }
+}

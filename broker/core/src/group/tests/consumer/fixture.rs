@@ -44,6 +44,22 @@ impl Fixture {
         fixture
     }
 
+    /// Gives a topic another id, without telling the shard.
+    pub fn recreate(&mut self, topic: &str) {
+        let (old, new) = (topic_id(topic), topic_id(&format!("{topic} again")));
+        let mut records = self.image.to_records();
+        for record in &mut records {
+            if let MetadataRecord::Topic { topic_id, .. } | MetadataRecord::Partition { topic_id, .. } =
+                record
+                && *topic_id == old
+            {
+                *topic_id = new;
+            }
+        }
+        let offset = self.image.offset() + 1;
+        self.image = Arc::new(MetadataImage::from_records(Arc::default(), offset, &records).unwrap());
+    }
+
     /// Replaces all topics.
     pub fn set_topics(&mut self, topics: &[(&str, i32)]) {
         let mut records = Vec::new();

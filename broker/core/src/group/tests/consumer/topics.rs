@@ -126,3 +126,15 @@ fn names_and_an_expression_can_be_combined() {
     let joined = fixture.beat(Beat::join("m").topics(&["bar"]).regex("f.*"));
     assert_eq!(assigned(&joined), Some(owned(&[("bar", 0), ("foo", 0)])));
 }
+
+#[test]
+fn a_topic_that_was_recreated_while_the_coordinator_was_away_is_assigned_anew() {
+    let mut fixture = Fixture::without_assignment_interval(&[("t", 1)]);
+    fixture.beat(Beat::join("m"));
+    fixture.recreate("t");
+    fixture.restart();
+    // It has to give up the old partition first.
+    let got = fixture.beat(Beat::of("m", 2));
+    assert_eq!(assigned(&got), Some(owned(&[])));
+    assert_eq!(fixture.describe_consumers().assignment_epoch, 3);
+}
