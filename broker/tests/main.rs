@@ -27,3 +27,4 @@ mod scrub;
 mod tls;
 mod tools;
 mod transactions;
+mod verify;

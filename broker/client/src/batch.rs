@@ -39,6 +39,9 @@ pub mod header {
 /// The minimum size of a record: length, attributes, two deltas, two null lengths, no headers.
 const RECORD_BYTES_MIN: usize = 7;
 
+/// The attribute of a batch that belongs to a transaction.
+const TRANSACTIONAL: i16 = 0x10;
+
 /// Why a batch is invalid.
 #[derive(Debug, Error)]
 pub enum BatchError {
@@ -105,6 +108,7 @@ pub struct NewRecord<'a> {
 pub struct BatchBuilder {
     buffer: BytesMut,
     producer: Option<(Producer, i32)>,
+    attributes: i16,
     base_timestamp: i64,
     max_timestamp: i64,
     count: i32,
@@ -121,12 +125,18 @@ impl BatchBuilder {
     pub fn new() -> Self {
         let mut buffer = BytesMut::with_capacity(1024);
         buffer.put_bytes(0, header::BYTES);
-        Self { buffer, producer: None, base_timestamp: 0, max_timestamp: 0, count: 0 }
+        Self { buffer, producer: None, attributes: 0, base_timestamp: 0, max_timestamp: 0, count: 0 }
     }
 
     /// Sets the identity of the idempotent producer, and the sequence number of the first record.
     pub fn producer(mut self, producer: Producer, base_sequence: i32) -> Self {
         self.producer = Some((producer, base_sequence));
+        self
+    }
+
+    /// Marks the batch as part of its producer's transaction.
+    pub fn transactional(mut self) -> Self {
+        self.attributes |= TRANSACTIONAL;
         self
     }
 
@@ -187,7 +197,7 @@ impl BatchBuilder {
         head.put_i32(-1);
         head.put_i8(2);
         head.put_u32(0);
-        head.put_i16(codec as i16);
+        head.put_i16(self.attributes | codec as i16);
         head.put_i32((self.count - 1).max(0));
         head.put_i64(self.base_timestamp);
         head.put_i64(self.max_timestamp);
@@ -243,6 +253,11 @@ impl Batch {
     /// seen them (KIP-534).
     pub fn delete_horizon_ms(&self) -> Option<i64> {
         (self.attributes & 0x40 != 0).then_some(self.base_timestamp)
+    }
+
+    /// Whether it belongs to a transaction.
+    pub fn is_transactional(&self) -> bool {
+        self.attributes & TRANSACTIONAL != 0
     }
 
     /// Whether this is a control batch, such as a transaction marker, and not data.

@@ -191,13 +191,23 @@ impl Client {
     /// The connection to a broker. If there is no such broker, a connection to any other one, which will return an
     /// error.
     pub(super) async fn broker(&mut self, id: i32) -> Result<&mut Connection, ClientError> {
-        if !self.brokers.contains_key(&id) {
-            self.cluster(Some(&[])).await?;
-        }
-        match self.brokers.get(&id).map(|broker| broker.address.clone()) {
+        match self.address_of(id).await? {
             Some(address) => self.connection_to(&address).await,
             None => self.any_connection().await,
         }
+    }
+
+    /// The connection to a broker, if the cluster lists it.
+    pub(super) async fn listed_broker(&mut self, id: i32) -> Result<Option<&mut Connection>, ClientError> {
+        let Some(address) = self.address_of(id).await? else { return Ok(None) };
+        self.connection_to(&address).await.map(Some)
+    }
+
+    async fn address_of(&mut self, id: i32) -> Result<Option<String>, ClientError> {
+        if !self.brokers.contains_key(&id) {
+            self.cluster(Some(&[])).await?;
+        }
+        Ok(self.brokers.get(&id).map(|broker| broker.address.clone()))
     }
 
     /// The connection to the leader of a partition.

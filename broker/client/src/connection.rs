@@ -5,6 +5,7 @@ mod sasl;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kafka_protocol::messages::{AddPartitionsToTxnRequest, DeleteRecordsRequest, EndTxnRequest};
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AlterPartitionReassignmentsRequest, AlterUserScramCredentialsRequest, ApiKey,
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, CreatePartitionsRequest,
@@ -69,6 +70,9 @@ supported! {
     DescribeLogDirsRequest => 4..=4,
     IncrementalAlterConfigsRequest => 1..=1,
     InitProducerIdRequest => 2..=4,
+    AddPartitionsToTxnRequest => 3..=3,
+    EndTxnRequest => 3..=3,
+    DeleteRecordsRequest => 2..=2,
     FindCoordinatorRequest => 4..=4,
     ListGroupsRequest => 4..=5,
     DescribeGroupsRequest => 5..=5,

@@ -3,11 +3,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    BrokerId, FetchRequest, InitProducerIdRequest, ListOffsetsRequest, ProduceRequest,
+    BrokerId, DeleteRecordsRequest, FetchRequest, FetchResponse, InitProducerIdRequest, ListOffsetsRequest,
+    ProduceRequest, TransactionalId,
 };
 
 use super::admin::first;
@@ -107,9 +110,20 @@ impl Client {
         acks: Acks,
         batch: Bytes,
     ) -> Result<Option<i64>, ClientError> {
+        self.produce_as(None, (topic, partition), acks, batch).await
+    }
+
+    pub(super) async fn produce_as(
+        &mut self,
+        transactional_id: Option<TransactionalId>,
+        (topic, partition): (&str, i32),
+        acks: Acks,
+        batch: Bytes,
+    ) -> Result<Option<i64>, ClientError> {
         let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
         let data = TopicProduceData::default().with_name(topic_name(topic)).with_partition_data(vec![data]);
         let request = ProduceRequest::default()
+            .with_transactional_id(transactional_id)
             .with_acks(acks.wire())
             .with_timeout_ms(PRODUCE_TIMEOUT_MS)
             .with_topic_data(vec![data]);
@@ -141,31 +155,11 @@ impl Client {
         bytes_max: i32,
         wait_ms: i32,
     ) -> Result<Fetched, ClientError> {
-        let requested = FetchPartition::default()
-            .with_partition(partition)
-            .with_fetch_offset(offset)
-            .with_partition_max_bytes(bytes_max);
-        let requested = FetchTopic::default().with_topic(topic_name(topic)).with_partitions(vec![requested]);
-        let request = FetchRequest::default()
-            .with_replica_id(BrokerId(-1))
-            .with_max_wait_ms(wait_ms.clamp(0, FETCH_WAIT_MS_MAX))
-            .with_min_bytes(1)
-            .with_max_bytes(bytes_max)
-            .with_session_epoch(-1)
-            .with_topics(vec![requested]);
+        let request = fetch_request(topic, partition, offset, bytes_max)
+            .with_max_wait_ms(wait_ms.clamp(0, FETCH_WAIT_MS_MAX));
         let response = self.leader(topic, partition).await?.call(&request).await?;
-        let what = || format!("fetch {topic}-{partition} from offset {offset}");
-        check(response.error_code, None, what)?;
-        let result = first(first(response.responses, what)?.partitions, what)?;
-        if result.error_code != 0 {
-            self.forget_leader(topic, partition);
-        }
-        check(result.error_code, None, what)?;
-        Ok(Fetched {
-            records: result.records.unwrap_or_default(),
-            high_watermark: result.high_watermark,
-            log_start_offset: result.log_start_offset,
-        })
+        let result = fetched(response, || format!("fetch {topic}-{partition} from offset {offset}"));
+        result.map(|(fetched, _)| fetched).inspect_err(|_| self.forget_leader(topic, partition))
     }
 
     /// Looks up the offset of a position in a partition. -1 if there is no record at or after the given time.
@@ -199,6 +193,28 @@ impl Client {
         Ok(result.offset)
     }
 
+    /// Deletes the records before an offset. Returns the first offset of the partition.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn delete_records(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        before: i64,
+    ) -> Result<i64, ClientError> {
+        let requested = DeleteRecordsPartition::default().with_partition_index(partition).with_offset(before);
+        let requested =
+            DeleteRecordsTopic::default().with_name(topic_name(topic)).with_partitions(vec![requested]);
+        let request =
+            DeleteRecordsRequest::default().with_timeout_ms(PRODUCE_TIMEOUT_MS).with_topics(vec![requested]);
+        let response = self.leader(topic, partition).await?.call(&request).await?;
+        let what = || format!("delete the records of {topic}-{partition} before offset {before}");
+        let result = first(first(response.topics, what)?.partitions, what)?;
+        check(result.error_code, None, what).inspect_err(|_| self.forget_leader(topic, partition))?;
+        Ok(result.low_watermark)
+    }
+
     /// Requests an identity for an idempotent producer.
     ///
     /// # Errors
@@ -223,4 +239,35 @@ impl Client {
         check(response.error_code, None, || "get a producer id".to_owned())?;
         Ok(Producer { id: response.producer_id.0, epoch: response.producer_epoch })
     }
+}
+
+/// A consumer's request for one partition, which is answered at once.
+pub(super) fn fetch_request(topic: &str, partition: i32, offset: i64, bytes_max: i32) -> FetchRequest {
+    let requested = FetchPartition::default()
+        .with_partition(partition)
+        .with_fetch_offset(offset)
+        .with_partition_max_bytes(bytes_max);
+    let requested = FetchTopic::default().with_topic(topic_name(topic)).with_partitions(vec![requested]);
+    FetchRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_min_bytes(1)
+        .with_max_bytes(bytes_max)
+        .with_session_epoch(-1)
+        .with_topics(vec![requested])
+}
+
+/// The result for the only partition of a response, and its other fields.
+pub(super) fn fetched(
+    response: FetchResponse,
+    what: impl Fn() -> String + Copy,
+) -> Result<(Fetched, PartitionData), ClientError> {
+    check(response.error_code, None, what)?;
+    let mut result = first(first(response.responses, what)?.partitions, what)?;
+    check(result.error_code, None, what)?;
+    let fetched = Fetched {
+        records: result.records.take().unwrap_or_default(),
+        high_watermark: result.high_watermark,
+        log_start_offset: result.log_start_offset,
+    };
+    Ok((fetched, result))
 }

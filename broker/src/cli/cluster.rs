@@ -7,6 +7,7 @@ pub(super) mod plan;
 mod progress;
 mod reassignments;
 mod status;
+mod verify;
 
 use std::io::Write;
 
@@ -41,6 +42,8 @@ enum Command {
         #[command(flatten)]
         admin: AdminOptions,
     },
+    /// Compare the replicas of a topic or of all, as consumers would see them
+    Verify(verify::VerifyArgs),
     /// Add replicas to all topics that have too few, internal topics first
     Replicate {
         /// Number of replicas that each partition should have at least
@@ -95,6 +98,7 @@ pub fn run(args: ClusterArgs) -> Result<()> {
 async fn execute(client: &mut Client, command: Command, out: &mut impl Write) -> Result<()> {
     match command {
         Command::Status { json, admin } => status::run(client, &admin, json, out).await,
+        Command::Verify(args) => verify::run(client, &args, out).await,
         Command::Replicate { replication_factor, options } => {
             plan::replicate(client, replication_factor.into(), &options, out).await
         }

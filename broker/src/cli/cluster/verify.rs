@@ -1,0 +1,244 @@
+//! `chronik cluster verify`: compares each follower with its leader, as consumers would see them.
+//!
+//! It uses only Kafka's protocol, so it also works with brokers of earlier versions.
+
+mod compare;
+mod keys;
+mod reader;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use chronik_client::{Client, ClientError, Position, ReplicaFetched, Resource, Topic, readable};
+use clap::Args;
+
+use self::compare::{Cleanup, Difference, Pair};
+use self::reader::Replicas;
+use crate::cli::{count, find_topic};
+
+/// The most that one fetch asks for.
+const FETCH_BYTES: u64 = 1 << 20;
+/// How many keys of a compacted partition are compared in one pass, in about 100 MiB.
+const KEYS_MAX: usize = 900_000;
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    /// Compare only this topic [default: all, including the internal ones]
+    #[arg(long, short)]
+    topic: Option<String>,
+    /// Compare only this partition of the topic
+    #[arg(long, short, requires = "topic")]
+    partition: Option<i32>,
+    /// Read at most this many bytes a second, from all brokers together
+    #[arg(long, value_name = "BYTES", default_value_t = 50 << 20, value_parser = clap::value_parser!(u64).range(1024..))]
+    throttle: u64,
+    /// How long to wait for a replica that does not answer or is behind
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    wait: u32,
+}
+
+/// Reads from the brokers at a limited rate, and prints the progress.
+struct Source<'a, W> {
+    client: &'a mut Client,
+    out: &'a mut W,
+    topic: String,
+    partition: i32,
+    throttle: u64,
+    read_bytes: u64,
+    partitions_done: usize,
+    partitions: usize,
+    next_line: Instant,
+}
+
+impl<W: Write> Replicas for Source<'_, W> {
+    async fn fetch(
+        &mut self,
+        broker: i32,
+        offset: i64,
+        committed: bool,
+    ) -> Result<ReplicaFetched, ClientError> {
+        let (began, bytes_max) = (Instant::now(), FETCH_BYTES.min(self.throttle) as i32);
+        let partition = (self.topic.as_str(), self.partition);
+        let answer = self.client.fetch_replica(broker, partition, offset, bytes_max, committed).await?;
+        let bytes = answer.fetched.records.len() as u64;
+        self.read_bytes += bytes;
+        if began >= self.next_line {
+            self.next_line = began + PROGRESS_EVERY;
+            // If the output is closed, the last line fails, too.
+            let _ = writeln!(
+                self.out,
+                "{} of {} done, {} read; {}-{} at offset {offset} of {}",
+                self.partitions_done,
+                count(self.partitions, "partition"),
+                readable(self.read_bytes),
+                self.topic,
+                self.partition,
+                answer.last_stable_offset
+            );
+        }
+        if bytes > 0 {
+            let due = began + Duration::from_secs_f64(bytes as f64 / self.throttle as f64);
+            tokio::time::sleep_until(due.into()).await;
+        }
+        Ok(answer)
+    }
+
+    async fn latest(&mut self) -> Result<i64, ClientError> {
+        self.client.list_offset(&self.topic, self.partition, Position::Latest).await
+    }
+
+    async fn refresh(&mut self) {
+        // The next attempt reports what is wrong.
+        let _ = self.client.topic(&self.topic).await;
+    }
+}
+
+pub async fn run(client: &mut Client, args: &VerifyArgs, out: &mut impl Write) -> Result<()> {
+    let mut topics = match &args.topic {
+        Some(name) => vec![find_topic(client, name).await?],
+        None => client.cluster(None).await?.topics,
+    };
+    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    if let (Some(partition), [topic]) = (args.partition, &mut topics[..]) {
+        topic.partitions.retain(|known| known.index == partition);
+        if topic.partitions.is_empty() {
+            bail!(ClientError::NoPartition { topic: topic.name.clone(), partition });
+        }
+    }
+    let mut source = Source {
+        client,
+        out,
+        topic: String::new(),
+        partition: 0,
+        throttle: args.throttle,
+        read_bytes: 0,
+        partitions_done: 0,
+        partitions: topics.iter().map(|topic| topic.partitions.len()).sum(),
+        next_line: Instant::now() + PROGRESS_EVERY,
+    };
+    let mut findings = Findings::default();
+    for topic in &topics {
+        verify_topic(&mut source, topic, Duration::from_secs(args.wait.into()), &mut findings).await?;
+    }
+    findings.conclude(source.read_bytes, source.out)
+}
+
+/// Numbers of partitions.
+#[derive(Default)]
+struct Findings {
+    equal: usize,
+    single: usize,
+    different: usize,
+    unverified: usize,
+    /// The brokers that could not be read last time. They are not waited for again.
+    failing: BTreeSet<i32>,
+}
+
+async fn verify_topic(
+    source: &mut Source<'_, impl Write>,
+    topic: &Topic,
+    wait: Duration,
+    findings: &mut Findings,
+) -> Result<()> {
+    source.topic.clone_from(&topic.name);
+    let cleanup = cleanup_of(source.client, &topic.name).await;
+    for partition in &topic.partitions {
+        source.partition = partition.index;
+        let name = format!("{}-{}", topic.name, partition.index);
+        let first = partition.leader.or(partition.replicas.first().copied()).unwrap_or_default();
+        let (mut differs, mut is_unverified) = (false, false);
+        for other in partition.replicas.iter().copied().filter(|other| *other != first) {
+            let brokers = [first, other];
+            let is_failing = brokers.iter().any(|broker| findings.failing.contains(broker));
+            let wait = if is_failing { wait / 30 } else { wait };
+            let compared = match &cleanup {
+                Ok(cleanup) => {
+                    Pair { brokers, cleanup: *cleanup, wait, keys_max: KEYS_MAX }.compare(source).await
+                }
+                Err(error) => Err(anyhow::anyhow!("{error:#}")),
+            };
+            let is_same_topic = async |client: &mut Client| {
+                client.topic(&topic.name).await.map_or(true, |now| now.id == topic.id)
+            };
+            match compared {
+                Ok(None) => findings.failing.retain(|broker| !brokers.contains(broker)),
+                Ok(Some(Difference { offset, what })) if is_same_topic(source.client).await => {
+                    differs = true;
+                    writeln!(
+                        source.out,
+                        "{name}: brokers {first} and {other} differ at offset {offset}: {what}"
+                    )?;
+                }
+                Ok(Some(_)) => {
+                    is_unverified = true;
+                    writeln!(source.out, "{name}: not verified: the topic was created again meanwhile")?;
+                }
+                Err(error) => {
+                    is_unverified = true;
+                    findings.failing.insert(other);
+                    writeln!(source.out, "{name}: brokers {first} and {other} not compared: {error:#}")?;
+                }
+            }
+        }
+        *match () {
+            () if differs => &mut findings.different,
+            () if is_unverified => &mut findings.unverified,
+            () if partition.replicas.len() < 2 => &mut findings.single,
+            () => &mut findings.equal,
+        } += 1;
+        source.partitions_done += 1;
+    }
+    Ok(())
+}
+
+async fn cleanup_of(client: &mut Client, topic: &str) -> Result<Cleanup> {
+    let entries = client.describe_configs(&Resource::Topic(topic.to_owned())).await?;
+    let value = |name: &str| {
+        let entry = entries.iter().find(|entry| entry.name == name);
+        entry
+            .and_then(|entry| entry.value.as_deref())
+            .with_context(|| format!("the topic has no setting {name}"))
+    };
+    let policy = value("cleanup.policy")?;
+    let limit = |name: &str| {
+        anyhow::Ok(Some(value(name)?.parse::<i64>()?).filter(|n| *n >= 0 && policy.contains("delete")))
+    };
+    Ok(Cleanup {
+        is_compacted: policy.contains("compact"),
+        retention_ms: limit("retention.ms")?,
+        has_size_limit: limit("retention.bytes")?.is_some(),
+    })
+}
+
+impl Findings {
+    fn conclude(&self, read_bytes: u64, out: &mut impl Write) -> Result<()> {
+        let single = match self.single {
+            0 => String::new(),
+            single => format!("; {single} with only one replica"),
+        };
+        writeln!(
+            out,
+            "{} with equal replicas{single}; {} read",
+            count(self.equal, "partition"),
+            readable(read_bytes)
+        )?;
+        let unverified = format!("{} could not be verified", count(self.unverified, "partition"));
+        if self.different > 0 {
+            bail!(
+                "the replicas of {} differ{}. Decide which one is right, and copy the others anew: see \"Replicas that \
+                 differ\" in docs/maintenance.md",
+                count(self.different, "partition"),
+                if self.unverified > 0 { format!(", and {unverified}") } else { String::new() }
+            );
+        }
+        if self.unverified > 0 {
+            bail!("{unverified}. Try again when `chronik cluster status` shows all replicas in sync");
+        }
+        Ok(())
+    }
+}

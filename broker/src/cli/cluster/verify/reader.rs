@@ -1,0 +1,192 @@
+//! Reads the records of one replica in order, while its log start moves and its broker comes and goes.
+
+use std::collections::{HashSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow};
+use chronik_client::{Batch, ClientError, Record, ReplicaFetched, ResponseError, batches};
+
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// The key of a marker that aborts: version 0, type 0.
+const ABORT: &[u8] = &[0; 4];
+
+/// The replicas of one partition.
+pub trait Replicas {
+    async fn fetch(
+        &mut self,
+        broker: i32,
+        offset: i64,
+        committed: bool,
+    ) -> Result<ReplicaFetched, ClientError>;
+    /// The high watermark of the current leader.
+    async fn latest(&mut self) -> Result<i64, ClientError>;
+    /// Looks up leader and addresses again.
+    async fn refresh(&mut self);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Consumers with `read_committed` get it.
+    Visible,
+    Aborted,
+    Marker,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub record: Record,
+    pub kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    pub start: i64,
+    pub stable: i64,
+    pub end: i64,
+}
+
+/// Repeats failed attempts for a limited time.
+pub struct Patience(Instant);
+
+impl Patience {
+    pub fn new(wait: Duration) -> Patience {
+        Patience(Instant::now() + wait)
+    }
+
+    /// Pauses before the next attempt. Returns false if there is none.
+    pub async fn pause(&self, replicas: &mut impl Replicas) -> bool {
+        if Instant::now() >= self.0 {
+            return false;
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+        replicas.refresh().await;
+        true
+    }
+
+    /// Like [`Patience::pause`], but returns the error if there is no further attempt, or if waiting cannot help.
+    async fn tolerate(&self, replicas: &mut impl Replicas, error: ClientError) -> Result<()> {
+        if !is(&error, ResponseError::TopicAuthorizationFailed) && self.pause(replicas).await {
+            return Ok(());
+        }
+        Err(error.into())
+    }
+}
+
+fn is(error: &ClientError, expected: ResponseError) -> bool {
+    matches!(error, ClientError::Refused(refusal) if refusal.code == expected.code())
+}
+
+/// Followers do not answer ListOffsets, and report their bounds only for an offset that they have.
+pub async fn bounds(replicas: &mut impl Replicas, broker: i32, wait: Duration) -> Result<Bounds> {
+    let patience = Patience::new(wait);
+    loop {
+        let asked = async {
+            let latest = replicas.latest().await?;
+            replicas.fetch(broker, latest, true).await
+        };
+        match asked.await {
+            Ok(ReplicaFetched { fetched, last_stable_offset: stable, .. }) => {
+                return Ok(Bounds { start: fetched.log_start_offset, stable, end: fetched.high_watermark });
+            }
+            Err(error) => patience.tolerate(replicas, error).await?,
+        }
+    }
+}
+
+pub struct Reader {
+    broker: i32,
+    wait: Duration,
+    /// The next offset to decode, and the one at which reading stops.
+    position: i64,
+    pub end: i64,
+    /// The highest log start that it has met: records below may have been deleted before they were read.
+    pub start: i64,
+    batches: VecDeque<Batch>,
+    entries: VecDeque<Entry>,
+    /// The aborted transactions of the last fetch that have not begun yet, and the producers of those that have.
+    aborted: Vec<(i64, i64)>,
+    aborting: HashSet<i64>,
+}
+
+impl Reader {
+    pub fn new(broker: i32, from: i64, end: i64, wait: Duration) -> Reader {
+        let (batches, entries, aborted, aborting) = Default::default();
+        Reader { broker, wait, position: from, end, start: from, batches, entries, aborted, aborting }
+    }
+
+    /// The next entry, if there is one below the end.
+    pub async fn peek(&mut self, replicas: &mut impl Replicas) -> Result<Option<&Entry>> {
+        while self.entries.is_empty() && self.position < self.end {
+            match self.batches.pop_front() {
+                Some(batch) => self.decode(&batch)?,
+                None => self.fetch(replicas).await?,
+            }
+        }
+        Ok(self.entries.front().filter(|entry| entry.record.offset < self.end))
+    }
+
+    /// Takes the entry that [`Reader::peek`] has returned, if it is at this offset.
+    pub fn take(&mut self, offset: i64) -> Option<Entry> {
+        self.entries.pop_front_if(|entry| entry.record.offset == offset)
+    }
+
+    /// Tells aborted records from others in the way of Kafka's consumers.
+    fn decode(&mut self, batch: &Batch) -> Result<()> {
+        let begun = self.aborted.extract_if(.., |(_, first)| *first < batch.next_offset);
+        self.aborting.extend(begun.map(|(producer, _)| producer));
+        let producer = batch.producer.filter(|_| batch.is_transactional()).map_or(-1, |p| p.id);
+        let records = batch.records()?;
+        let kind = if batch.is_control() {
+            if records.iter().any(|record| record.key.as_deref() == Some(ABORT)) {
+                self.aborting.remove(&producer);
+            }
+            Kind::Marker
+        } else if self.aborting.contains(&producer) {
+            Kind::Aborted
+        } else {
+            Kind::Visible
+        };
+        let wanted = records.into_iter().filter(|record| record.offset >= self.position);
+        self.entries.extend(wanted.map(|record| Entry { record, kind }));
+        self.position = self.position.max(batch.next_offset);
+        Ok(())
+    }
+
+    /// Gets more batches, or moves the position past what does not exist.
+    async fn fetch(&mut self, replicas: &mut impl Replicas) -> Result<()> {
+        let (patience, broker, position) = (Patience::new(self.wait), self.broker, self.position);
+        loop {
+            match replicas.fetch(broker, position, true).await {
+                Ok(answer) => {
+                    self.batches = batches(answer.fetched.records).collect::<Result<_, _>>()?;
+                    if self.batches.back().is_some_and(|last| last.next_offset > position) {
+                        self.aborted = answer.aborted;
+                        self.aborting.clear();
+                        return Ok(());
+                    }
+                    self.batches.clear();
+                    // Compaction may have left nothing up to an open transaction.
+                    let next = replicas.fetch(broker, position, false).await.ok();
+                    let next = next.and_then(|next| batches(next.fetched.records).next()?.ok());
+                    if let Some(next) = next.filter(|next| next.base_offset >= self.end) {
+                        self.position = next.base_offset;
+                        return Ok(());
+                    }
+                    if !patience.pause(replicas).await {
+                        return Err(anyhow!("broker {broker} returns no records from offset {position} on"));
+                    }
+                }
+                Err(error) => {
+                    if is(&error, ResponseError::OffsetOutOfRange) {
+                        let start = bounds(replicas, broker, self.wait).await?.start;
+                        if start > position {
+                            (self.position, self.start) = (start, start);
+                            return Ok(());
+                        }
+                    }
+                    patience.tolerate(replicas, error).await?;
+                }
+            }
+        }
+    }
+}
