@@ -15,7 +15,7 @@ pub const BROKER: Program = ("chronik-broker", "chronik");
 
 /// The part of the test that needs an older version, the option for its program, and its commit.
 const OLDER: [(&str, &str, &str); 2] =
-    [("upgrade", "--previous", "aa8c7fb"), ("upgrade-single", "--single", RELEASED)];
+    [("upgrade", "--previous", "84998d5"), ("upgrade-single", "--single", RELEASED)];
 
 /// Runs the test.
 ///

@@ -38,6 +38,8 @@ pub struct Cluster {
     copied_earlier_bytes: u64,
     /// How many replicas each partition should have.
     pub replicas: usize,
+    /// Those that must be in sync for the cluster to be well.
+    pub topics: Vec<&'static str>,
     pub tools: Tools,
 }
 
@@ -53,6 +55,7 @@ impl Cluster {
             retired: Vec::new(),
             copied_earlier_bytes: 0,
             replicas: 0,
+            topics: TOPICS.map(|(name, _)| name).into(),
             tools,
         })
     }
@@ -216,10 +219,8 @@ impl Cluster {
     async fn is_well(&self) -> Result<()> {
         self.is_quorum_complete().await?;
         for id in &self.members {
-            let known = Client::connect(&broker::server(*id), ANSWER)
-                .await?
-                .cluster(Some(&TOPICS.map(|(name, _)| name)))
-                .await?;
+            let known =
+                Client::connect(&broker::server(*id), ANSWER).await?.cluster(Some(&self.topics)).await?;
             ensure!(
                 known.brokers.len() == self.members.len(),
                 "broker {id} knows {:?}",

@@ -1,9 +1,10 @@
 //! Three to five real brokers, each in a network namespace of its own, under load and under faults: killed, paused, cut off,
-//! restarted, drained, added and removed. What the clients saw is compared with the log at the end.
+//! restarted, drained, added and removed. What the clients saw is compared with the log at the end, and the replicas with each other.
 
 pub(crate) mod admin;
 pub(crate) mod broker;
 pub mod check;
+pub(crate) mod churn;
 pub(crate) mod cluster;
 mod inject;
 pub mod launch;
@@ -24,6 +25,7 @@ use chronik_client::Acks;
 
 use self::broker::Peers;
 use self::check::{Anomaly, History, Kind as Wrong, check};
+use self::churn::Churn;
 use self::cluster::{Cluster, REPLICAS};
 use self::inject::{Happened, Injector};
 use self::plan::{Kind, Plan};
@@ -88,7 +90,8 @@ pub async fn run(options: &Options) -> Result<()> {
     let traffic = Traffic { seed, rate: options.rate, acks: options.acks, value_bytes: VALUE_BYTES };
     let clients = traffic.clients(Instant::now());
     let begun_at = clients.begun_at();
-    let mut cluster = Cluster::new(&program, &dir, &options.set)?;
+    let settings = [&churn::SETTINGS.map(str::to_owned)[..], &options.set].concat();
+    let mut cluster = Cluster::new(&program, &dir, &settings)?;
     cluster.found(&program, REPLICAS, Peers::Listener).await?;
     println!("{:>7.1} s  the brokers are ready", clients.begun.elapsed().as_secs_f64());
 
@@ -99,6 +102,7 @@ pub async fn run(options: &Options) -> Result<()> {
             .with_context(|| format!("logs and data of the brokers are in {}/broker-*", dir.display()))?;
         println!("{:>7.1} s  the brokers have withstood the load", clients.begun.elapsed().as_secs_f64());
     }
+    let churn = Churn::start(&mut cluster, seed).await?;
     let work = Work::start(&clients, &traffic, &dir);
     let mut injector = Injector::new(clients.clone(), cluster);
     let result = inject(options, seed, &mut injector).await;
@@ -110,7 +114,8 @@ pub async fn run(options: &Options) -> Result<()> {
     let found = match result {
         Ok((history, ledgers)) => {
             println!("\n{}", silence::table(happened, &ledgers, PARTITIONS));
-            judge(&history, happened, begun_at)
+            let judged = judge(&history, happened, begun_at);
+            judged.and(churn.finish(&mut injector.cluster).await)
         }
         Err(error) => {
             println!("\nfaults:");

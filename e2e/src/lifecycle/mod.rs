@@ -109,7 +109,7 @@ async fn run_part(part: Part, options: &Options, dir: &Path, table: &mut Table) 
         }
         Part::UpgradeSingle => (options.single.as_ref().context("it needs --single")?, 1, Peers::None),
     };
-    let mut run = Run::start(options, dir, first, brokers, founder).await?;
+    let mut run = Run::start(options, dir, first, brokers, founder, matches!(part, Part::Upgrade)).await?;
     match part {
         Part::Growth => growth::run(&mut run).await?,
         Part::Restart => restart::run(&mut run).await?,

@@ -11,6 +11,7 @@ use super::Options;
 use super::table::{Step, Table};
 use super::watch::{Watch, check_refusals};
 use crate::failover::broker::Peers;
+use crate::failover::churn::{self, Churn};
 use crate::failover::cluster::{Cluster, MIN_IN_SYNC, REPLICAS};
 use crate::failover::reader::Clients;
 use crate::failover::work::{Traffic, Work, have_groups_read};
@@ -24,27 +25,32 @@ pub struct Run {
     cluster: Cluster,
     clients: Arc<Clients>,
     work: Work,
+    churn: Option<Churn>,
     /// From the first step on in which the partitions have all their replicas.
     watch: Option<Watch>,
     steps: Vec<Step>,
 }
 
 impl Run {
-    /// Starts `brokers` brokers of the version `first`, and the clients. Returns when the topic is filled.
+    /// Starts `brokers` brokers of the version `first`, and the clients. Returns when the topic is filled. `with_churn`
+    /// adds compaction, transactions, deletion and retention.
     pub async fn start(
         options: &Options,
         dir: &Path,
         first: &Path,
         brokers: usize,
         founder: Peers,
+        with_churn: bool,
     ) -> Result<Run> {
         // Small segments, so that most of what is moved is in closed ones, as in a cluster of some age.
-        let settings = [
+        let mut settings = vec![
             format!("min.insync.replicas={}", MIN_IN_SYNC.min(brokers)),
             "log.segment.bytes=1048576".to_owned(),
         ];
+        settings.extend(churn::SETTINGS.map(str::to_owned).into_iter().filter(|_| with_churn));
         let mut cluster = Cluster::new(&options.program, dir, &[&settings[..], &options.set].concat())?;
         cluster.found(first, brokers, founder).await?;
+        let churn = if with_churn { Some(Churn::start(&mut cluster, 1).await?) } else { None };
 
         // The load begins in the past. What is overdue fills the topic, and is checked like all other records.
         let overdue = (options.data_mib << 20) / VALUE_BYTES as u64;
@@ -58,7 +64,7 @@ impl Run {
         };
         cluster.until("the clients keep up with --rate", PATIENCE, caught_up).await?;
 
-        let mut run = Run { cluster, clients, work, watch: None, steps: Vec::new() };
+        let mut run = Run { cluster, clients, work, churn, watch: None, steps: Vec::new() };
         let nothing = async |_: &mut Cluster| {
             tokio::time::sleep(UNDISTURBED).await;
             Ok(())
@@ -99,6 +105,9 @@ impl Run {
         let (history, ledgers) = self.work.finish(&self.clients, &mut self.cluster).await?;
         self.steps.iter().for_each(|step| table.add(step, &ledgers));
         judge(&history, &[], self.clients.begun_at())?;
+        if let Some(churn) = self.churn {
+            churn.finish(&mut self.cluster).await?;
+        }
         watched.and(check_refusals(&ledgers))
     }
 }
