@@ -4,9 +4,11 @@
 //! are silent, and writes to the metadata what follows: who is fenced, who no longer is, and who leads.
 
 mod lease;
+mod probes;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -58,6 +60,7 @@ pub struct Controller {
     /// Whether this broker's disk has no space for records of producers.
     is_full: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     disk: watch::Sender<DiskDelay>,
+    unreachable: watch::Sender<BTreeSet<BrokerId>>,
 }
 
 impl Controller {
@@ -77,6 +80,7 @@ impl Controller {
             answer: watch::Sender::new(None),
             is_full: OnceLock::new(),
             disk: watch::Sender::default(),
+            unreachable: watch::Sender::default(),
         });
         metadata.control().spawn(lease::expire(Arc::downgrade(&metadata)));
         let Some(peers) = metadata.peers().cloned() else { return controller };
@@ -92,6 +96,7 @@ impl Controller {
         }));
         let (weak, control) = (Arc::downgrade(&controller), metadata.control());
         control.spawn(send_heartbeats(weak.clone(), peers.clone()));
+        control.spawn(probes::probe(weak.clone(), peers.clone()));
         control.spawn(look_for_silent(weak.clone(), peers));
         control.spawn(do_duties(weak));
         controller
@@ -293,6 +298,7 @@ impl Controller {
             phase,
             feature_level: FEATURE_LEVEL,
             disk: *self.disk.borrow(),
+            unreachable: self.unreachable.borrow().clone(),
         };
         let controller = self.metadata.leader().ok_or("there is none")?;
         if controller == self.broker_id {

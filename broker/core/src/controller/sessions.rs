@@ -8,7 +8,7 @@
 //! has begun.
 //!
 //! A broker that is there but cannot do its work ([`Fitness`]) is drained where fit brokers can take over. A controller that the
-//! other voters cannot reach ([`Reach`]) fences no broker that answers it.
+//! other voters cannot reach ([`Reach`]) fences no broker that answers it. A leader that too few of its followers reach is replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,6 +66,9 @@ pub struct Heartbeat {
     pub feature_level: u16,
     #[serde(default)]
     pub disk: DiskDelay,
+    /// The brokers that it cannot reach ([`Probes`](super::Probes)).
+    #[serde(default)]
+    pub unreachable: BTreeSet<BrokerId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,7 +184,10 @@ impl Sessions {
         let before = self.brokers.get(&id).filter(|session| session.epoch == epoch);
         let is_news = before.map_or(Phase::Serving, Session::phase) != phase;
         let has_handed_over = !is_news && before.is_some_and(|session| session.has_handed_over);
-        if is_news {
+        let last = before.and_then(|session| session.last.as_ref());
+        let links_changed =
+            last.map_or(!heartbeat.unreachable.is_empty(), |last| last.unreachable != heartbeat.unreachable);
+        if is_news || links_changed {
             self.unsettled = Unsettled::AllPartitions;
         }
         let recorded = || Fitness::new(image.broker(id).and_then(|broker| broker.impairment));
@@ -351,9 +357,10 @@ impl Sessions {
         if now_ms < self.balance_at_ms || broker_value_of(image, "auto.leader.rebalance.enable") == "false" {
             return Ok(Vec::new());
         }
-        let balanced = partition_changes(some_partitions(image, &self.moved), PART, |(_, _, p)| {
+        let balanced = partition_changes(some_partitions(image, &self.moved), PART, |(topic, _, p)| {
             let preferred = *p.replicas.first().filter(|id| p.isr.contains(id))?;
-            let should_lead = self.should_lead(image, preferred);
+            let should_lead =
+                self.should_lead(image, preferred) && !self.is_unreachable(image, topic, p, preferred);
             should_lead.then(|| (PartitionImage { leader: preferred, ..p.clone() }, false))
         })?;
         if balanced.is_empty() {
@@ -407,16 +414,47 @@ impl Sessions {
     /// Replaces a leader that cannot do its work, if the partition can reach `min.insync.replicas` without it. It may have
     /// removed its followers from the ISR by then. They are still eligible, since it has committed nothing without them.
     fn relieve(&self, topic: &TopicImage, p: &PartitionImage) -> Option<PartitionImage> {
-        let first = |among: &[BrokerId]| {
-            p.replicas.iter().copied().find(|id| among.contains(id) && self.fit.contains(id))
-        };
-        if !self.has_enough_fit(topic, p) {
-            return None;
-        }
-        match first(&p.isr) {
-            Some(leader) => Some(PartitionImage { leader, ..p.clone() }),
-            None => first(&p.elr).map(|leader| PartitionImage { leader, ..with_isr(topic, p, vec![leader]) }),
-        }
+        replace_leader(topic, p, |id| self.fit.contains(&id)).filter(|_| self.has_enough_fit(topic, p))
+    }
+
+    fn reaches(&self, from: BrokerId, to: BrokerId) -> bool {
+        let last = self.brokers.get(&from).and_then(|session| session.last.as_ref());
+        last.is_none_or(|heartbeat| !heartbeat.unreachable.contains(&to))
+    }
+
+    /// Whether enough running replicas reach this one for `min.insync.replicas`.
+    fn can_be_followed(
+        &self,
+        image: &MetadataImage,
+        topic: &TopicImage,
+        p: &PartitionImage,
+        leader: BrokerId,
+    ) -> bool {
+        let following = p.replicas.iter().filter(|id| is_active(image, **id) && self.reaches(**id, leader));
+        following.count() >= topic.min_in_sync(p)
+    }
+
+    /// Whether this replica could commit nothing as the leader, and others say that they cannot reach it.
+    fn is_unreachable(
+        &self,
+        image: &MetadataImage,
+        topic: &TopicImage,
+        p: &PartitionImage,
+        leader: BrokerId,
+    ) -> bool {
+        p.replicas.iter().any(|id| !self.reaches(*id, leader))
+            && !self.can_be_followed(image, topic, p, leader)
+    }
+
+    /// Replaces a leader that too few followers reach, if another one can be followed.
+    fn reconnect(
+        &self,
+        image: &MetadataImage,
+        topic: &TopicImage,
+        p: &PartitionImage,
+    ) -> Option<PartitionImage> {
+        let is_better = |id| self.should_lead(image, id) && self.can_be_followed(image, topic, p, id);
+        self.is_unreachable(image, topic, p, p.leader).then(|| replace_leader(topic, p, is_better))?
     }
 
     /// The next step for each partition that has one.
@@ -428,6 +466,7 @@ impl Sessions {
             let fitness = self.brokers.get(&p.leader).map(|session| session.fitness);
             let is_unable = fitness.is_some_and(|it| it.is_drained() && it.is_unable());
             let next = if is_unable { self.relieve(topic, p) } else { self.elect(image, p) };
+            let next = next.or_else(|| self.reconnect(image, topic, p));
             let next = next.or_else(|| completed(topic, p, serves).filter(|_| is_steady()));
             Some((next.or_else(|| without_drained(image, topic, p, serves))?, false))
         };
@@ -511,6 +550,20 @@ impl Sessions {
         let in_sync = PartitionImage { elr: Vec::new(), ..p.clone() };
         let next = with_leader(in_sync, |id| id != p.leader && self.should_lead(image, id)).leader;
         (next != NO_LEADER).then_some(next)
+    }
+}
+
+/// The partition with the first suitable replica as its leader: one that is in sync, or else an eligible one.
+fn replace_leader(
+    topic: &TopicImage,
+    p: &PartitionImage,
+    is_suitable: impl Fn(BrokerId) -> bool,
+) -> Option<PartitionImage> {
+    let first =
+        |among: &[BrokerId]| p.replicas.iter().copied().find(|id| among.contains(id) && is_suitable(*id));
+    match first(&p.isr) {
+        Some(leader) => Some(PartitionImage { leader, ..p.clone() }),
+        None => first(&p.elr).map(|leader| PartitionImage { leader, ..with_isr(topic, p, vec![leader]) }),
     }
 }
 

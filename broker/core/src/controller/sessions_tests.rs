@@ -26,6 +26,7 @@ fn heartbeat(image: &MetadataImage, id: i32, phase: Phase) -> Heartbeat {
         phase,
         feature_level: 3,
         disk: DiskDelay::default(),
+        unreachable: BTreeSet::new(),
     }
 }
 
@@ -88,6 +89,35 @@ fn a_broker_stays_fenced_until_it_has_caught_up_with_its_registration() {
         let behind = Heartbeat { metadata_offset, ..heartbeat(&image, 2, Phase::Serving) };
         assert!(sessions.heartbeat(&image, behind, 0).unwrap().fenced);
         assert_eq!(is_fenced(&settle(&mut sessions, image.clone(), 0), 2), fenced);
+    }
+}
+
+#[test]
+fn a_leader_that_too_few_followers_reach_is_replaced_and_does_not_return() {
+    let all_in_sync = replicated(&brokers(3), "t", &[1, 2, 3], 2);
+    for (image, cut, expected) in [
+        (&all_in_sync, &[(2, 1)][..], "on 123, in sync 123, led by 1"),
+        (&all_in_sync, &[(2, 1), (3, 1)], "on 123, in sync 123, led by 2"),
+        (&in_sync(&all_in_sync, &[1]), &[(2, 1), (3, 1)], "on 123, in sync 2, led by 2"),
+        // Nobody would do better.
+        (&all_in_sync, &[(2, 1), (3, 1), (1, 2), (3, 2), (1, 3), (2, 3)], "on 123, in sync 123, led by 1"),
+    ] {
+        let (mut sessions, mut image) = (Sessions::new(TIMEOUT_MS, 0), image.clone());
+        for now_ms in [0, 2 * BALANCE_MS] {
+            for id in 1..=3 {
+                let unreachable =
+                    cut.iter().filter(|(from, _)| *from == id).map(|(_, to)| BrokerId(*to)).collect();
+                sessions
+                    .heartbeat(
+                        &image,
+                        Heartbeat { unreachable, ..heartbeat(&image, id, Phase::Serving) },
+                        now_ms,
+                    )
+                    .unwrap();
+            }
+            image = settle(&mut sessions, image, now_ms);
+            assert_eq!(shown(&image), expected, "{cut:?} after {now_ms} ms");
+        }
     }
 }
 

@@ -262,6 +262,7 @@ impl Cluster {
                 phase,
                 feature_level: FEATURE_LEVEL,
                 disk: Default::default(),
+                unreachable: Default::default(),
             };
             self.send(broker, controller, Message::Heartbeat(heartbeat));
         }
