@@ -71,6 +71,12 @@ pub struct Bugs {
     pub stale_lease_accepted: bool,
     /// A snapshot of the metadata that took long to write replaces a newer one from the leader.
     pub old_snapshot_replaces_newer: bool,
+    /// A log does not remember that compaction has removed tombstones.
+    pub removals_forgotten: bool,
+    /// A deletion is acknowledged when the leader has flushed it.
+    pub deletion_not_replicated: bool,
+    /// A replica that begins after deleted records does not know their producers.
+    pub start_state_dropped: bool,
 }
 
 /// A planted bug, and the scenario that detects it.
@@ -86,7 +92,7 @@ const fn planted(name: &'static str, scenario: Scenario, bugs: Bugs) -> Planted 
 }
 
 /// The planted bugs.
-pub const PLANTED: [Planted; 33] = {
+pub const PLANTED: [Planted; 36] = {
     use Scenario::{Coordinators, Maintenance, Replicas, Storage, Transactions};
     const NONE: Bugs = Bugs {
         ack_before_flush: false,
@@ -122,6 +128,9 @@ pub const PLANTED: [Planted; 33] = {
         wiped_voter_votes: false,
         stale_lease_accepted: false,
         old_snapshot_replaces_newer: false,
+        removals_forgotten: false,
+        deletion_not_replicated: false,
+        start_state_dropped: false,
     };
     [
         planted("ack-before-flush", Storage, Bugs { ack_before_flush: true, ..NONE }),
@@ -153,6 +162,9 @@ pub const PLANTED: [Planted; 33] = {
         planted("duplicates-not-committed", Replicas, Bugs { duplicates_not_committed: true, ..NONE }),
         planted("stale-incarnation-in-sync", Replicas, Bugs { stale_incarnation_in_sync: true, ..NONE }),
         planted("decided-on-old-metadata", Replicas, Bugs { decided_on_old_metadata: true, ..NONE }),
+        planted("removals-forgotten", Replicas, Bugs { removals_forgotten: true, ..NONE }),
+        planted("deletion-not-replicated", Replicas, Bugs { deletion_not_replicated: true, ..NONE }),
+        planted("start-state-dropped", Replicas, Bugs { start_state_dropped: true, ..NONE }),
         planted("marker-given-up", Transactions, Bugs { marker_given_up: true, ..NONE }),
         planted("wiped-voter-votes", Maintenance, Bugs { wiped_voter_votes: true, ..NONE }),
         planted("stale-lease-accepted", Maintenance, Bugs { stale_lease_accepted: true, ..NONE }),

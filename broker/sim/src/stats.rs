@@ -223,6 +223,8 @@ kinds! {
         TruncationInterrupted,
         /// A follower skipped records that were deleted before it had them.
         DeletedBeforeReplicated,
+        /// A follower was copied anew, since it had missed the removal of a tombstone or marker.
+        CompactedBeforeReplicated,
         /// A partition went from one replica to three.
         GrownFromOneReplica,
         ShrunkToOneReplica,

@@ -1,5 +1,5 @@
-//! DeleteRecords (21): deletes all records before an offset (KIP-107), and responds when the new start is
-//! durable.
+//! DeleteRecords (21): deletes all records before an offset (KIP-107), and responds when all in-sync
+//! replicas have flushed the new start.
 
 use std::time::Duration;
 
@@ -72,23 +72,24 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-/// A deletion that may not be durable yet.
+/// A deletion that may not be committed yet.
 struct Deletion {
     partition: std::sync::Arc<Partition>,
-    durable: Option<Confirmation>,
+    offset: Offset,
+    committed: Option<Confirmation>,
 }
 
 impl Deletion {
-    /// Waits until the deletion is durable, and returns the log's new start.
+    /// Waits until the deletion is committed, and returns the log's new start.
     async fn finish(self, until: Instant) -> Result<Offset, ResponseError> {
-        if let Some(durable) = self.durable {
-            match tokio::time::timeout_at(until, durable).await {
+        if let Some(committed) = self.committed {
+            match tokio::time::timeout_at(until, committed).await {
                 Ok(Ok(())) => {}
                 Ok(Err(why)) => return Err(why.response_error()),
                 Err(_) => return Err(ResponseError::RequestTimedOut),
             }
         }
-        Ok(self.partition.log_start())
+        Ok(self.partition.committed_start().max(self.offset))
     }
 }
 
@@ -113,12 +114,12 @@ fn start(
         HIGH_WATERMARK => partition.high_watermark(),
         offset => offset,
     };
-    let durable = partition.delete_before(offset).map_err(|e| match e {
+    let committed = partition.delete_before(offset).map_err(|e| match e {
         DeleteRefused::OutOfRange => ResponseError::OffsetOutOfRange,
         DeleteRefused::NotHere => ResponseError::NotLeaderOrFollower,
         DeleteRefused::Storage(_) => ResponseError::KafkaStorageError,
     })?;
-    Ok(Deletion { partition, durable })
+    Ok(Deletion { partition, offset, committed })
 }
 
 #[cfg(test)]

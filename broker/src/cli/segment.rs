@@ -199,7 +199,8 @@ fn verify(paths: &[PathBuf], out: &mut dyn Write) -> Result<()> {
     let mut damaged = 0;
     each(paths, &mut |path| {
         let bytes = std::fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.len();
-        let extent = Extent { base_offset: base_offset_of(path), bytes, end_offset: i64::MAX };
+        let extent =
+            Extent { base_offset: base_offset_of(path), bytes, end_offset: i64::MAX, is_dense: false };
         let (mut records, mut undecodable) = (0, None);
         let verified = segments::verify_file(path, &extent, &mut |header, batch| {
             records += u64::from(header.record_count.unsigned_abs());

@@ -1,5 +1,6 @@
-//! Fetches what the replicas of this broker lack that are not in sync: one request at a time, whoever leads them, on connections
-//! of their own. So gigabytes delay neither the records of replicas that are in sync, nor heartbeats.
+//! Fetches what the replicas of this broker lack that are not in sync: one request at a time for each leader, on connections
+//! of their own. So gigabytes delay neither the records of replicas that are in sync, nor heartbeats, and a leader that does not
+//! answer delays no other.
 //!
 //! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. For all others,
 //! this broker works half of the time at most, and keeps to its [`Throttle`]s. Of several partitions,
@@ -7,6 +8,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerId, TopicIdPartition};
@@ -30,21 +32,24 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
 
 /// Runs until it is aborted.
-pub async fn catch_up(replication: Arc<Replication>) {
-    let behind = replication.logs.links.behind.clone();
+pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
+    let behind = replication.logs.links.behind(leader);
     let mut partitions_max = PARTITIONS_MIN;
     loop {
         behind.any().await;
         let started = Instant::now();
-        if !replication.fetch_behind(&behind, &mut partitions_max).await {
-            sleep(started.elapsed().min(PAUSE_MAX)).await;
+        let leaders = replication.catching_up.fetch_add(1, Ordering::Relaxed) + 1;
+        if !replication.fetch_behind(leader, &behind, &mut partitions_max).await {
+            // The tasks of all leaders share that half of the time.
+            sleep((started.elapsed() * (2 * leaders - 1)).min(PAUSE_MAX)).await;
         }
+        replication.catching_up.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Replication {
     /// Fetches some records. Returns whether producers wait for them.
-    async fn fetch_behind(&self, behind: &Arc<News>, partitions_max: &mut usize) -> bool {
+    async fn fetch_behind(&self, leader: BrokerId, behind: &Arc<News>, partitions_max: &mut usize) -> bool {
         let image = self.metadata.image();
         let throttles = {
             let mut throttles = lock(&self.throttles);
@@ -52,22 +57,23 @@ impl Replication {
             throttles.clone()
         };
         let lacking = |id| {
-            let (leader, is_urgent) = self.logs.get(id)?.is_behind()?;
+            let (_, is_urgent) =
+                self.logs.get(id)?.is_behind().filter(|(its_leader, _)| *its_leader == leader)?;
             let throttle = Throttle::of_follower(&image, id);
-            Some(((!is_urgent, !throttles.allows(throttle), throttle), id, leader))
+            Some(((!is_urgent, !throttles.allows(throttle), throttle), id))
         };
         let mut waiting: Vec<_> = behind.take().into_iter().filter_map(lacking).collect();
         waiting.sort_unstable();
-        let Some((first_rank, _, leader)) = waiting.first().copied() else { return true };
+        let Some((first_rank, _)) = waiting.first().copied() else { return true };
         let (can_wait, is_used_up, throttle) = first_rank;
         if is_used_up {
-            waiting.into_iter().for_each(|(_, id, _)| behind.add(id));
+            waiting.into_iter().for_each(|(_, id)| behind.add(id));
             sleep(THROTTLED_PAUSE).await;
             return false;
         }
         let (mut fetches, mut asked) = (Vec::new(), HashSet::new());
-        for (rank, id, its_leader) in waiting {
-            if (rank, its_leader) != (first_rank, leader) || fetches.len() == *partitions_max {
+        for (rank, id) in waiting {
+            if rank != first_rank || fetches.len() == *partitions_max {
                 behind.add(id);
             } else if let Some(fetch) =
                 self.logs.get(id).and_then(|partition| partition.next_fetch(leader, true))

@@ -1,5 +1,5 @@
 //! Tells the active controller which replicas of the partitions that this broker leads are in sync: one request at a time, with
-//! all changes.
+//! all changes. Also withdraws the replicas of this broker that must not be elected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chronik_core::controller::{BrokerAnswer, BrokerRequest};
 use chronik_core::ids::{BrokerEpoch, BrokerId};
+use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::Replication;
@@ -35,12 +36,15 @@ pub async fn keep(replication: Arc<Replication>) {
         let partitions: Vec<Arc<Partition>> = match is_check {
             true => {
                 replication.count_idle_followers();
-                replication.logs.all()
+                let all = replication.logs.all();
+                all.iter().for_each(|partition| partition.check_space());
+                all
             }
             false => news.take().into_iter().filter_map(|id| replication.logs.get(id)).collect(),
         };
         for some in partitions.chunks(CHANGES_MAX) {
-            if !replication.propose(some).await {
+            let withdrawn = replication.withdraw(some).await;
+            if !(replication.propose(some).await && withdrawn) {
                 sleep(RETRY).await;
             }
         }
@@ -48,6 +52,42 @@ pub async fn keep(replication: Arc<Replication>) {
 }
 
 impl Replication {
+    /// Withdraws those of these replicas that have to be. Returns whether none was refused.
+    async fn withdraw(&self, partitions: &[Arc<Partition>]) -> bool {
+        let due: Vec<_> =
+            partitions.iter().filter_map(|partition| Some((partition, partition.withdrawal()?))).collect();
+        let Some(broker_epoch) = self.own_epoch().ok().filter(|_| !due.is_empty()) else { return true };
+        if self.metadata.image().feature_level() < INTEGRITY_LEVEL {
+            // A damaged replica then waits for the next leader epoch, or for a restart.
+            let leaders = due.iter().filter(|(_, withdrawal)| withdrawal.successor.is_some());
+            leaders.for_each(|(partition, withdrawal)| partition.succession_refused(withdrawal));
+            return true;
+        }
+        let replicas = due.iter().map(|(_, withdrawal)| *withdrawal).collect();
+        let request = BrokerRequest::Withdraw { broker_id: self.logs.links.me, broker_epoch, replicas };
+        let results = match self.metadata.request(request).await {
+            Ok(BrokerAnswer::Isrs(results)) => results,
+            other => {
+                tracing::warn!("replicas cannot be withdrawn: {other:?}");
+                return false;
+            }
+        };
+        for ((partition, withdrawal), result) in due.iter().zip(&results) {
+            match (result, withdrawal.successor) {
+                (Ok(()), None) => {}
+                (Ok(()), Some((successor, _))) => tracing::warn!(
+                    partition = partition.name(),
+                    "broker {successor} has committed records that this replica lacks, and leads instead"
+                ),
+                (Err(_), Some(_)) => partition.succession_refused(withdrawal),
+                (Err(why), None) => {
+                    tracing::debug!(partition = partition.name(), "it is not withdrawn: {why}")
+                }
+            }
+        }
+        results.iter().all(Result::is_ok)
+    }
+
     /// Proposes the changes that are due in these partitions. Returns whether none was refused.
     async fn propose(&self, partitions: &[Arc<Partition>]) -> bool {
         let image = self.metadata.image();

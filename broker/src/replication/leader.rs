@@ -168,6 +168,10 @@ impl Replication {
             for (partition, report) in &flushed {
                 if let Some(stream) = session.streams.get_mut(partition) {
                     stream.reported = *report;
+                    // It could not follow the start of the log while its records were not flushed.
+                    if stream.sent_bounds.take_if(|(_, log_start)| *log_start > report.log_start).is_some() {
+                        news.add(*partition);
+                    }
                 }
             }
             session.turns.has_room.store(has_room, Ordering::SeqCst);
@@ -249,11 +253,10 @@ impl Replication {
             if !is_sent {
                 continue;
             }
-            if let Some(next) = next {
-                left = left.saturating_sub(answer.record_bytes());
-                if self.logs.get(partition).is_some_and(|log| log.has_beyond(next.from)) {
-                    news.add(partition);
-                }
+            left = left.saturating_sub(answer.record_bytes());
+            if next.is_some_and(|next| self.logs.get(partition).is_some_and(|log| log.has_beyond(next.from)))
+            {
+                news.add(partition);
             }
             answers.push((partition, number, answer));
         }
@@ -303,10 +306,10 @@ impl Replication {
             for partition in std::mem::take(&mut session.moved) {
                 let Some(stream) = session.open(partition) else { continue };
                 let log = self.logs.get(partition);
-                let Some(bounds) = log.and_then(|log| log.bounds(stream.next.leader_epoch)) else { continue };
+                let Some(found) = log.and_then(|log| log.bounds(stream.next.leader_epoch)) else { continue };
+                let Found::Records { high_watermark, log_start, .. } = found else { continue };
+                let bounds = (high_watermark, log_start);
                 if stream.sent_bounds.replace(bounds) != Some(bounds) {
-                    let (high_watermark, log_start) = bounds;
-                    let found = Found::Records { batches: Default::default(), high_watermark, log_start };
                     answers.push((partition, stream.number, Answer { to: stream.next, found }));
                 }
             }

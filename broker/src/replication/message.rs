@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chronik_core::ids::{BrokerEpoch, TopicIdPartition, Uuid};
-use chronik_core::replication::{Answer, Fetch, Found};
+use chronik_core::replication::{Answer, Fetch};
 use serde::{Deserialize, Serialize};
 
 /// A follower's request to the leader of some partitions.
@@ -50,13 +50,13 @@ pub struct Answers {
 
 impl Answers {
     pub fn new(answers: Vec<(TopicIdPartition, u64, Answer)>) -> Answers {
-        let sizes = answers.iter().map(|(_, _, answer)| records_of(answer).map_or(0, Bytes::len)).collect();
+        let sizes = answers.iter().map(|(_, _, answer)| answer.record_bytes()).collect();
         Answers { answers, sizes }
     }
 
     /// The records of all answers.
     pub fn attached(&self) -> impl Iterator<Item = &Bytes> {
-        self.answers.iter().filter_map(|(_, _, answer)| records_of(answer))
+        self.answers.iter().filter_map(|(_, _, answer)| answer.found.bytes())
     }
 
     /// Puts the records into the answers that they were sent with.
@@ -70,18 +70,8 @@ impl Answers {
             return Err(format!("{} bytes of records, which is not what was announced", bytes.len()));
         }
         for ((_, _, answer), size) in self.answers.iter_mut().zip(&self.sizes) {
-            let records = bytes.split_to(*size);
-            if let Found::Records { batches, .. } = &mut answer.found {
-                *batches = records;
-            }
+            answer.found.attach(bytes.split_to(*size));
         }
         Ok(())
-    }
-}
-
-fn records_of(answer: &Answer) -> Option<&Bytes> {
-    match &answer.found {
-        Found::Records { batches, .. } => Some(batches),
-        _ => None,
     }
 }

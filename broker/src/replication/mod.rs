@@ -27,6 +27,7 @@ mod repair;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -59,6 +60,8 @@ pub struct Replication {
     /// Replicas that were fenced may be in sync from now on.
     brokers_changed: Notify,
     throttles: Mutex<Throttles>,
+    /// From how many leaders replicas are catching up.
+    catching_up: AtomicU32,
     tasks: Mutex<Tasks>,
 }
 
@@ -97,13 +100,13 @@ impl Replication {
             sessions: Mutex::default(),
             brokers_changed: Notify::new(),
             throttles: Mutex::default(),
+            catching_up: AtomicU32::new(0),
             tasks: Mutex::default(),
         });
         let _ = peers.services().replication.set(Arc::downgrade(&replication));
         {
             let mut tasks = lock(&replication.tasks);
             tasks.running.spawn_on(isr::keep(replication.clone()), metadata.control());
-            tasks.running.spawn(catching_up::catch_up(replication.clone()));
             tasks.running.spawn(repair::run(replication.clone()));
         }
         let weak = Arc::downgrade(&replication);
@@ -117,12 +120,13 @@ impl Replication {
         Some(replication)
     }
 
-    /// Starts a task for each broker that has none yet.
+    /// Starts the tasks for each broker that has none yet.
     fn follow<'a>(self: &Arc<Self>, brokers: impl IntoIterator<Item = &'a BrokerId>) {
         let mut tasks = lock(&self.tasks);
         for id in brokers {
             if *id != self.logs.links.me && !tasks.has_stopped && tasks.leaders.insert(*id) {
                 tasks.running.spawn(follower::follow(self.clone(), *id));
+                tasks.running.spawn(catching_up::catch_up(self.clone(), *id));
             }
         }
     }

@@ -274,7 +274,7 @@ async fn a_partition_with_many_records_does_not_hold_back_others() {
     append(&leader.partition(one), "a", Until::Durable).await.unwrap();
     let image = leader.node.store().image();
     let leader_epoch = image.topic("t").unwrap().partitions[0].leader_epoch;
-    let fetch = Fetch { leader_epoch, from: 0, last_epoch: None, flushed: 0, log_start: 0 };
+    let fetch = Fetch { leader_epoch, from: 0, last_epoch: None, flushed: 0, ..Fetch::default() };
     let answers = async |session, number, fetches, has_room| {
         let broker_epoch = image.broker(BrokerId(1)).unwrap().broker_epoch;
         let (flushed, dropped) = (Vec::new(), Vec::new());
@@ -331,6 +331,43 @@ async fn a_replica_whose_disk_is_full_leaves_until_there_is_space() {
     members[0].logs.disk.fill(false);
     until("it is in sync again", || state(&members[2]).isr.len() == 3).await;
     until("it has everything", || members[0].high_watermark(id) == 2).await;
+}
+
+/// No replica would leave for its lag within an hour.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_replica_delays_no_commit() {
+    let (members, id) = replicated_with(3_600_000, 2).await;
+    members[0].logs.disk.fill(true);
+    until("the space is checked", || members[0].logs.refuses_produce().is_some()).await;
+    let committed = append(&members[2].partition(id), "a", Until::Committed);
+    tokio::time::timeout(Duration::from_secs(60), committed).await.unwrap().unwrap();
+    assert_eq!(state(&members[2]).isr, [BrokerId(3), BrokerId(2)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_is_acknowledged_when_all_in_sync_replicas_have_it() {
+    let (members, id) = replicated_with(3_600_000, 2).await;
+    let leader = members[2].partition(id);
+    for offset in 1..=20 {
+        append(&leader, "a", Until::Committed).await.unwrap();
+        leader.delete_before(offset).unwrap().unwrap().await.unwrap();
+        assert_eq!(members.each_ref().map(|member| member.partition(id).log_start()), [offset; 3]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_copied_anew_hands_over_first() {
+    let (members, id) = replicated_with(3_600_000, 2).await;
+    let old = members[2].partition(id);
+    append(&old, "a", Until::Committed).await.unwrap();
+    old.copy_anew().unwrap();
+    let is_back = || {
+        let now = state(&members[2]);
+        now.leader == BrokerId(1) && now.isr.len() == 3 && old.high_watermark() == 1
+    };
+    until("it is in sync again", is_back).await;
+    assert!(Reader(old).is_whole());
+    assert_eq!(members[2].values(id).await, ["a"]);
 }
 
 /// Trap: records that a deposed leader has written are neither acknowledged nor kept.
@@ -454,14 +491,16 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
 fn answers_arrive_with_their_records() {
     use chronik_core::ids::LeaderEpoch;
     use chronik_core::replication::{Answer, Found};
-    let to = Fetch { leader_epoch: LeaderEpoch(3), from: 7, last_epoch: None, flushed: 7, log_start: 0 };
+    let to =
+        Fetch { leader_epoch: LeaderEpoch(3), from: 7, last_epoch: None, flushed: 7, ..Fetch::default() };
     let id = |partition| TopicIdPartition { topic_id: TopicId(Uuid::from_u128(1)), partition };
     let records = |text: &'static str| Found::Records {
         batches: Bytes::from_static(text.as_bytes()),
         high_watermark: 5,
         log_start: 0,
+        held_from: None,
     };
-    let found = [records("one"), Found::Deleted { begins: 9 }, records(""), records("three")];
+    let found = [records("one"), Found::Deleted { begins: 9, restart: None }, records(""), records("three")];
     let sent = Answers::new((0..).zip(found).map(|(n, found)| (id(n), 7, Answer { to, found })).collect());
     let bytes: Bytes = sent.attached().cloned().collect::<Vec<_>>().concat().into();
     assert_eq!(&bytes[..], b"onethree");

@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_client::compression::Codec;
 use chronik_core::compaction::{
-    Cleaned, ClosedSegment, KeyOffsets, Pass, Plan, Policy, Transactions, groups, plan,
+    Cleaned, ClosedSegment, Hold, KeyOffsets, Pass, Plan, Policy, Transactions, groups, plan,
 };
-use chronik_core::ids::{Offset, ProducerId, TopicIdPartition};
+use chronik_core::ids::{Offset, ProducerId, TopicIdPartition, WalPosition};
 use chronik_core::record_batch::{BatchHeader, NO_TIMESTAMP};
 use chronik_core::store::checkpoint::SegmentState;
 
@@ -25,7 +25,7 @@ use super::disk::Disk;
 use super::logs::PartitionMap;
 use super::partition::Partition;
 use super::priority::lower_priority;
-use super::segments::{Limits, files_of, index, records_of, walk};
+use super::segments::{Cursor, Limits, files_of, index, records_of, walk_part};
 use super::throttle::Throttle;
 use super::wal::files::sync_dir;
 use crate::metrics::CleanerMetrics;
@@ -61,6 +61,8 @@ pub(super) struct Work {
     pub partition: Arc<Partition>,
     pub plan: Plan,
     closed: Vec<SegmentState>,
+    /// Changes when the log is truncated or replaced, after which other segments may have the same names.
+    truncated_at: WalPosition,
 }
 
 impl Cleaner {
@@ -80,7 +82,7 @@ impl Cleaner {
             metrics,
             failed: HashMap::new(),
             throttle: Throttle::new(),
-            seed: uuid::Uuid::new_v4().as_u64_pair().0,
+            seed: random_id(),
         }
     }
 
@@ -139,9 +141,9 @@ impl Cleaner {
         let partitions = self.partitions.load();
         let compacted = partitions.values().filter(|p| p.settings().topic.cleanup.compact && p.is_open());
         let due = compacted.filter(|p| !self.failed.contains_key(&p.id)).filter_map(|partition| {
-            let (closed, cleaned_to) = {
+            let (closed, cleaned_to, truncated_at) = {
                 let on_disk = partition.on_disk();
-                (on_disk.segments.cleanable(), on_disk.cleaned_to)
+                (on_disk.segments.cleanable(), on_disk.cleaned_to, partition.state().log.truncated_at())
             };
             let facts: Vec<ClosedSegment> = closed.iter().map(SegmentState::to_closed_segment).collect();
             // Batches beyond the synced end may be written again, and open transactions are not decided yet.
@@ -150,7 +152,7 @@ impl Cleaner {
                 state.log.last_stable_offset().min(state.log.segment_end())
             };
             let plan = plan(&policy_of(partition), &facts, cleaned_to, limit, now_ms)?;
-            Some(Work { partition: partition.clone(), plan, closed })
+            Some(Work { partition: partition.clone(), plan, closed, truncated_at })
         });
         let compare = |a: &Work, b: &Work| {
             (a.plan.overdue, a.plan.dirty_ratio).partial_cmp(&(b.plan.overdue, b.plan.dirty_ratio))
@@ -165,13 +167,17 @@ impl Cleaner {
         let from = work.closed.first().map_or(0, |s| s.base_offset);
         let transactions = Transactions::new(partition.state().log.aborted_between(from, work.plan.end));
         let (keys, keys_end) = self.keys(work, &transactions)?;
-        let last_of: HashMap<ProducerId, Offset> = partition.state().log.producers().last_offsets().collect();
+        // Later batches may still be truncated.
+        let last_of: HashMap<ProducerId, Offset> =
+            partition.producers_at(partition.high_watermark()).last_offsets().collect();
         let mut pass = Pass {
             keys: &keys,
             keys_end,
             now: self.disk.now(),
             delete_retention_ms: partition.settings().topic.compaction.delete_retention_ms,
             transactions,
+            hold: Hold::NOTHING,
+            removed_below: None,
         };
         let affected: Vec<SegmentState> =
             work.closed.iter().filter(|s| s.base_offset < keys_end).cloned().collect();
@@ -181,13 +187,12 @@ impl Cleaner {
         for group in groups(&facts, policy_of(partition).segment_bytes) {
             let old = &affected[from..from + group.len()];
             from += group.len();
+            pass.hold = partition.hold(self.disk.live.load().replica_wait_ms);
             let written = self.rewrite(partition, old, &mut pass, &last_of)?;
-            // Before the files are replaced: readers must not get an aborted transaction whose marker is no longer there.
-            partition.state().log.remove_markers(&pass.transactions.take_removed_markers());
             before += old.iter().map(|s| s.bytes).sum::<u64>();
             after += written.as_ref().map_or(0, |s| s.bytes);
-            if !partition.on_disk().segments.replace(old, written.as_slice()) {
-                // The segments were deleted meanwhile, by retention or together with their topic.
+            if !replace(work, old, written.as_slice(), &mut pass) {
+                // The segments were deleted meanwhile, by retention, a truncation, or together with their topic.
                 if let Some(new) = &written {
                     for path in files_of(partition.on_disk().segments.path_of(new)) {
                         std::fs::remove_file(&path).or_else(ignore_missing)?;
@@ -195,12 +200,11 @@ impl Cleaner {
                 }
                 return Ok(());
             }
-            // Immediately, since the pass may end early: records that were removed must no longer be read from memory.
-            let end = old.last().map_or(0, |s| s.end_offset);
-            partition.state().log.compacted_to(end.min(keys_end));
         }
         let mut on_disk = partition.on_disk();
-        on_disk.cleaned_to = on_disk.cleaned_to.max(keys_end);
+        if partition.state().log.truncated_at() == work.truncated_at {
+            on_disk.cleaned_to = on_disk.cleaned_to.max(keys_end);
+        }
         drop(on_disk);
         self.disk.work.request(|tasks| tasks.checkpoint_soon = true);
         self.metrics.passes.inc();
@@ -298,7 +302,7 @@ impl Cleaner {
         new: &mut SegmentState,
     ) -> Result<(), Ended> {
         // The last closed batch is always kept, so that a reader can reach the end of the log.
-        let log_end = partition.state().log.segment_end();
+        let log_end = partition.state().log.compactable_end();
         let file = File::options().write(true).create(true).truncate(true).open(path)?;
         for segment in old {
             self.each_batch(partition, segment, &mut |cleaner, header, batch| {
@@ -351,7 +355,7 @@ impl Cleaner {
         each: &mut dyn FnMut(&mut Cleaner, &BatchHeader, &Bytes) -> io::Result<bool>,
     ) -> Result<(), Ended> {
         let path = partition.on_disk().segments.path_of(segment);
-        let damage = walk(&path, segment.bytes, &mut |_, header, batch| {
+        let damage = walk_part(&path, Cursor::of(segment), &mut |_, header, batch| {
             let continues = each(self, header, batch)?;
             if self.throttle.add(batch.len() as u64) {
                 let rate = self.disk.live.load().cleaner_bytes_per_second;
@@ -369,6 +373,26 @@ impl Cleaner {
             }
         }
     }
+}
+
+/// Puts a rewritten segment to use, unless the old ones have changed. Under both locks: no reader may combine the records from
+/// before with what the log says after it, or the other way round.
+fn replace(work: &Work, old: &[SegmentState], new: &[SegmentState], pass: &mut Pass<'_>) -> bool {
+    let mut on_disk = work.partition.on_disk();
+    let log = &mut work.partition.state().log;
+    if log.truncated_at() != work.truncated_at || !on_disk.segments.replace(old, new) {
+        return false;
+    }
+    log.remove_markers(&pass.transactions.take_removed_markers());
+    if let Some(end) = pass.removed_below.take() {
+        log.removed_below(end, random_id());
+    }
+    log.compacted_to(old.last().map_or(0, |s| s.end_offset).min(pass.keys_end));
+    true
+}
+
+pub(super) fn random_id() -> u64 {
+    uuid::Uuid::new_v4().as_u64_pair().0
 }
 
 /// Ignores a missing file: deleting a topic removes its whole directory.

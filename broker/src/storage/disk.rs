@@ -30,6 +30,7 @@ pub struct LiveSettings {
     pub cleaner_backoff_ms: u64,
     pub cleaner_key_bytes: usize,
     pub cleaner_bytes_per_second: u64,
+    pub replica_wait_ms: i64,
     pub scrub: scrub::Policy,
 }
 
@@ -49,6 +50,7 @@ impl LiveSettings {
             cleaner_key_bytes: usize::try_from(number("log.cleaner.dedupe.buffer.size"))
                 .unwrap_or(usize::MAX),
             cleaner_bytes_per_second: number("log.cleaner.io.max.bytes.per.second"),
+            replica_wait_ms: i64::try_from(number("chronik.compaction.replica.wait.ms")).unwrap_or(i64::MAX),
             scrub: scrub::Policy {
                 // -1 turns the scrub off.
                 interval_ms: broker_value_of(image, "chronik.scrub.interval.ms").parse().unwrap_or_default(),

@@ -14,6 +14,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// If the estimate says that the disk is full, it is checked at once, but not more often than this.
 const CHECK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
+/// What replicas leave of the reserve, or half of it if that is less.
+const LAST_BYTES: u64 = 64 << 20;
+
 /// The reason for clients and administrators.
 pub const REFUSED: &str = "the disk's free space is below chronik.disk.reserve.bytes";
 
@@ -29,6 +32,10 @@ pub struct FreeSpace {
     uncopied_bytes: AtomicU64,
     checked: Mutex<Option<Instant>>,
     full: AtomicBool,
+}
+
+fn needed_for(bytes: u64) -> i64 {
+    i64::try_from(bytes.saturating_mul(2)).unwrap_or(i64::MAX)
 }
 
 impl FreeSpace {
@@ -49,19 +56,31 @@ impl FreeSpace {
 
     /// Whether a producer may write this much.
     pub fn admits(&self, bytes: u64) -> bool {
-        let needed = i64::try_from(bytes.saturating_mul(2)).unwrap_or(i64::MAX);
-        let take = || {
-            let enough = self.room.fetch_sub(needed, Ordering::Relaxed) >= needed;
-            if !enough {
-                self.room.fetch_add(needed, Ordering::Relaxed);
-            }
-            enough
-        };
-        take() || {
-            self.refused.fetch_max(needed, Ordering::Relaxed);
+        self.take(bytes, 0) || {
+            self.refused.fetch_max(needed_for(bytes), Ordering::Relaxed);
             self.check_after(CHECK_AGAIN_AFTER);
-            take()
+            self.take(bytes, 0)
         }
+    }
+
+    /// Whether a replica that others depend on may write this much, from the reserve.
+    pub fn admits_from_reserve(&self, bytes: u64) -> bool {
+        let usable = self.reserve_bytes - LAST_BYTES.min(self.reserve_bytes / 2);
+        self.take(bytes, i64::try_from(usable).unwrap_or(i64::MAX))
+    }
+
+    fn take(&self, bytes: u64, overdraft: i64) -> bool {
+        let needed = needed_for(bytes);
+        let enough = self.room.fetch_sub(needed, Ordering::Relaxed).saturating_add(overdraft) >= needed;
+        if !enough {
+            self.room.fetch_add(needed, Ordering::Relaxed);
+        }
+        enough
+    }
+
+    /// Whether something was refused, and no check has found enough space since.
+    pub fn has_refused(&self) -> bool {
+        self.refused.load(Ordering::Relaxed) > 0
     }
 
     /// Why produce requests are rejected at the moment, if they are.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
@@ -259,6 +260,7 @@ impl LogManager {
             segments: Segments::new(self.dir_of(id), Vec::new()),
             producers: ProducerStateMap::new(0, PRODUCERS_MAX),
             cleaned_to: 0,
+            failing_since: None,
         };
         let mut log = PartitionLog::empty(PRODUCERS_MAX);
         if closed.is_some() && self.has_others(topic, id) {
@@ -321,7 +323,7 @@ impl LogManager {
         if has_others && is_incomplete {
             log.set_incomplete();
         }
-        let on_disk = OnDisk { segments, producers, cleaned_to: found.cleaned_to };
+        let on_disk = OnDisk { segments, producers, cleaned_to: found.cleaned_to, failing_since: None };
         let settings = self.settings(topic);
         Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
     }
@@ -400,6 +402,7 @@ impl LogManager {
 
     fn update_settings(&self, image: &MetadataImage) {
         self.links.draining.store(Arc::new(image.draining()));
+        self.links.feature_level.store(image.feature_level(), Ordering::Relaxed);
         let live = LiveSettings::of(image);
         if **self.disk.live.load() != live {
             self.disk.live.store(Arc::new(live));

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
@@ -137,6 +137,8 @@ pub(super) struct OnDisk {
     pub producers: ProducerStateMap,
     /// Everything below this offset has been compacted.
     pub cleaned_to: Offset,
+    /// Since when records cannot be copied into the segments, for another reason than a full disk.
+    pub failing_since: Option<Instant>,
 }
 
 /// See the module's documentation.
@@ -150,6 +152,8 @@ pub struct Partition {
     pub(super) assignment: Mutex<Option<Assignment>>,
     /// Until then, producers wait for a replica that does not keep up.
     pub(super) paused_until_ms: AtomicI64,
+    /// Producers are refused, because the disk of a replica that must stay in sync is full.
+    pub(super) has_full_replica: AtomicBool,
     on_disk: Mutex<OnDisk>,
     pub(super) listeners: Listeners,
     /// Whether the segment writer's list contains this partition, because it has data that is only in the WAL.
@@ -176,6 +180,7 @@ impl Partition {
             state: Mutex::new(state),
             assignment: Mutex::default(),
             paused_until_ms: AtomicI64::new(0),
+            has_full_replica: AtomicBool::new(false),
             on_disk: Mutex::new(on_disk),
             listeners: Listeners::default(),
             listed: AtomicBool::new(false),
@@ -356,6 +361,12 @@ impl Partition {
         if required_space == RequiredSpace::Reserve && !self.disk.space.admits(body.len() as u64) {
             return Err(Refused::Storage(free_space::REFUSED.to_string()));
         }
+        if required_space == RequiredSpace::Reserve && self.has_full_replica.load(Ordering::Relaxed) {
+            return Err(Refused::Storage(format!(
+                "on a replica that min.insync.replicas needs, {}",
+                free_space::REFUSED
+            )));
+        }
         let body = stamped(batch, body)?;
         let mut state = self.state();
         match state.closed() {
@@ -399,13 +410,37 @@ impl Partition {
         }
     }
 
-    /// Deletes all records below `offset` (retention, DeleteRecords). The new log start takes effect when it is durable in
-    /// the write-ahead log; the result resolves then. `None` if the log already starts at or after `offset`.
+    /// Deletes all records below `offset` (DeleteRecords). The result resolves when that is committed, like a record. `None` if
+    /// it already is.
+    ///
+    /// # Errors
+    /// As [`Partition::begin_deletion`].
+    pub fn delete_before(self: &Arc<Self>, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
+        let mut state = self.state();
+        self.begin_deletion(&mut state, offset)?;
+        if state.committed_start() >= offset {
+            return Ok(None);
+        }
+        let (waiter, deleted) = Confirmation::begin(state.log.has_other_replicas());
+        state.wait_for_deletion(offset, waiter);
+        Ok(Some(deleted))
+    }
+
+    /// The start of the log that no failover takes back.
+    pub fn committed_start(&self) -> Offset {
+        self.state().committed_start()
+    }
+
+    /// Deletes all records below `offset` on this broker. The new log start takes effect when it is durable in the write-ahead
+    /// log. False if the log already starts at or after `offset`, or is about to.
     ///
     /// # Errors
     /// When `offset` is beyond the high watermark, or the partition is not served.
-    pub fn delete_before(self: &Arc<Self>, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
-        let mut state = self.state();
+    pub(super) fn begin_deletion(
+        self: &Arc<Self>,
+        state: &mut State,
+        offset: Offset,
+    ) -> Result<bool, DeleteRefused> {
         match state.closed() {
             None => {}
             Some(Closed::Deleted) => return Err(DeleteRefused::NotHere),
@@ -414,9 +449,8 @@ impl Partition {
                 return Err(DeleteRefused::Storage("the write-ahead log has failed".to_string()));
             }
         }
-        let (waiter, deleted) = Confirmation::begin(false);
-        if !state.delete_before(offset, Some(waiter)).map_err(|_| DeleteRefused::OutOfRange)? {
-            return Ok(None);
+        if !state.delete_before(offset).map_err(|_| DeleteRefused::OutOfRange)? {
+            return Ok(false);
         }
         self.disk.wal.submit(Entry {
             kind: EntryKind::LogStart,
@@ -430,7 +464,7 @@ impl Partition {
             profile: self.settings().profile.index,
             client: self.clone(),
         });
-        Ok(Some(deleted))
+        Ok(true)
     }
 
     /// The parts of the log to which retention applies: the segments, then the part that is only in the write-ahead log, up

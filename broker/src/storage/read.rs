@@ -114,7 +114,10 @@ impl Partition {
             };
             match found {
                 Found::Bytes(bytes) if bytes.is_empty() => return Ok(ReadBytes::default()),
-                Found::Bytes(bytes) => return Ok(read_of(vec![bytes])),
+                Found::Bytes(bytes) => {
+                    let epochs = self.state().log.leader_epochs().clone();
+                    return Ok(read_of(vec![epochs.correct(bytes)]));
+                }
                 // Compaction has removed everything up to there.
                 Found::NothingBefore(next) if next > from && next < to => from = next,
                 Found::NothingBefore(_) => return Ok(ReadBytes::default()),
@@ -538,7 +541,9 @@ impl PartitionReader for Reader {
     fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
         let state = self.0.state();
         let end = state.log.leader_epochs().end_offset_for(epoch, state.log.log_end());
-        end.map(|(epoch, end)| (epoch, end.max(state.log.log_start())))
+        // As in Kafka, which forgets deleted epochs.
+        let log_start = state.log.log_start();
+        end.map(|(known, end)| if end <= log_start { (epoch, log_start) } else { (known, end) })
     }
 
     fn producers(&self) -> Vec<ActiveProducer> {

@@ -3,26 +3,31 @@
 //!
 //! The role is locked before the state of the log.
 
+mod truncation;
+mod withdrawal;
+
+pub use withdrawal::CopyRefused;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use chronik_core::compaction::Hold;
 use chronik_core::controller::IsrChange;
 use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
-use chronik_core::log::{Closed, Effect, LogError, Replicated};
+use chronik_core::log::{Closed, LogError, Replicated};
 use chronik_core::metadata::PartitionImage;
-use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::replication::{Answer, Fetch, Follower, Found, IsrProposal, Leader, Step};
+use chronik_core::metadata::image::{NO_LEADER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use chronik_core::replication::{Answer, Fetch, Follower, Found, IsrProposal, Leader, RestartReason, Step};
 use chronik_core::wal::format::EntryKind;
 
 use super::news::News;
 use super::partition::{Partition, State};
 use super::waiting::{Unconfirmed, Waiter};
-use super::wal::{Entry, LoggedRun};
+use super::wal::Entry;
 use super::{free_space, now_ms};
 use crate::clock::steady_ms;
 
@@ -35,12 +40,14 @@ pub struct Links {
     leaders: Mutex<HashMap<BrokerId, Arc<News>>>,
     /// By follower: partitions led here that have new records, or a new high watermark.
     followers: Mutex<HashMap<BrokerId, Arc<News>>>,
-    /// Partitions that this broker follows, and that are behind.
-    pub behind: Arc<News>,
-    /// Partitions led here that have another in-sync replica.
+    /// By the leader that this broker follows: partitions that are behind.
+    behind: Mutex<HashMap<BrokerId, Arc<News>>>,
+    /// Partitions that have a change of their in-sync replicas to ask for.
     pub controller: Arc<News>,
     /// Brokers whose replicas are not proposed to the controller, unless they are needed.
     pub draining: ArcSwap<BTreeSet<BrokerId>>,
+    /// That of the cluster.
+    pub feature_level: AtomicU16,
 }
 
 impl Links {
@@ -56,9 +63,13 @@ impl Links {
         news_of(&self.followers, id)
     }
 
+    pub fn behind(&self, leader: BrokerId) -> Arc<News> {
+        news_of(&self.behind, leader)
+    }
+
     /// Where a follower of `leader` says that it has something to ask.
     fn questions(&self, leader: BrokerId, is_behind: bool) -> Arc<News> {
-        if is_behind { self.behind.clone() } else { self.leader(leader) }
+        if is_behind { self.behind(leader) } else { self.leader(leader) }
     }
 }
 
@@ -155,10 +166,14 @@ impl Partition {
     /// Leads or follows as decided, as soon as the log allows it.
     fn take_role(&self, assignment: &mut Assignment) {
         self.paused_until_ms.store(0, Ordering::Relaxed);
+        self.has_full_replica.store(false, Ordering::Relaxed);
         let Assignment { links, image, min_in_sync, role, subscribers } = assignment;
         let (me, epoch) = (links.me, image.leader_epoch);
         let last = subscribers.clone();
         let mut state = self.state();
+        if withdrawal::is_due(&state, image, me) {
+            links.controller.add(self.id);
+        }
         let has_leader = ![me, NO_LEADER].contains(&image.leader);
         if state.closed().is_some() && !(has_leader && state.can_follow()) {
             *role = Role::None;
@@ -171,6 +186,7 @@ impl Partition {
                 Ok(())
             }
             Role::Follower { follower, is_behind } if follower.epoch() == epoch => {
+                follower.decided(me, image);
                 *is_behind = !image.isr.contains(&me);
                 *subscribers = vec![links.questions(image.leader, *is_behind)];
                 Ok(())
@@ -192,7 +208,7 @@ impl Partition {
                     (*role, *subscribers) = match image.leader {
                         NO_LEADER => (Role::None, Vec::new()),
                         leader => {
-                            let (follower, is_behind) = (Follower::new(epoch), !image.isr.contains(&me));
+                            let (follower, is_behind) = (Follower::new(me, image), !image.isr.contains(&me));
                             (Role::Follower { follower, is_behind }, vec![links.questions(leader, is_behind)])
                         }
                     };
@@ -216,8 +232,8 @@ impl Partition {
     /// The leader has learned something that may commit records.
     fn commit(&self, state: &mut State, role: &Role, subscribers: &[Arc<News>]) {
         let Role::Leader { leader, .. } = role else { return };
-        let limit = leader.commit_limit(&state.log);
-        if state.set_commit_limit(limit, answer) {
+        self.has_full_replica.store(leader.full_replica().is_some(), Ordering::Relaxed);
+        if leader.commit(state, answer) {
             self.listeners.wake();
             subscribers.iter().for_each(|follower| follower.add(self.id));
         }
@@ -270,81 +286,129 @@ impl Partition {
     /// The leader's answer has arrived.
     ///
     /// # Errors
-    /// The reason why this replica cannot go on at the moment.
-    pub fn fetch_answered(self: &Arc<Self>, answer: Answer) -> Result<Appended, String> {
-        if let Found::Records { batches, .. } = &answer.found
+    /// The reason why this replica cannot continue at the moment.
+    pub fn fetch_answered(self: &Arc<Self>, mut answer: Answer) -> Result<Appended, String> {
+        if let Found::Records { batches, .. } = &mut answer.found
             && !batches.is_empty()
-            && !self.disk.space.admits(batches.len() as u64)
+            && !self.has_space_for(batches.len() as u64)
         {
-            return Err(free_space::REFUSED.to_string());
+            // A later start of the log still applies, and may free the space.
+            batches.clear();
+            return self.apply_answer(answer, true).and(Err(free_space::REFUSED.to_string()));
         }
-        let (writes, log_start) = {
-            let mut assignment = self.assignment();
-            let Some(Assignment {
-                links,
-                image,
-                role: Role::Follower { follower, is_behind },
-                subscribers,
-                ..
-            }) = assignment.as_mut()
-            else {
-                return Ok(Appended::Mismatch);
-            };
-            let mut state = self.state();
-            match follower.answered(&answer, &state.log) {
-                Ok(Step::Ignore) => return Ok(Appended::Mismatch),
-                Ok(Step::Truncate(end)) => {
-                    let (log_end, leader) = (state.log.log_end(), image.leader);
-                    let name = self.name();
-                    match state.log.is_incomplete() {
-                        true => tracing::warn!(
-                            partition = name,
-                            "committed records may be missing in this replica: it is copied anew from broker {leader}"
-                        ),
-                        false => tracing::info!(
-                            partition = name,
-                            "the log ends at offset {log_end}, but the leader's at {end}: the rest was never committed, and is removed"
-                        ),
-                    }
-                    self.submit(EntryKind::Truncate, end..end, follower.epoch(), 0, Bytes::new());
-                    return Ok(Appended::Mismatch);
-                }
-                Ok(Step::Append) => {
-                    let (writes, high_watermark, log_start) = self.replicate(&mut state, answer.found)?;
-                    if *is_behind && (!writes || state.log.log_end() >= high_watermark) {
-                        // From here on, it keeps up with those that are in sync, and may join them.
-                        *is_behind = false;
-                        *subscribers = vec![links.questions(image.leader, false)];
-                        subscribers.iter().for_each(|leader| leader.add(self.id));
-                        (false, log_start)
-                    } else {
-                        (writes, log_start)
-                    }
-                }
-                Err(lost) => {
-                    drop(state);
-                    drop(assignment);
-                    let why = lost.to_string();
-                    self.close(Closed::Fenced(why.clone()));
-                    return Err(why);
-                }
-            }
-        };
-        if log_start > self.log_start() && !self.state().is_deleting() {
-            // Nobody waits for it, and an error means that it was deleted here meanwhile.
-            let _ = self.delete_before(log_start);
-        }
-        Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
+        self.apply_answer(answer, false)
     }
 
-    /// Appends what the leader has sent. Returns whether there were any records, the leader's high watermark, and the start of
-    /// its log, as far as this replica has got.
-    fn replicate(
-        self: &Arc<Self>,
-        state: &mut State,
-        found: Found,
-    ) -> Result<(bool, Offset, Offset), String> {
-        let Found::Records { batches, high_watermark, log_start } = found else { return Ok((false, 0, 0)) };
+    /// Whether a follower takes these records. If its disk is full, it tells the leader, which continues without it or refuses
+    /// producers. Until then, and where the partition depends on it, it takes them from the reserve.
+    fn has_space_for(&self, bytes: u64) -> bool {
+        // Without a lock, since it may ask the file system.
+        if self.disk.space.admits(bytes) {
+            return true;
+        }
+        let mut assignment = self.assignment();
+        let Some(Assignment {
+            links,
+            image,
+            min_in_sync,
+            role: Role::Follower { follower, .. },
+            subscribers,
+        }) = assignment.as_mut()
+        else {
+            return false;
+        };
+        let is_in_sync = image.isr.contains(&links.me);
+        if [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].contains(&&*self.topic) {
+            return is_in_sync || self.disk.space.admits_from_reserve(bytes);
+        }
+        if !std::mem::replace(&mut follower.is_full, true) {
+            subscribers.iter().for_each(|leader| leader.add(self.id));
+        }
+        (is_in_sync || image.isr.len() < *min_in_sync) && self.disk.space.admits_from_reserve(bytes)
+    }
+
+    /// Tells the leader if this replica has space again. To be called regularly.
+    pub fn check_space(&self) {
+        if let Some(Assignment { role: Role::Follower { follower, .. }, subscribers, .. }) =
+            self.assignment().as_mut()
+            && follower.is_full
+            && !self.disk.space.has_refused()
+        {
+            follower.is_full = false;
+            subscribers.iter().for_each(|leader| leader.add(self.id));
+        }
+    }
+
+    fn apply_answer(self: &Arc<Self>, answer: Answer, lacks_records: bool) -> Result<Appended, String> {
+        let mut assignment = self.assignment();
+        let Some(Assignment {
+            links, image, role: Role::Follower { follower, is_behind }, subscribers, ..
+        }) = assignment.as_mut()
+        else {
+            return Ok(Appended::Mismatch);
+        };
+        let mut state = self.state();
+        match follower.answered(&answer, &mut state.log, now_ms()) {
+            Ok(Step::Ignore) => Ok(Appended::Mismatch),
+            Ok(Step::Truncate(end)) => {
+                self.log_truncation(&state, &answer.found, end, image.leader);
+                self.submit(EntryKind::Truncate, end..end, follower.epoch(), 0, Bytes::new());
+                Ok(Appended::Mismatch)
+            }
+            Ok(Step::Append) => {
+                let (writes, high_watermark) = self.replicate(&mut state, answer.found)?;
+                if *is_behind && !lacks_records && (!writes || state.log.log_end() >= high_watermark) {
+                    // From here on, it keeps up with those that are in sync, and may join them.
+                    *is_behind = false;
+                    *subscribers = vec![links.questions(image.leader, false)];
+                    subscribers.iter().for_each(|leader| leader.add(self.id));
+                    return Ok(Appended::NothingToWaitFor);
+                }
+                Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
+            }
+            Err(why) => {
+                links.controller.add(self.id);
+                drop(state);
+                drop(assignment);
+                tracing::error!(
+                    partition = self.name(),
+                    "this replica is fenced and keeps its records: {why}. `chronik cluster recopy` replaces them by the leader's"
+                );
+                self.close(Closed::Fenced(why.to_string()));
+                Ok(Appended::Mismatch)
+            }
+        }
+    }
+
+    fn log_truncation(&self, state: &State, found: &Found, end: Offset, leader: BrokerId) {
+        let (partition, log_end) = (self.name(), state.log.log_end());
+        let why = match found {
+            Found::Deleted { restart: Some(restart), .. } => restart.why,
+            _ if state.log.is_incomplete() => RestartReason::Incomplete,
+            Found::Deleted { restart: None, .. } => RestartReason::Deleted,
+            Found::Records { .. } | Found::Diverges { .. } => {
+                return tracing::info!(
+                    partition,
+                    "the log ends at offset {log_end}, but the leader's at {end}: the rest was never committed, and is removed"
+                );
+            }
+        };
+        match why {
+            RestartReason::Incomplete => {
+                tracing::warn!(
+                    partition,
+                    "committed records may be missing in this replica: it is copied anew from broker {leader}"
+                );
+            }
+            _ if log_end == 0 => tracing::debug!(partition, "this replica begins at offset {end}"),
+            _ => tracing::info!(partition, "this replica is copied anew from broker {leader}, since {why}"),
+        }
+    }
+
+    /// Appends what the leader has sent, and follows the start of its log. Returns whether there were any records, and the leader's
+    /// high watermark.
+    fn replicate(self: &Arc<Self>, state: &mut State, found: Found) -> Result<(bool, Offset), String> {
+        let Found::Records { batches, high_watermark, log_start, .. } = found else { return Ok((false, 0)) };
         let entries = state.replicate(&batches, now_ms()).map_err(|e| e.to_string())?;
         for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in &entries {
             let body = batches.slice(bytes.clone());
@@ -353,7 +417,10 @@ impl Partition {
         if state.set_commit_limit(high_watermark, answer) {
             self.listeners.wake();
         }
-        Ok((!entries.is_empty(), high_watermark, log_start.min(state.log.high_watermark())))
+        let log_start = log_start.min(state.log.high_watermark());
+        // An error means that the partition was closed.
+        let _ = self.begin_deletion(state, log_start);
+        Ok((!entries.is_empty(), high_watermark))
     }
 
     /// Writes an entry for which no producer waits.
@@ -403,13 +470,17 @@ impl Partition {
             leader.forget(follower);
         }
         let mut state = self.state();
-        let found = leader.fetched(follower, fetch, &state.log, now_ms)?;
+        let found = leader.fetched(follower, fetch, &state.log, now_ms);
+        if leader.successor().is_some() {
+            links.controller.add(self.id);
+        }
+        let found = found?;
         let pause_ms = leader.pause_ms(follower, now_ms);
         if pause_ms > 0 {
             self.paused_until_ms.fetch_max(now_ms + pause_ms, Ordering::Relaxed);
         }
-        let is_incomplete = image.isr.len() < image.replicas.len();
-        if is_incomplete && leader.proposal(&state.log, now_ms, NEVER_MS, &links.draining.load()).is_some() {
+        let may_change = image.isr.len() < image.replicas.len() || fetch.is_full;
+        if may_change && leader.proposal(&state.log, now_ms, NEVER_MS, &links.draining.load()).is_some() {
             links.controller.add(self.id);
         }
         self.commit(&mut state, role, subscribers);
@@ -428,10 +499,21 @@ impl Partition {
         self.state().log.sealed_end() > offset
     }
 
-    /// The high watermark and the start of the log, for followers, if this broker leads in this epoch.
-    pub fn bounds(&self, epoch: LeaderEpoch) -> Option<(Offset, Offset)> {
+    /// The answer to a follower that has all records, if this broker leads in this epoch.
+    pub fn bounds(&self, epoch: LeaderEpoch) -> Option<Found> {
         let state = self.state();
-        (state.log.leading() == Some(epoch)).then(|| (state.log.high_watermark(), state.log.log_start()))
+        (state.log.leading() == Some(epoch)).then(|| Found::bounds(Bytes::new(), &state.log))
+    }
+
+    /// The tombstones and markers that compaction has to keep for other replicas.
+    pub(super) fn hold(&self, wait_ms: i64) -> Hold {
+        let assignment = self.assignment();
+        let state = self.state();
+        let needed_from = match assignment.as_ref().map(|assignment| &assignment.role) {
+            Some(Role::Leader { leader, .. }) => leader.needed_from(&state.log, steady_ms()),
+            _ => Offset::MAX,
+        };
+        Hold::of(&state.log, wait_ms, needed_from)
     }
 
     /// The in-sync replicas that this broker wants as the leader. `epoch_of` is for those that have not asked it yet.
@@ -484,54 +566,6 @@ impl Partition {
         let Role::Leader { leader, .. } = &assignment.as_ref()?.role else { return None };
         Some(leader.lag(&self.state().log))
     }
-
-    /// A `Truncate` entry is durable. The segment writer calls this, so that no segment is written at the same time. Returns
-    /// whether the log was cut.
-    pub(super) fn truncate(&self, LoggedRun { item, position, bytes }: LoggedRun) -> bool {
-        match self.change(|state| state.durable(&item, position, bytes, answer)) {
-            Ok(effect) => effect == Effect::Truncated,
-            Err(e) => {
-                tracing::error!(partition = self.name(), "internal error: the log cannot be truncated: {e}");
-                false
-            }
-        }
-    }
-
-    /// Cuts the segments where the log ends.
-    pub(super) fn cut_segments(&self) -> io::Result<()> {
-        let mut on_disk = self.on_disk();
-        let (end, producers) = {
-            let state = self.state();
-            let end = state.log.log_end();
-            (end, state.log.producers_at(end))
-        };
-        on_disk.segments.cut(end)?;
-        if on_disk.producers.end_offset() > end {
-            on_disk.producers = producers;
-        }
-        on_disk.cleaned_to = on_disk.cleaned_to.min(end);
-        Ok(())
-    }
-
-    /// A checkpoint with this [`truncated_at`](chronik_core::log::PartitionLog::truncated_at) is durable. It may complete a
-    /// truncation.
-    pub(super) fn checkpointed(&self, truncated_at: chronik_core::ids::WalPosition) -> io::Result<()> {
-        let is_complete = {
-            let state = self.state();
-            state.log.is_truncating() && state.log.truncated_at() == truncated_at
-        };
-        if !is_complete {
-            return Ok(());
-        }
-        // Files with the same names may be created from here on.
-        self.on_disk().segments.remove_cut()?;
-        self.state().checkpointed(truncated_at);
-        let mut assignment = self.assignment();
-        if let Some(assignment) = assignment.as_mut() {
-            self.take_role(assignment);
-        }
-        Ok(())
-    }
 }
 
 fn is_flushed(state: &State) -> bool {
@@ -539,230 +573,4 @@ fn is_flushed(state: &State) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use chronik_core::ids::PartitionEpoch;
-    use chronik_core::record_batch::BatchBuilder;
-
-    use super::super::testing::TestStorage;
-    use super::*;
-
-    const LEADER: BrokerId = BrokerId(2);
-
-    fn values(storage: &TestStorage, partition: &Partition) -> Vec<String> {
-        let (reader, mut values) = (storage.reader(partition.id), Vec::new());
-        while (values.len() as Offset) < partition.high_watermark() {
-            let read = reader.read(values.len() as Offset, partition.high_watermark(), 1 << 20, true);
-            let read = storage.runtime.block_on(read).unwrap();
-            let batches = chronik_client::batches(read.pieces.concat().into());
-            let records = batches.flat_map(|batch| batch.unwrap().records().unwrap());
-            values.extend(records.map(|record| String::from_utf8(record.value.unwrap().to_vec()).unwrap()));
-        }
-        values
-    }
-
-    fn batch(offset: Offset, epoch: LeaderEpoch, value: &str) -> Bytes {
-        BatchBuilder::new().at(offset, epoch).record(0, None, Some(value.as_bytes())).build().into()
-    }
-
-    /// Trap: what is not committed has to leave the log that all partitions share.
-    #[test]
-    fn trap_a_partition_without_its_replicas_does_not_fill_the_log() {
-        let mut storage = TestStorage::new();
-        let (stuck, other) = (storage.create_topic("stuck"), storage.create_topic("other"));
-        storage.set_commit_limit(stuck, 0);
-        let partition = storage.partition(stuck).unwrap();
-        let value = "x".repeat(30_000);
-        let log_bytes: u64 = 4 * storage.wal_file_bytes()[0];
-        let mut written = 0;
-        while written < 2 * log_bytes {
-            storage.append(&partition, &batch(0, LeaderEpoch(0), &value)).unwrap();
-            storage.settle();
-            written += value.len() as u64;
-        }
-        let end = partition.state().log.durable_end();
-        assert_eq!((partition.high_watermark(), end), (0, written as Offset / 30_000));
-        let partition = storage.partition(other).unwrap();
-        storage.append(&partition, &batch(0, LeaderEpoch(0), "a")).unwrap();
-        storage.settle();
-        assert_eq!(values(&storage, &partition), ["a"]);
-        storage.set_commit_limit(stuck, end);
-        let partition = storage.partition(stuck).unwrap();
-        assert_eq!(values(&storage, &partition).len() as Offset, end, "nothing is lost");
-    }
-
-    /// This broker follows another one from now on.
-    fn follow(partition: &Partition) -> PartitionImage {
-        let image = PartitionImage {
-            reassignment: None,
-            replicas: vec![BrokerId(1), LEADER],
-            isr: vec![LEADER],
-            elr: Vec::new(),
-            leader: LEADER,
-            leader_epoch: LeaderEpoch(partition.state().log.epoch().0 + 1),
-            partition_epoch: PartitionEpoch(9),
-            unclean_epoch: None,
-        };
-        partition.decided(&Arc::new(Links::new(BrokerId(1))), &image, 1);
-        image
-    }
-
-    #[test]
-    fn a_replica_that_moves_away_and_back_has_only_its_new_records_after_any_crash() {
-        for crash_at in 0..4 {
-            let mut storage = TestStorage::new();
-            let id = storage.create_topic("t");
-            let step = |storage: &mut TestStorage, number| {
-                storage.settle();
-                if number == crash_at {
-                    let durable = storage.delivered();
-                    storage.crash(Default::default(), durable);
-                    storage.settle();
-                }
-                storage.partition(id).unwrap()
-            };
-            // A deleted segment whose file waits for its delay, and records that are only in the WAL.
-            storage.configure(id, |config| config.file_delete_delay_ms = 3_600_000);
-            let partition = storage.partition(id).unwrap();
-            storage.append(&partition, &batch(0, LeaderEpoch(0), "old")).unwrap();
-            storage.settle();
-            storage.checkpoint(true).unwrap();
-            partition.delete_before(1).unwrap();
-            storage.append(&partition, &batch(0, LeaderEpoch(0), "old")).unwrap();
-            storage.settle();
-            storage.checkpoint(false).unwrap();
-
-            storage.move_to(id, &[LEADER]);
-            step(&mut storage, 0);
-            storage.checkpoint(false).unwrap();
-            assert_eq!(storage.files(), Vec::<std::path::PathBuf>::new(), "crash at {crash_at}");
-            step(&mut storage, 1);
-            let epoch = storage.move_to(id, &[LEADER, BrokerId(1)]);
-            let partition = step(&mut storage, 2);
-            let to = partition.next_fetch(LEADER, true).unwrap();
-            let found = Found::Records { batches: batch(0, epoch, "new"), high_watermark: 1, log_start: 0 };
-            partition.fetch_answered(Answer { to, found }).unwrap();
-            let partition = step(&mut storage, 3);
-            storage.move_to(id, &[BrokerId(1)]);
-            assert_eq!(values(&storage, &partition), ["new"], "crash at {crash_at}");
-        }
-    }
-
-    /// Otherwise, two brokers could wait for each other.
-    #[test]
-    fn records_for_other_brokers_do_not_wait_behind_producers() {
-        let mut storage = TestStorage::new();
-        let id = storage.create_topic("t");
-        let partition = storage.partition(id).unwrap();
-        let epoch = follow(&partition).leader_epoch;
-        partition.disk.queue.force(u64::MAX / 2, u64::MAX / 2);
-        assert!(partition.room_now(&partition.settings().profile, 1, 1).is_none(), "producers have to wait");
-        let to = partition.next_fetch(LEADER, true).unwrap();
-        let found = Found::Records { batches: batch(0, epoch, "a"), high_watermark: 9, log_start: 0 };
-        assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(Appended::Records));
-        storage.settle();
-        assert_eq!(partition.next_fetch(LEADER, true).map(|next| next.flushed), Some(1));
-    }
-
-    #[test]
-    fn a_replica_is_behind_until_it_has_all_that_is_committed() {
-        let mut storage = TestStorage::new();
-        let id = storage.create_topic("t");
-        let partition = storage.partition(id).unwrap();
-        let epoch = follow(&partition).leader_epoch;
-        for (offset, taken) in
-            [(0, Appended::Records), (1, Appended::Records), (2, Appended::NothingToWaitFor)]
-        {
-            assert_eq!(partition.is_behind(), Some((LEADER, false)));
-            let to = partition.next_fetch(LEADER, true).unwrap();
-            let batches = batch(offset, epoch, "a");
-            let found = Found::Records { batches, high_watermark: 3, log_start: 0 };
-            assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(taken));
-            storage.settle();
-        }
-        assert_eq!((partition.is_behind(), partition.next_fetch(LEADER, true)), (None, None));
-        assert_eq!(partition.next_fetch(LEADER, false).map(|next| next.flushed), Some(3));
-    }
-
-    #[test]
-    fn a_damaged_replica_is_replaced_by_its_leaders_records() {
-        let mut storage = TestStorage::new();
-        let id = storage.create_topic("t");
-        storage.add_replica(id);
-        let partition = storage.partition(id).unwrap();
-        for value in ["a", "b", "c"] {
-            storage.append(&partition, &batch(0, LeaderEpoch(0), value)).unwrap();
-            storage.settle();
-        }
-        storage.checkpoint(true).unwrap();
-        drop(partition);
-        storage.damage_segment();
-        storage.restart();
-        let partition = storage.partition(id).unwrap();
-        assert!(!partition.is_open() && !storage.reader(id).is_whole());
-        assert_eq!(storage.damaged(), [id]);
-        let epoch = follow(&partition).leader_epoch;
-        let to = partition.next_fetch(LEADER, true).unwrap();
-        assert_eq!((to.from, to.flushed), (0, -1));
-        let found = |batches| Found::Records { batches, high_watermark: 1, log_start: 0 };
-        let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
-        assert_eq!(partition.fetch_answered(answer), Ok(Appended::Mismatch));
-        storage.settle();
-        storage.checkpoint(false).unwrap();
-        assert!(partition.is_open() && storage.reader(id).is_whole());
-        assert_eq!(storage.damaged(), []);
-        let to = partition.next_fetch(LEADER, true).unwrap();
-        let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
-        assert_eq!(partition.fetch_answered(answer), Ok(Appended::NothingToWaitFor));
-        storage.settle();
-        drop(partition);
-        for _ in 0..2 {
-            let partition = storage.partition(id).unwrap();
-            assert_eq!(values(&storage, &partition), ["whole"]);
-            drop(partition);
-            storage.restart();
-        }
-    }
-
-    /// The records that it lacks may be in the middle of a segment, or fill whole ones, whose names are used again.
-    #[test]
-    fn a_follower_replaces_what_its_leader_does_not_have() {
-        for segment_bytes in [1 << 30, 1] {
-            let mut storage = TestStorage::new();
-            let id = storage.create_topic("t");
-            storage.configure(id, |config| config.segment_bytes = segment_bytes);
-            storage.set_commit_limit(id, 0);
-            let partition = storage.partition(id).unwrap();
-            for value in ["a", "b", "c", "d", "e"] {
-                storage.append(&partition, &batch(0, LeaderEpoch(0), value)).unwrap();
-                storage.settle();
-                storage.checkpoint(true).unwrap();
-            }
-            let own = partition.state().log.epoch();
-            let image = follow(&partition);
-            let to = partition.next_fetch(LEADER, true).unwrap();
-            assert_eq!((to.from, to.flushed, to.last_epoch), (5, 5, Some(own)));
-            let found = Found::Diverges { epoch: own, end: 2 };
-            assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(Appended::Mismatch));
-            storage.settle();
-            assert_eq!(partition.next_fetch(LEADER, true), None, "no checkpoint says so yet");
-            storage.checkpoint(false).unwrap();
-
-            let to = partition.next_fetch(LEADER, true).unwrap();
-            assert_eq!(to.from, 2);
-            let batches = batch(2, image.leader_epoch, "new");
-            let found = Found::Records { batches, high_watermark: 3, log_start: 0 };
-            assert_eq!(
-                partition.fetch_answered(Answer { to, found }),
-                Ok(Appended::NothingToWaitFor),
-                "it has caught up"
-            );
-            storage.settle();
-            assert_eq!(values(&storage, &partition), ["a", "b", "new"]);
-            storage.checkpoint(true).unwrap();
-            drop(partition);
-            storage.restart();
-            let partition = storage.partition(id).unwrap();
-            assert_eq!(values(&storage, &partition), ["a", "b", "new"], "segments of {segment_bytes} bytes");
-        }
-    }
-}
+mod tests;

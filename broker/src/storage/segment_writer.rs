@@ -42,6 +42,8 @@ const RELEASE_EVERY: Duration = Duration::from_secs(1);
 /// At the end, many partitions are copied at the same time, because the file system can make their files durable together.
 const THREADS_TO_STOP: usize = 16;
 const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
+/// For this long, a partition's records may fail to reach its segments before something else is tried.
+const COPY_PATIENCE: Duration = Duration::from_secs(5);
 /// How often segments of compacted partitions are closed that are due before the next retention check.
 const CLOSE_EVERY: Duration = Duration::from_secs(1);
 
@@ -54,9 +56,9 @@ pub struct SegmentWriter {
     obsolete: Vec<(PathBuf, Instant)>,
     /// Files that become obsolete with the next checkpoint. The current one may still refer to them.
     released: Vec<(PathBuf, Instant)>,
-    /// Partitions whose log was truncated, but not their segments. There is no checkpoint before.
-    uncut: Vec<Arc<Partition>>,
-    /// Whether a log was truncated since the last checkpoint.
+    /// Partitions whose log was truncated, and whose remaining records are not all in segments yet.
+    truncated: Vec<Arc<Partition>>,
+    /// Whether a truncation waits for a checkpoint.
     truncating: bool,
     checkpoint_at: Instant,
     /// Whether a checkpoint is due because of the last retention check.
@@ -84,7 +86,7 @@ impl SegmentWriter {
             last_error: None,
             obsolete: Vec::new(),
             released: Vec::new(),
-            uncut: Vec::new(),
+            truncated: Vec::new(),
             truncating: false,
             checkpoint_at: Instant::now(),
             retention_checked: false,
@@ -226,7 +228,7 @@ impl SegmentWriter {
             let Some(to) = deletable(&retention, &partition.stretches(), now.confirmed_ms()) else {
                 continue;
             };
-            if let Ok(Some(_)) = partition.delete_before(to) {
+            if partition.begin_deletion(&mut partition.state(), to) == Ok(true) {
                 deleted.add(format_args!("{} before offset {to}", partition.name()));
             }
         }
@@ -272,25 +274,20 @@ impl SegmentWriter {
             0 => false,
             bytes => bytes >= COPY_EARLY_BYTES || is_awaited(partition),
         };
-        for partition in listed.iter().filter(is_due) {
-            self.copy(partition, false).inspect_err(|_| partition.on_disk().segments.abandon())?;
-        }
-        Ok(())
+        let copied = listed.iter().filter(is_due).map(|partition| self.copy(partition, false));
+        first_error(copied)
     }
 
     /// Copies all data that is only in the WAL into segments, writes a checkpoint, and releases WAL files. Without `copy`,
     /// only the checkpoint is written, which releases files that are no longer needed.
     pub(super) fn checkpoint(&mut self, stop: bool, copy: bool) -> io::Result<()> {
         self.checkpoint_at = Instant::now();
-        let written = self.truncate(stop).and_then(|()| {
-            // Write the checkpoint even if copying fails: it releases files, which may free the space that is missing.
-            let copied = if copy { self.copy_all(stop) } else { Ok(()) };
-            let written = self.write_checkpoint();
-            self.truncating &= written.is_err();
-            copied.and(written)
-        });
+        let truncated = self.truncate(stop);
+        let copied = if copy { self.copy_all(stop) } else { Ok(()) };
+        // Write the checkpoint even if copying fails: it releases files, which may free the space that is missing.
+        let written = truncated.and(copied).and(self.write_checkpoint());
         if self.truncating {
-            // Until there is a checkpoint, these partitions cannot go on.
+            // Until there is a checkpoint, these partitions cannot continue.
             self.disk.work.lock().checkpoint_soon = true;
         }
         written
@@ -301,17 +298,20 @@ impl SegmentWriter {
     fn truncate(&mut self, stop: bool) -> io::Result<()> {
         let truncations = std::mem::take(&mut self.disk.work.lock().truncations);
         self.truncating |= !truncations.is_empty();
-        for (partition, run) in truncations {
-            if partition.truncate(run) {
-                self.uncut.push(partition);
+        let mut truncated = std::mem::take(&mut self.truncated);
+        truncated.extend(
+            truncations
+                .into_iter()
+                .filter_map(|(partition, run)| partition.truncate(run).then_some(partition)),
+        );
+        let mut result = Ok(());
+        for partition in truncated {
+            if let Err(e) = self.copy(&partition, stop) {
+                result = result.and(Err(e));
+                self.truncated.push(partition);
             }
         }
-        while let Some(partition) = self.uncut.last() {
-            partition.cut_segments()?;
-            self.copy(partition, stop).inspect_err(|_| partition.on_disk().segments.abandon())?;
-            self.uncut.pop();
-        }
-        Ok(())
+        result
     }
 
     fn copy_all(&self, stop: bool) -> io::Result<()> {
@@ -319,30 +319,23 @@ impl SegmentWriter {
         listed.sort_by_cached_key(|p| p.oldest_needed());
         let next = AtomicUsize::new(0);
         let copy = || {
-            while let Some(partition) = listed.get(next.fetch_add(1, Ordering::Relaxed)) {
-                if let Err(e) = self.copy(partition, stop) {
-                    partition.on_disk().segments.abandon();
-                    self.disk.work.lock().listed.push(partition.clone());
-                    return Err(e);
-                }
-                if !partition.is_deleted() && partition.unlist() {
+            let taken = std::iter::from_fn(|| listed.get(next.fetch_add(1, Ordering::Relaxed)));
+            first_error(taken.map(|partition| {
+                let copied = self.copy(partition, stop);
+                if copied.is_err() || !partition.is_deleted() && partition.unlist() {
                     self.disk.work.lock().listed.push(partition.clone());
                 }
-            }
-            Ok(())
+                copied
+            }))
         };
         let threads = if stop { THREADS_TO_STOP.min(listed.len()) } else { 1 };
-        let result = std::thread::scope(|scope| {
+        std::thread::scope(|scope| {
             let others: Vec<_> = (1..threads).map(|_| scope.spawn(copy)).collect();
             let ended = others
                 .into_iter()
                 .map(|other| other.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked"))));
             ended.fold(copy(), io::Result::and)
-        });
-        // After an error, the rest waits for the next attempt.
-        let rest = listed.get(next.into_inner()..).unwrap_or_default();
-        self.disk.work.lock().listed.extend(rest.iter().cloned());
-        result
+        })
     }
 
     fn write_checkpoint(&mut self) -> io::Result<()> {
@@ -373,19 +366,40 @@ impl SegmentWriter {
         if self.truncating {
             self.remove_obsolete_of(all.values().filter(|p| p.state().log.is_truncating()));
         }
-        for (id, state) in &checkpoint.partitions {
-            if let Some(partition) = all.get(id) {
-                partition.checkpointed(state.truncated_at)?;
-            }
-        }
+        let completed = checkpoint
+            .partitions
+            .iter()
+            .filter_map(|(id, state)| Some(all.get(id)?.checkpointed(state.truncated_at)));
+        let completed = first_error(completed);
+        self.truncating = self.truncating && all.values().any(|p| p.state().log.is_truncating());
         self.retention_checked = false;
         self.disk.wal.recycle(position);
         self.checkpointed = delivered;
-        Ok(())
+        completed
     }
 
-    /// Copies a partition's durable runs into its segments and syncs them.
+    /// Copies a partition's durable runs into its segments and syncs them. Records that cannot be copied keep the write-ahead log of
+    /// all partitions from being reused. So after a while, the replica is copied anew if possible, and otherwise gets a new file.
     fn copy(&self, partition: &Arc<Partition>, stop: bool) -> io::Result<()> {
+        let copied = self.copy_runs(partition, stop);
+        let mut on_disk = partition.on_disk();
+        let Err(e) = copied else {
+            on_disk.failing_since = None;
+            return Ok(());
+        };
+        on_disk.segments.abandon();
+        let is_full = matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        if !is_full && on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
+            on_disk.segments.seal();
+            drop(on_disk);
+            if partition.is_open() && partition.has_other_candidate() {
+                partition.give_up(format!("its records cannot be copied into segments: {e}"));
+            }
+        }
+        Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
+    }
+
+    fn copy_runs(&self, partition: &Arc<Partition>, stop: bool) -> io::Result<()> {
         if partition.is_deleted() {
             return Ok(());
         }
@@ -412,6 +426,13 @@ impl SegmentWriter {
             std::thread::sleep(worked.min(MAX_PAUSE));
         }
     }
+}
+
+/// Runs all attempts, since an error of one partition must not hold up the others, and returns the first error.
+fn first_error(attempts: impl Iterator<Item = io::Result<()>>) -> io::Result<()> {
+    let mut first = Ok(());
+    attempts.for_each(|result| first = std::mem::replace(&mut first, Ok(())).and(result));
+    first
 }
 
 /// The age at which a segment is closed even if it is not full: only closed ones can be compacted.
@@ -443,7 +464,7 @@ fn state_of(partition: &Partition) -> PartitionState {
     };
     let fenced = match state.closed() {
         // Unless this checkpoint completes its replacement.
-        Some(Closed::Fenced(why)) if !state.log.is_truncating() => Some(why.clone()),
+        Some(Closed::Fenced(why)) if !state.log.is_being_replaced() => Some(why.clone()),
         _ => None,
     };
     PartitionState { fenced, ..PartitionState::of(&state.log, (producers, end), segments, cleaned_to) }

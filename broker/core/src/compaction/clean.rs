@@ -7,6 +7,7 @@
 //! - Records of aborted transactions are removed, and do not supersede other records of their key. A
 //!   transaction's marker is kept until all of its records are removed, and then for `delete.retention.ms`,
 //!   like a tombstone. Other control batches are kept unchanged.
+//! - Tombstones and markers also stay until they have reached all replicas, for a limited time ([`Hold`]).
 //! - Some batches are kept even without records: the last one of each producer that is still known, since its
 //!   next sequence is recovered from it (or the marker, if that is the producer's only batch in its epoch);
 //!   and the last batch of the log, so that a reader can reach the end.
@@ -15,9 +16,31 @@ use super::keys::KeyOffsets;
 use super::transactions::Transactions;
 use crate::clock::Now;
 use crate::ids::Offset;
+use crate::log::PartitionLog;
 use crate::record_batch::{
     BatchError, BatchHeader, BatchRewriter, EndMarker, Record, RecordError, RecordIter,
 };
+
+/// The tombstones and markers that other replicas still need. One that misses any has to be copied anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hold {
+    /// Those from here on stay `wait_ms` longer, for replicas that are away.
+    pub from: Offset,
+    pub wait_ms: i64,
+    /// Those from here on stay in any case, for a copy that is in progress.
+    pub always_from: Offset,
+}
+
+impl Hold {
+    /// For a partition without other replicas.
+    pub const NOTHING: Hold = Hold { from: Offset::MAX, wait_ms: 0, always_from: Offset::MAX };
+
+    /// For this log. `needed_from` is what its leader knows of copies in progress.
+    pub fn of(log: &PartitionLog, wait_ms: i64, needed_from: Offset) -> Hold {
+        let always_from = if log.copy_of().is_some() { 0 } else { needed_from };
+        Hold { from: log.held_from(), wait_ms, always_from }
+    }
+}
 
 /// What a cleaning pass over a log bases its decisions on.
 pub struct Pass<'a> {
@@ -28,6 +51,9 @@ pub struct Pass<'a> {
     /// `delete.retention.ms`.
     pub delete_retention_ms: i64,
     pub transactions: Transactions,
+    pub hold: Hold,
+    /// The end of the last batch from which a tombstone or marker was removed, for [`PartitionLog::removed_below`].
+    pub removed_below: Option<Offset>,
 }
 
 /// What happens to a batch.
@@ -60,17 +86,21 @@ impl Pass<'_> {
             return Ok(Cleaned::Kept);
         }
         let aborted = self.transactions.is_aborted(header);
-        let tombstones_stay = header.delete_horizon_ms().is_none_or(|horizon| !self.is_over(horizon));
-        let stays = |record: &Record<'_>| {
-            let newest = record.key.is_some_and(|key| {
-                record.offset >= self.keys_end || self.keys.latest(key).is_none_or(|n| record.offset >= n)
-            });
-            !aborted && newest && (record.value.is_some() || tombstones_stay)
+        let tombstones_stay = header.delete_horizon_ms().is_none_or(|horizon| !self.is_over(header, horizon));
+        let (keys, keys_end) = (self.keys, self.keys_end);
+        let is_newest = |record: &Record<'_>| {
+            let is_latest =
+                |key| record.offset >= keys_end || keys.latest(key).is_none_or(|n| record.offset >= n);
+            !aborted && record.key.is_some_and(is_latest)
         };
+        let stays = |record: &Record<'_>| is_newest(record) && (record.value.is_some() || tombstones_stay);
         let (mut all_stay, mut some_stay, mut tombstones) = (true, false, false);
         for record in in_order(header, records) {
             let record = record?;
             let stay = stays(&record);
+            if !stay && record.value.is_none() && is_newest(&record) {
+                self.removed_below = Some(header.next_offset());
+            }
             all_stay &= stay;
             some_stay |= stay;
             tombstones |= stay && record.value.is_none();
@@ -95,8 +125,12 @@ impl Pass<'_> {
 
     /// Whether `delete.retention.ms` has passed since a cleaner first saw this tombstone or marker. The batch has the end of
     /// the period that applied then, and a shorter one does not bring it forward.
-    fn is_over(&self, horizon_ms: i64) -> bool {
-        self.now.clock_ms >= horizon_ms && self.now.is_over(horizon_ms, self.delete_retention_ms)
+    fn is_over(&self, header: &BatchHeader, horizon_ms: i64) -> bool {
+        let wait_ms = if header.next_offset() > self.hold.from { self.hold.wait_ms } else { 0 };
+        let until_ms = horizon_ms.saturating_add(wait_ms);
+        header.next_offset() <= self.hold.always_from
+            && self.now.clock_ms >= until_ms
+            && self.now.is_over(until_ms, self.delete_retention_ms.saturating_add(wait_ms))
     }
 
     /// Records that a batch is kept unchanged because it cannot be read.
@@ -129,9 +163,10 @@ impl Pass<'_> {
                 }
                 rewriter
             }
-            Some(horizon) if !self.is_over(horizon) => return Ok(Cleaned::Kept),
+            Some(horizon) if !self.is_over(header, horizon) => return Ok(Cleaned::Kept),
             Some(_) => {
                 self.transactions.removed_marker(header);
+                self.removed_below = Some(header.next_offset());
                 if !must_stay {
                     return Ok(Cleaned::Removed);
                 }

@@ -12,7 +12,7 @@ mod keys;
 mod tests;
 mod transactions;
 
-pub use clean::{Cleaned, Pass};
+pub use clean::{Cleaned, Hold, Pass};
 pub use keys::KeyOffsets;
 pub use transactions::Transactions;
 

@@ -65,7 +65,15 @@ fn cleaned_without(
     for (header, bytes) in each(log).filter(|(header, _)| header.base_offset < keys_end) {
         assert!(Pass::add_keys(&mut keys, &transactions, &header, &bytes[HEADER_LEN..]).unwrap());
     }
-    let mut pass = Pass { keys: &keys, keys_end, now: now_ms.into(), delete_retention_ms: 100, transactions };
+    let mut pass = Pass {
+        keys: &keys,
+        keys_end,
+        now: now_ms.into(),
+        delete_retention_ms: 100,
+        transactions,
+        hold: Hold::NOTHING,
+        removed_below: None,
+    };
     let mut out = Vec::new();
     for (header, bytes) in each(log) {
         match pass.clean(&header, &bytes[HEADER_LEN..], is_last(&header)).unwrap() {

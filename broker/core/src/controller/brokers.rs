@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::replicas::{
-    PART, all_partitions, elect_missing, is_active, partition_changes, with_isr, with_leader,
+    PART, all_partitions, elect_missing, is_active, partition_changes, unclean_election, with_isr,
+    with_leader,
 };
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, TopicId, Uuid};
 use crate::metadata::config::CORDONED;
@@ -145,6 +146,7 @@ pub fn register_broker(
     // The only broker is the controller itself, whose metadata is the newest there is.
     let alone = image.brokers().keys().all(|other| *other == id);
     let limit = if alone { usize::MAX } else { PART + 1 };
+    let mut unclean = Vec::new();
     let changes = partition_changes(all_partitions(image), limit, |(topic, number, p)| {
         if !p.isr.contains(&id) && !p.elr.contains(&id) {
             return None;
@@ -157,6 +159,9 @@ pub fn register_broker(
         let has_copies = || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
         if disk_lost || (is_damaged && have_others) || (request.is_restored && has_copies()) {
             next.elr.retain(|other| *other != id);
+        } else if is_damaged {
+            // Replicas that were out of sync may have what it has lost.
+            unclean.extend(unclean_election(image, (topic, number, p)));
         }
         let may_lead = |other| if other == id { alone } else { is_active(image, other) };
         Some((with_leader(next, may_lead), alone && p.leader == id))
@@ -164,7 +169,7 @@ pub fn register_broker(
     if !alone && changes.len() > PART {
         return Ok((first_part(image, id, changes), None));
     }
-    records.extend(changes);
+    records.extend(unclean.into_iter().chain(changes));
 
     let next = i64::try_from(image.offset()).unwrap_or(i64::MAX).saturating_add(1);
     let broker_epoch = BrokerEpoch(next.max(before.map_or(0, |b| b.broker_epoch.0.saturating_add(1))));

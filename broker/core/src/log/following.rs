@@ -9,16 +9,22 @@
 //!    this partition in the WAL do not count.
 //! 3. When that checkpoint is durable, the segment files are cut, and the log can be appended to again.
 //!
-//! A log in which committed records may be missing is replaced in the same way: nothing of it remains.
+//! A log that cannot be continued is replaced in the same way, by an empty one with the leader's [`StartState`].
 
 use std::ops::Range;
 
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::leader_epochs::LeaderEpochs;
+use super::codec::SnapshotError;
+use super::leader_epochs::{EpochStart, LeaderEpochs};
 use super::partition_log::{LogError, NO_EPOCH, PartitionLog};
+use super::producer_state::ProducerStateMap;
+use super::removals::Removals;
 use super::tail::Tail;
 use super::transactions::EndedTransactions;
+use super::undo::UndoLog;
 use crate::ids::{LeaderEpoch, Offset, WalPosition};
 use crate::record_batch::{BatchError, Batches, Crc, EndMarker, NO_TIMESTAMP};
 
@@ -40,7 +46,7 @@ pub struct Replicated {
 pub enum ReplicationError {
     #[error("the leader has sent an invalid batch: {0}")]
     Batch(#[from] BatchError),
-    #[error("the leader has sent a batch at offset {found}, but the log goes on at {expected}")]
+    #[error("the leader has sent a batch at offset {found}, but the log continues at {expected}")]
     Offset { found: Offset, expected: Offset },
     #[error("the leader has sent a batch of epoch {found}, which must be from {min} to {max}")]
     Epoch { found: LeaderEpoch, min: LeaderEpoch, max: LeaderEpoch },
@@ -55,8 +61,27 @@ pub(super) struct Truncation {
     at: WalPosition,
     /// Where the log ended after it.
     end: Offset,
-    /// The log was incomplete before it, and begins anew.
+    /// Nothing of the old log remains.
     replaces: bool,
+}
+
+/// What a log knows about the records before an offset. A replica that begins there starts with it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartState {
+    pub epochs: Vec<EpochStart>,
+    pub removals: Removals,
+    /// A snapshot of the producers; empty for none. Sent apart from the rest.
+    #[serde(skip)]
+    pub producers: Bytes,
+}
+
+/// An empty log that is about to replace another.
+#[derive(Clone, Debug)]
+pub(super) struct Replacement {
+    offset: Offset,
+    epochs: LeaderEpochs,
+    removals: Removals,
+    producers: ProducerStateMap,
 }
 
 impl PartitionLog {
@@ -69,7 +94,9 @@ impl PartitionLog {
             return Err(LogError::StaleEpoch { epoch, latest: self.epoch() });
         }
         self.resign();
-        self.epoch = epoch;
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.replacement = None;
+        }
         // This broker may have led in an epoch without records.
         self.leader_epochs.truncate_from_end(self.log_end());
         Ok(())
@@ -120,46 +147,101 @@ impl PartitionLog {
             next = header.next_offset();
         }
         for (header, range) in Batches::new(batches, Crc::Skip).flatten() {
-            // Not where the log ended: compaction may have removed records of the earlier epoch.
+            // The leader sends a batch at the start of each epoch, even if compaction has removed its records.
             self.leader_epochs.assign(header.leader_epoch, header.base_offset);
             let marker = batches.get(range).and_then(|batch| EndMarker::of(&header, batch));
-            if let Some(ended) = self.producers.apply(&header, marker.as_ref(), now_ms) {
-                self.transactions.push(ended);
-            }
+            self.apply(&header, marker.as_ref(), now_ms);
         }
         self.log_end = next;
         self.assert_order();
         Ok(entries)
     }
 
-    /// Step 1: the `Truncate` entry is durable, at this position of the WAL. An offset beyond the log's end means that the
-    /// leader has deleted everything up to there, so the log begins anew.
+    /// The state for a replica that begins at `offset`.
+    pub fn start_state(&self, offset: Offset) -> StartState {
+        let before = self.leader_epochs.entries().iter().take_while(|entry| entry.start_offset < offset);
+        StartState {
+            epochs: before.copied().collect(),
+            removals: self.removals,
+            producers: self.producers_at(offset).encode().into(),
+        }
+    }
+
+    /// Has the next `Truncate` entry for `offset` replace this log by an empty one with this state.
     ///
     /// # Errors
-    /// As [`PartitionLog::truncate_to`].
-    pub(super) fn truncate(&mut self, end: Offset, at: WalPosition) -> Result<(), LogError> {
-        if end <= self.log_end() && !self.incomplete {
-            // A producer has at most as many batches under way as are known here, so none is forgotten that it repeats.
-            let producers = self.producers_at(end);
-            self.truncate_to(end, producers)?;
-        } else if let Some(epoch) = self.leading() {
-            return Err(LogError::Leading(epoch));
-        } else {
-            self.begin_at(end);
+    /// When the state cannot be read; nothing has changed then.
+    pub fn replace_at(
+        &mut self,
+        offset: Offset,
+        state: &StartState,
+        now_ms: i64,
+    ) -> Result<(), SnapshotError> {
+        let mut replacement = self.empty_at(offset);
+        if !state.producers.is_empty() {
+            replacement.producers = self.producers.decode_foreign(&state.producers, now_ms)?;
         }
-        self.truncation = Some(Truncation { at, end, replaces: self.incomplete });
+        for EpochStart { epoch, start_offset } in &state.epochs {
+            replacement.epochs.assign(*epoch, *start_offset);
+        }
+        if replacement.producers.end_offset() != offset
+            || state.epochs.iter().any(|e| e.start_offset >= offset)
+        {
+            return Err(SnapshotError::Malformed);
+        }
+        self.replacement = Some(Box::new(Replacement { removals: state.removals, ..replacement }));
         Ok(())
     }
 
-    fn begin_at(&mut self, offset: Offset) {
+    /// Has the next `Truncate` entry for offset 0 remove everything.
+    pub(super) fn replace_by_nothing(&mut self) {
+        self.replacement = Some(Box::new(self.empty_at(0)));
+    }
+
+    fn empty_at(&self, offset: Offset) -> Replacement {
+        let producers = self.producers.begin_at(offset);
+        Replacement { offset, epochs: LeaderEpochs::default(), removals: Removals::default(), producers }
+    }
+
+    /// Whether a `Truncate` entry that replaces the log is being written.
+    pub fn awaits_replacement(&self) -> bool {
+        self.replacement.is_some()
+    }
+
+    /// Whether a `Truncate` entry for `end` in this epoch would keep a part of the log, which must then end exactly there.
+    pub fn is_cut_by(&self, end: Offset, epoch: LeaderEpoch) -> bool {
+        let is_current = epoch == self.epoch && self.leading().is_none();
+        is_current && self.replacement.is_none() && !self.incomplete && end <= self.log_end
+    }
+
+    /// Step 1: the `Truncate` entry is durable, at this position of the WAL. Returns whether it has an effect: not if the log has
+    /// become incomplete since it was written.
+    ///
+    /// # Errors
+    /// As [`PartitionLog::truncate_to`].
+    pub(super) fn truncate(&mut self, end: Offset, at: WalPosition) -> Result<bool, LogError> {
+        let replacement = self.replacement.take_if(|replacement| replacement.offset == end);
+        let replaces = replacement.is_some();
+        match replacement {
+            Some(replacement) => self.begin_with(*replacement),
+            None if self.incomplete || self.replacement.is_some() => return Ok(false),
+            None => self.truncate_to(end, self.producers_at(end))?,
+        }
+        self.truncation = Some(Truncation { at, end, replaces });
+        Ok(true)
+    }
+
+    fn begin_with(&mut self, Replacement { offset, epochs, removals, producers }: Replacement) {
         self.log_start = offset;
         self.segment_end = offset;
         self.high_watermark = offset;
         self.log_end = offset;
         self.tail = Tail::new(offset);
         self.sealed.clear();
-        self.leader_epochs = LeaderEpochs::default();
-        self.producers = self.producers.begin_at(offset);
+        self.leader_epochs = epochs;
+        self.removals = removals;
+        self.producers = producers;
+        self.undo = UndoLog::default();
         self.transactions = EndedTransactions::default();
         self.assert_order();
     }
@@ -173,6 +255,22 @@ impl PartitionLog {
     /// Committed records may be missing, although other replicas have them.
     pub fn set_incomplete(&mut self) {
         self.incomplete = true;
+    }
+
+    /// Makes the log incomplete while its broker runs. The leader may count what it has reported, so it is kept until the
+    /// controller has begun another leader epoch, in which this replica cannot be elected.
+    pub fn withdraw(&mut self) {
+        (self.incomplete, self.withdrawn_in, self.replacement) = (true, Some(self.epoch), None);
+    }
+
+    /// Whether the log was [withdrawn](Self::withdraw), and no later epoch than `epoch` has begun.
+    pub fn is_withdrawn_in(&self, epoch: LeaderEpoch) -> bool {
+        self.incomplete && self.withdrawn_in >= Some(epoch)
+    }
+
+    /// Whether the log was replaced by an empty one, and no durable checkpoint says so yet.
+    pub fn is_being_replaced(&self) -> bool {
+        self.truncation.is_some_and(|truncation| truncation.replaces)
     }
 
     /// Whether a truncation has begun that is not in a durable checkpoint. Until then, nothing can be appended.
@@ -196,7 +294,7 @@ impl PartitionLog {
         };
         self.truncated_at = truncated_at;
         // A log that was discarded meanwhile needs a truncation of its own.
-        self.incomplete &= !completed.replaces;
+        self.incomplete &= !completed.replaces || self.replacement.is_some();
         true
     }
 }

@@ -3,13 +3,19 @@
 //! A replica that rejoins asks the leader for the end offset of the last epoch it knows, and truncates its log there.
 //! A consumer asks the same to detect that records it has read were lost.
 
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
 use super::codec::{Reader, SnapshotError, Writer};
 use crate::ids::{LeaderEpoch, Offset};
+use crate::record_batch::{Batches, Crc, empty_batch, patch_base};
 
 const VERSION: u16 = 1;
+/// How many epochs are kept whose records are all deleted. They prove that a replica that was away has the same history.
+const DELETED_KEPT: usize = 32;
 
 /// The first offset written under an epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochStart {
     pub epoch: LeaderEpoch,
     pub start_offset: Offset,
@@ -76,12 +82,57 @@ impl LeaderEpochs {
         self.entries.retain(|entry| entry.start_offset < log_end);
     }
 
-    /// The log now starts at `log_start`: removes older epochs. The one in effect there keeps its start, which is the start
-    /// of a batch, unlike that of the log perhaps.
+    /// The log now starts at `log_start`: removes the oldest epochs before it. The one in effect there keeps its start, which is
+    /// the start of a batch, unlike that of the log perhaps.
     pub fn truncate_from_start(&mut self, log_start: Offset) {
         let after = self.entries.partition_point(|entry| entry.start_offset <= log_start);
-        let Some(in_force) = after.checked_sub(1) else { return };
-        self.entries.drain(..in_force);
+        self.entries.drain(..after.saturating_sub(1 + DELETED_KEPT));
+    }
+
+    /// If `epoch` is older than all that is known, although the log had records before: where the known history begins.
+    pub fn forgotten_until(&self, epoch: LeaderEpoch) -> Option<Offset> {
+        let first = self.entries.first().filter(|first| first.epoch > epoch && first.start_offset > 0)?;
+        Some(first.start_offset)
+    }
+
+    /// The batches for a follower whose log ends at `from`, with an empty one wherever compaction has removed the first batch of
+    /// an epoch. So the follower finds the same epoch starts in its own log, also after a crash.
+    pub fn mark_starts(&self, batches: Bytes, from: Offset) -> Bytes {
+        let later = self.entries.partition_point(|entry| entry.start_offset < from);
+        let mut starts = self.entries.iter().skip(later).peekable();
+        let (mut marked, mut copied) = (Vec::new(), 0);
+        for (header, range) in Batches::new(&batches, Crc::Skip).map_while(Result::ok) {
+            if starts.peek().is_none() {
+                break;
+            }
+            while let Some(start) = starts.next_if(|start| start.start_offset < header.next_offset()) {
+                if start.start_offset < header.base_offset {
+                    marked.extend_from_slice(&batches[copied..range.start]);
+                    marked.extend(empty_batch(start.start_offset, start.epoch));
+                    copied = range.start;
+                }
+            }
+        }
+        if marked.is_empty() {
+            return batches;
+        }
+        marked.extend_from_slice(&batches[copied..]);
+        marked.into()
+    }
+
+    /// Batches from a disk, with the epochs of this list. The checksum of a batch does not cover its epoch; that of the list does.
+    pub fn correct(&self, batches: Bytes) -> Bytes {
+        let mut corrected: Option<Vec<u8>> = None;
+        for (header, range) in Batches::new(&batches, Crc::Skip).map_while(Result::ok) {
+            if let Some(epoch) =
+                self.epoch_for(header.base_offset).filter(|epoch| *epoch != header.leader_epoch)
+            {
+                let copy = corrected.get_or_insert_with(|| batches.to_vec());
+                // The header was just parsed, so it is complete.
+                let _ = patch_base(&mut copy[range], header.base_offset, epoch);
+            }
+        }
+        corrected.map_or(batches, Bytes::from)
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -160,16 +211,25 @@ mod tests {
         log.truncate_from_end(30);
         assert_eq!(pairs(&log), [(2, 5), (4, 10)]);
         log.truncate_from_start(12);
-        assert_eq!(pairs(&log), [(4, 10)]);
-        log.truncate_from_start(3);
-        assert_eq!(pairs(&log), [(4, 10)]);
-        let mut log = start.clone();
-        log.truncate_from_start(10);
-        assert_eq!(pairs(&log), [(4, 10), (7, 30)]);
+        assert_eq!(pairs(&log), [(2, 5), (4, 10)], "deleted epochs still prove a match");
+        let mut log = epochs(&Vec::from_iter((0..100).map(|n| (n, Offset::from(n) * 10))));
+        log.truncate_from_start(905);
+        assert_eq!((pairs(&log)[0], pairs(&log)[DELETED_KEPT]), ((58, 580), (90, 900)));
+        assert_eq!([57, 58].map(|epoch| log.forgotten_until(LeaderEpoch(epoch))), [Some(580), None]);
         log.truncate_from_end(0);
         assert_eq!(pairs(&log), []);
         let at = |offset| start.epoch_for(offset).map(|epoch| epoch.0);
         assert_eq!([at(4), at(5), at(9), at(10), at(99)], [None, Some(2), Some(2), Some(4), Some(7)]);
+    }
+
+    #[test]
+    fn a_damaged_epoch_in_a_batch_is_corrected() {
+        let batches = |epochs: [i32; 2]| {
+            Bytes::from(
+                [empty_batch(5, LeaderEpoch(epochs[0])), empty_batch(10, LeaderEpoch(epochs[1]))].concat(),
+            )
+        };
+        assert_eq!(epochs(&[(2, 5), (4, 10)]).correct(batches([2, 260])), batches([2, 4]));
     }
 
     #[test]

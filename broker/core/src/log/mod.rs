@@ -19,6 +19,7 @@ pub mod producer_state;
 #[cfg(test)]
 mod producer_state_test;
 pub mod read;
+mod removals;
 pub mod replica;
 #[cfg(test)]
 mod replica_test;
@@ -26,11 +27,12 @@ pub mod retention;
 mod sealed;
 pub mod tail;
 mod transactions;
+mod undo;
 
 pub use crate::record_batch::EndMarker;
 pub use codec::SnapshotError;
 pub use copying::{CopiedBatches, CopyProgress};
-pub use following::{Replicated, ReplicationError};
+pub use following::{Replicated, ReplicationError, StartState};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use partition_log::{Advanced, AppendError, Appended, LogError, PartitionLog, Recovered};
 pub use producer_state::{ActiveProducer, Checked, ProducerError, ProducerStateMap};
@@ -38,6 +40,8 @@ pub use read::{
     OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampAndOffset, TimestampPlan, find_timestamp,
     trim_run,
 };
+pub use removals::Removals;
 pub use replica::{Closed, Effect, Replica, Until};
 pub use tail::{Run, Tail, TailError, WalSpan};
 pub use transactions::{AbortedTransaction, Ended, EndedTransactions};
+pub use undo::UndoLog;

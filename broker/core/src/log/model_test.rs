@@ -575,6 +575,8 @@ impl Model {
             high_watermark,
             has_other_replicas: false,
             truncated_at: WalPosition(0),
+            undo: Default::default(),
+            removals: Default::default(),
             log_end,
             leader_epochs,
             producers,

@@ -3,15 +3,17 @@
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
-use super::following::Truncation;
+use super::following::{Replacement, Truncation};
 use super::leader_epochs::LeaderEpochs;
 use super::producer_state::{Checked, ProducerError, ProducerStateMap};
+use super::removals::Removals;
 use super::sealed::Sealed;
 use super::tail::{Run, Tail, TailError};
 use super::transactions::{AbortedTransaction, EndedTransactions};
+use super::undo::UndoLog;
 use crate::clock::Now;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
-use crate::record_batch::{BatchHeader, BatchSummary, Verified};
+use crate::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified};
 
 /// The result of recovery. All of it is durable: recovered data was flushed again before.
 #[derive(Clone, Debug)]
@@ -30,6 +32,9 @@ pub struct Recovered {
     pub producers: ProducerStateMap,
     /// The transactions up to `log_end`.
     pub transactions: EndedTransactions,
+    /// For the batches from the high watermark on.
+    pub undo: UndoLog,
+    pub removals: Removals,
     /// The runs from `segment_end` or earlier up to `log_end`.
     pub runs: Vec<Run>,
 }
@@ -136,11 +141,19 @@ pub struct PartitionLog {
     pub(super) leader_epochs: LeaderEpochs,
     pub(super) producers: ProducerStateMap,
     pub(super) transactions: EndedTransactions,
+    pub(super) undo: UndoLog,
+    pub(super) removals: Removals,
+    /// See [`PartitionLog::held_from`].
+    pub(super) held_from: Option<Offset>,
     /// The highest leader epoch that this log has seen, even if its records were truncated.
     pub(super) epoch: LeaderEpoch,
     leads: bool,
     /// See [`PartitionLog::is_incomplete`].
     pub(super) incomplete: bool,
+    /// See [`PartitionLog::withdraw`].
+    pub(super) withdrawn_in: Option<LeaderEpoch>,
+    /// What takes the place of this log when its `Truncate` entry is durable.
+    pub(super) replacement: Option<Box<Replacement>>,
     pub(super) truncation: Option<Truncation>,
     /// That of the last truncation that is in a checkpoint.
     pub(super) truncated_at: WalPosition,
@@ -164,6 +177,8 @@ impl PartitionLog {
             leader_epochs,
             producers,
             transactions,
+            undo,
+            removals,
             runs,
         } = recovered;
         within(log_start, 0, segment_end)?;
@@ -190,9 +205,14 @@ impl PartitionLog {
             leader_epochs,
             producers,
             transactions,
+            undo,
+            removals,
+            held_from: None,
             epoch,
             leads: false,
             incomplete: false,
+            withdrawn_in: None,
+            replacement: None,
             truncation: None,
             truncated_at,
         };
@@ -216,9 +236,14 @@ impl PartitionLog {
             leader_epochs: LeaderEpochs::default(),
             producers: ProducerStateMap::new(0, max_producers),
             transactions: EndedTransactions::default(),
+            undo: UndoLog::default(),
+            removals: Removals::default(),
+            held_from: None,
             epoch: NO_EPOCH,
             leads: false,
             incomplete: false,
+            withdrawn_in: None,
+            replacement: None,
             truncation: None,
             truncated_at: WalPosition(0),
         }
@@ -265,9 +290,16 @@ impl PartitionLog {
         &self.transactions
     }
 
-    /// The producers' state at `offset`, as far as it is still known.
+    /// What takes uncommitted batches out of the producers' state again.
+    pub fn undo(&self) -> &UndoLog {
+        &self.undo
+    }
+
+    /// The producers' state at `offset`: exact from the high watermark on, and before it as far as it is still known.
     pub fn producers_at(&self, offset: Offset) -> ProducerStateMap {
-        self.producers.clone().truncated(offset, &self.transactions)
+        let mut producers = self.producers.clone();
+        self.undo.rewind(&mut producers, offset);
+        producers.truncated(offset, &self.transactions)
     }
 
     /// The aborted transactions whose records must be skipped when reading from `from` to `to`.
@@ -353,7 +385,8 @@ impl PartitionLog {
         self.leader_epochs.assign(epoch, self.log_end);
         (self.epoch, self.leads) = (epoch, true);
         // From now on, the others copy this log as it is.
-        self.incomplete = false;
+        (self.incomplete, self.withdrawn_in, self.replacement) = (false, None, None);
+        self.removals.exact_from = self.removals.exact_from.min(self.log_end);
         self.assert_order();
         Ok(())
     }
@@ -380,12 +413,18 @@ impl PartitionLog {
         self.log_end = next.ok_or(AppendError::NoOffsetsLeft)?;
         let stored =
             BatchHeader { base_offset, leader_epoch, max_timestamp: batch.max_timestamp, ..batch.header };
-        if let Some(ended) = self.producers.apply(&stored, batch.marker.as_ref(), now_ms) {
-            self.transactions.push(ended);
-        }
+        self.apply(&stored, batch.marker.as_ref(), now_ms);
         self.assert_order();
         let append_time_ms = batch.log_append_time_ms();
         Ok(Appended::New { base_offset, last_offset: self.log_end - 1, leader_epoch, append_time_ms })
+    }
+
+    /// Applies a stored batch to the state of producers and transactions.
+    pub(super) fn apply(&mut self, stored: &BatchHeader, marker: Option<&EndMarker>, now_ms: i64) {
+        self.undo.record(&self.producers, stored);
+        if let Some(ended) = self.producers.apply(stored, marker, now_ms) {
+            self.transactions.push(ended);
+        }
     }
 
     /// Checks whether [`PartitionLog::append`] would accept this batch now, as far as its producer is concerned.
@@ -442,6 +481,12 @@ impl PartitionLog {
         Ok(())
     }
 
+    /// The batch that ends here is kept by compaction, even without records. So no truncation leaves a log that ends in a gap,
+    /// whose end no reader could reach.
+    pub fn compactable_end(&self) -> Offset {
+        self.segment_end.min(self.high_watermark)
+    }
+
     /// The segments below `offset` were compacted: the copies in memory no longer match the log, and are dropped.
     pub fn compacted_to(&mut self, offset: Offset) {
         self.tail.drop_below(offset.min(self.segment_end), self.segment_end);
@@ -494,6 +539,7 @@ impl PartitionLog {
         self.segment_end = self.segment_end.min(offset);
         self.leader_epochs.truncate_from_end(offset);
         self.producers = producers;
+        self.undo = self.undo.below(offset);
         self.transactions.end_at(offset);
         self.assert_order();
         Ok(())
@@ -507,6 +553,7 @@ impl PartitionLog {
     /// Committed records in segments can no longer be truncated.
     fn forget_stable_transactions(&mut self) {
         self.transactions.forget_recent(self.high_watermark.min(self.segment_end));
+        self.undo.forget_below(self.high_watermark);
     }
 
     pub(super) fn assert_order(&self) {

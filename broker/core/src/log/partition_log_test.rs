@@ -122,6 +122,8 @@ fn recovered() -> Recovered {
         high_watermark: 4,
         has_other_replicas: false,
         truncated_at: WalPosition(0),
+        undo: Default::default(),
+        removals: Default::default(),
         log_end: 4,
         leader_epochs,
         producers: ProducerStateMap::new(4, 10),

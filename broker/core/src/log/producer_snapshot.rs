@@ -18,19 +18,7 @@ impl ProducerStateMap {
         out.put((self.producers.len() as i32).to_be_bytes());
         for (id, producer) in &self.producers {
             out.put(id.0.to_be_bytes());
-            out.put(producer.epoch.0.to_be_bytes());
-            out.put(producer.last_append_ms.to_be_bytes());
-            out.put(producer.ongoing.unwrap_or(-1).to_be_bytes());
-            out.put(producer.marker_offset.to_be_bytes());
-            out.put(producer.coordinator_epoch.to_be_bytes());
-            out.put([producer.batches.len() as u8]);
-            for batch in &producer.batches {
-                out.put(batch.base_sequence.to_be_bytes());
-                out.put(batch.last_sequence.to_be_bytes());
-                out.put(batch.base_offset.to_be_bytes());
-                out.put(batch.last_offset.to_be_bytes());
-                out.put(batch.append_time_ms.to_be_bytes());
-            }
+            write_producer(&mut out, producer);
         }
         out.seal()
     }
@@ -43,14 +31,42 @@ impl ProducerStateMap {
         let mut producers = BTreeMap::new();
         for _ in 0..reader.i32()? {
             let id = ProducerId(reader.i64()?);
-            producers.insert(id, producer(&mut reader, version)?);
+            producers.insert(id, read_producer(&mut reader, version)?);
         }
         reader.end()?;
         Ok(map.with(producers))
     }
 }
 
-fn producer(reader: &mut Reader<'_>, version: u16) -> Result<Producer, SnapshotError> {
+pub(super) fn write_producer(out: &mut Writer, producer: &Producer) {
+    out.put(producer.epoch.0.to_be_bytes());
+    out.put(producer.last_append_ms.to_be_bytes());
+    out.put(producer.ongoing.unwrap_or(-1).to_be_bytes());
+    out.put(producer.marker_offset.to_be_bytes());
+    out.put(producer.coordinator_epoch.to_be_bytes());
+    out.put([producer.batches.len() as u8]);
+    producer.batches.iter().for_each(|batch| write_batch(out, batch));
+}
+
+pub(super) fn write_batch(out: &mut Writer, batch: &Batch) {
+    out.put(batch.base_sequence.to_be_bytes());
+    out.put(batch.last_sequence.to_be_bytes());
+    out.put(batch.base_offset.to_be_bytes());
+    out.put(batch.last_offset.to_be_bytes());
+    out.put(batch.append_time_ms.to_be_bytes());
+}
+
+pub(super) fn read_batch(reader: &mut Reader<'_>) -> Result<Batch, SnapshotError> {
+    Ok(Batch {
+        base_sequence: reader.i32()?,
+        last_sequence: reader.i32()?,
+        base_offset: reader.i64()?,
+        last_offset: reader.i64()?,
+        append_time_ms: reader.i64()?,
+    })
+}
+
+pub(super) fn read_producer(reader: &mut Reader<'_>, version: u16) -> Result<Producer, SnapshotError> {
     let epoch = ProducerEpoch(reader.i16()?);
     let mut producer = Producer::new(epoch, reader.i64()?);
     if version >= 2 {
@@ -65,13 +81,7 @@ fn producer(reader: &mut Reader<'_>, version: u16) -> Result<Producer, SnapshotE
     }
     producer.batches = VecDeque::with_capacity(BATCHES_KEPT);
     for _ in 0..count {
-        producer.batches.push_back(Batch {
-            base_sequence: reader.i32()?,
-            last_sequence: reader.i32()?,
-            base_offset: reader.i64()?,
-            last_offset: reader.i64()?,
-            append_time_ms: reader.i64()?,
-        });
+        producer.batches.push_back(read_batch(reader)?);
     }
     Ok(producer)
 }

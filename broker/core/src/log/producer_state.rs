@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
+use super::codec::SnapshotError;
 use super::transactions::{AbortedTransaction, Ended, EndedTransactions};
 use crate::clock::Now;
 use crate::ids::{Offset, ProducerEpoch, ProducerId};
@@ -350,10 +351,22 @@ impl ProducerStateMap {
         ProducerStateMap::new(offset, self.max_producers)
     }
 
+    /// Reads another broker's snapshot, with the same limit. Its producers expire from `now_ms` on: its times are of another clock.
+    pub(super) fn decode_foreign(
+        &self,
+        bytes: &[u8],
+        now_ms: i64,
+    ) -> Result<ProducerStateMap, SnapshotError> {
+        let mut map = ProducerStateMap::decode(bytes, self.max_producers)?;
+        map.producers.values_mut().for_each(|producer| producer.last_append_ms = now_ms);
+        Ok(map)
+    }
+
     /// The state without the batches that begin at `end` or later. A batch that contains `end` stays: a log may start
     /// there (DeleteRecords), and its batch is never applied to this state again. Only the last five batches of a
-    /// producer are known: if all of them are cut, the producer is removed as if it had expired. Transactions that
-    /// began before `end` and ended at `end` or later are ongoing again.
+    /// producer are known: if all of them are cut, the producer is removed as if it had expired, unless an
+    /// [`UndoLog`](super::UndoLog) has restored earlier ones. Transactions that began before `end` and ended at
+    /// `end` or later are ongoing again.
     pub fn truncated(mut self, end: Offset, ended: &EndedTransactions) -> ProducerStateMap {
         for producer in self.producers.values_mut() {
             producer.batches.retain(|batch| batch.base_offset < end);

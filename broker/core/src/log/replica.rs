@@ -70,8 +70,12 @@ pub struct Replica<W> {
     /// Requests for batches that are durable, but not committed yet, by the last offset of the batch. With one replica
     /// there are none.
     uncommitted: VecDeque<(Offset, W)>,
-    /// Deletions that are not durable yet, in order, and the requests that wait for them.
-    deletions: VecDeque<Option<W>>,
+    /// The log starts that are not durable yet, in order.
+    deletions: VecDeque<Offset>,
+    /// Requests that wait until all in-sync replicas start at an offset.
+    deleters: Vec<(Offset, W)>,
+    /// See [`Replica::set_start_limit`].
+    start_limit: Option<Offset>,
     committed_bytes: u64,
     uncopied_bytes: u64,
     /// A bug for the simulator to find: duplicates are acknowledged before their original is durable.
@@ -87,6 +91,8 @@ impl<W> Replica<W> {
             written: VecDeque::new(),
             uncommitted: VecDeque::new(),
             deletions: VecDeque::new(),
+            deleters: Vec::new(),
+            start_limit: None,
             committed_bytes: 0,
             uncopied_bytes: 0,
             #[cfg(feature = "planted-bugs")]
@@ -209,21 +215,45 @@ impl<W> Replica<W> {
     }
 
     /// Begins to delete all records below `offset`. If this returns true, the caller writes that to the log, and the
-    /// new log start takes effect, and `waiter` is answered, when it is durable. False if the log already starts there
-    /// or later.
+    /// new log start takes effect when it is durable. False if the log already starts there or later, or is about to.
     ///
     /// # Errors
     /// `Offset` beyond the high watermark.
-    pub fn delete_before(&mut self, offset: Offset, waiter: Option<W>) -> Result<bool, LogError> {
+    pub fn delete_before(&mut self, offset: Offset) -> Result<bool, LogError> {
         let (min, max) = (0, self.log.high_watermark());
         if !(min..=max).contains(&offset) {
             return Err(LogError::Offset { offset, min, max });
         }
-        let deletes = offset > self.log.log_start();
+        let deletes = offset > self.log.log_start() && self.deletions.back() < Some(&offset);
         if deletes {
-            self.deletions.push_back(waiter);
+            self.deletions.push_back(offset);
         }
         Ok(deletes)
+    }
+
+    /// No later leader starts before this offset: all in-sync replicas have flushed the deletion, and there are enough of them.
+    pub fn committed_start(&self) -> Offset {
+        let unknown = if self.log.has_other_replicas() { 0 } else { Offset::MAX };
+        self.log.log_start().min(self.start_limit.unwrap_or(unknown))
+    }
+
+    /// Answers `waiter` when the [committed start](Self::committed_start) has reached `offset`, which it must not have yet.
+    pub fn wait_for_deletion(&mut self, offset: Offset, waiter: W) {
+        self.deleters.push((offset, waiter));
+    }
+
+    /// Says, at the leader, the lowest log start of the other in-sync replicas, and answers the deletions that this commits.
+    pub fn set_start_limit(&mut self, limit: Offset, answer: impl FnMut(W)) {
+        self.start_limit = Some(limit);
+        self.answer_deleters(answer);
+    }
+
+    fn answer_deleters(&mut self, answer: impl FnMut(W)) {
+        let start = self.committed_start();
+        self.deleters
+            .extract_if(.., |(offset, _)| *offset <= start)
+            .map(|(_, waiter)| waiter)
+            .for_each(answer);
     }
 
     /// Whether there are deletions that are not durable yet.
@@ -318,6 +348,7 @@ impl<W> Replica<W> {
         let waiting = self.follow(epoch)?;
         self.log.set_commit_limit(0);
         self.log.set_incomplete();
+        self.log.replace_by_nothing();
         Ok(waiting)
     }
 
@@ -346,25 +377,28 @@ impl<W> Replica<W> {
     /// leader.
     pub fn resign(&mut self) -> Vec<W> {
         self.log.resign();
+        self.start_limit = None;
         let uncommitted = self.uncommitted.drain(..).map(|(_, waiter)| waiter);
         // What is being written becomes durable all the same.
         let written = self.written.iter_mut().flat_map(|written| {
             written.waiter.take().into_iter().chain(written.duplicates.drain(..)).map(|(_, waiter)| waiter)
         });
-        uncommitted.chain(written).chain(self.deletions.iter_mut().filter_map(Option::take)).collect()
+        uncommitted.chain(written).chain(self.deleters.drain(..).map(|(_, waiter)| waiter)).collect()
     }
 
     fn log_start_durable(&mut self, offset: Offset, answer: impl FnMut(W)) -> Result<Effect, LogError> {
-        let waiter = self.deletions.pop_front();
+        self.deletions.pop_front();
         // The whole log may have been discarded meanwhile.
         self.log.advance_log_start(offset.min(self.log.high_watermark()))?;
         self.count_uncopied();
-        waiter.flatten().into_iter().for_each(answer);
+        self.answer_deleters(answer);
         Ok(Effect::LogStart)
     }
 
     fn truncated(&mut self, end: Offset, position: WalPosition) -> Result<Effect, LogError> {
-        self.log.truncate(end, position)?;
+        if !self.log.truncate(end, position)? {
+            return Ok(Effect::None);
+        }
         self.count_uncopied();
         Ok(Effect::Truncated)
     }
@@ -381,7 +415,11 @@ impl<W> Replica<W> {
 
     /// As [`PartitionLog::checkpointed`]. A damaged log is replaced then, and the partition is served again.
     pub fn checkpointed(&mut self, truncated_at: WalPosition) {
-        if self.log.checkpointed(truncated_at) && matches!(self.closed, Some(Closed::Fenced(_))) {
+        let is_replaced = self.log.is_being_replaced();
+        if self.log.checkpointed(truncated_at)
+            && is_replaced
+            && matches!(self.closed, Some(Closed::Fenced(_)))
+        {
             self.closed = None;
         }
     }
@@ -393,6 +431,7 @@ impl<W> Replica<W> {
         self.written.clear();
         self.uncommitted.clear();
         self.deletions.clear();
+        self.deleters.clear();
         // What a deleted partition has in the write-ahead log is never copied.
         self.count_uncopied();
     }

@@ -112,10 +112,11 @@ fn a_deletion_takes_effect_when_it_is_durable() {
     let mut fixture = Fixture::new();
     (0..3).for_each(|n| _ = fixture.append(2 * n));
     fixture.flush(2);
-    assert!(fixture.replica.delete_before(5, None).is_err(), "beyond the high watermark");
-    assert_eq!(fixture.replica.delete_before(0, None), Ok(false), "nothing to delete");
-    assert_eq!(fixture.replica.delete_before(2, Some("two")), Ok(true));
-    assert_eq!(fixture.replica.delete_before(3, None), Ok(true));
+    assert!(fixture.replica.delete_before(5).is_err(), "beyond the high watermark");
+    assert_eq!(fixture.replica.delete_before(0), Ok(false), "nothing to delete");
+    assert_eq!([2, 2].map(|offset| fixture.replica.delete_before(offset)), [Ok(true), Ok(false)]);
+    fixture.replica.wait_for_deletion(2, "two");
+    assert_eq!(fixture.replica.delete_before(3), Ok(true));
     assert!(fixture.replica.is_deleting() && fixture.replica.log.log_start() == 0);
     assert_eq!(fixture.delete(2), ["two"]);
     assert_eq!((fixture.delete(3).len(), fixture.replica.log.log_start()), (0, 3));
@@ -136,7 +137,7 @@ fn uncopied_bytes_are_those_that_only_the_wal_has() {
     assert_eq!((uncopied(&fixture), fixture.replica.committed_bytes()), ((4, Some(1)), 4 * len));
     fixture.replica.copied(2).unwrap();
     assert_eq!(uncopied(&fixture), (3, Some(2)));
-    fixture.replica.delete_before(4, None).unwrap();
+    fixture.replica.delete_before(4).unwrap();
     fixture.delete(4);
     assert_eq!(uncopied(&fixture), (2, Some(3)));
     fixture.append(8);

@@ -108,6 +108,8 @@ mod tests {
             high_watermark: 50,
             has_other_replicas: false,
             truncated_at: WalPosition(0),
+            undo: Default::default(),
+            removals: Default::default(),
             log_end: 50,
             leader_epochs: LeaderEpochs::default(),
             producers: ProducerStateMap::new(50, 1),

@@ -110,7 +110,11 @@ impl BatchBuilder {
 
     /// The finished batch.
     pub fn build(self) -> Vec<u8> {
-        let header = BatchHeader {
+        self.header().with_records(&self.records)
+    }
+
+    fn header(&self) -> BatchHeader {
+        BatchHeader {
             base_offset: self.base_offset,
             batch_length: 0,
             leader_epoch: self.leader_epoch,
@@ -123,9 +127,13 @@ impl BatchBuilder {
             producer_epoch: self.producer_epoch,
             base_sequence: self.base_sequence,
             record_count: self.count,
-        };
-        header.with_records(&self.records)
+        }
     }
+}
+
+/// A batch of one offset without records, like those that compaction leaves.
+pub fn empty_batch(offset: Offset, epoch: LeaderEpoch) -> Vec<u8> {
+    BatchHeader { last_offset_delta: 0, ..BatchBuilder::new().at(offset, epoch).header() }.with_records(&[])
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {

@@ -24,7 +24,7 @@ mod rewrite;
 mod tests;
 
 pub use batches::{Batches, Crc};
-pub use builder::BatchBuilder;
+pub use builder::{BatchBuilder, empty_batch};
 pub use check::{
     BatchLimits, BatchSummary, Origin, Stamp, Verified, check_decompressed, check_produced, invalid_records,
 };

@@ -14,14 +14,15 @@
 //! removed is found by leader epochs, never by the high watermark, which a follower learns late: it may be behind what
 //! the leader has acknowledged (KIP-101).
 //!
-//! A log that is [incomplete](PartitionLog::is_incomplete) is truncated to nothing, as soon as a leader has answered: gaps
-//! cannot be found by epochs.
+//! A log that is [incomplete](PartitionLog::is_incomplete) is replaced as soon as a leader has answered, since gaps cannot be found
+//! by epochs. It asks only when it cannot be elected any more.
 
 use thiserror::Error;
 
-use super::{Answer, Fetch, Found};
-use crate::ids::{LeaderEpoch, Offset};
-use crate::log::PartitionLog;
+use super::{Answer, Fetch, Found, RestartReason};
+use crate::ids::{BrokerId, LeaderEpoch, Offset};
+use crate::log::{PartitionLog, SnapshotError, StartState};
+use crate::metadata::PartitionImage;
 
 /// See the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +30,11 @@ pub struct Follower {
     epoch: LeaderEpoch,
     /// In the state `Truncating`, the future end of the log.
     truncating_to: Option<Offset>,
+    /// Whether this replica is in the ISR or the ELR.
+    is_candidate: bool,
+    unclean_epoch: Option<LeaderEpoch>,
+    /// [`Fetch::is_full`]
+    pub is_full: bool,
 }
 
 /// What to do with an answer.
@@ -43,78 +49,119 @@ pub enum Step {
     Ignore,
 }
 
-/// The leader lacks committed records (invariant 7). This only happens after data loss or an unclean election.
+/// Why a replica cannot follow its leader. It keeps its records until an administrator decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the leader's log ends at offset {end}, but everything below {high_watermark} was committed")]
-pub struct LostRecords {
-    pub end: Offset,
-    pub high_watermark: Offset,
+pub enum FollowError {
+    /// Invariant 7. This only happens after data loss or an unclean election.
+    #[error("the leader's log ends at offset {end}, but everything below {high_watermark} was committed")]
+    LostRecords { end: Offset, high_watermark: Offset },
+    /// The high watermark here is only a lower bound of what was committed.
+    #[error(
+        "after an unclean election, the leader lacks the offsets {end} to {last}, which may have been acknowledged"
+    )]
+    UncleanElection { end: Offset, last: Offset },
+    #[error("the state that the leader has sent cannot be read: {0}")]
+    State(#[from] SnapshotError),
 }
 
 impl Follower {
-    /// Follows the leader of this epoch, as the log does ([`PartitionLog::follow`]).
-    pub fn new(epoch: LeaderEpoch) -> Follower {
-        Follower { epoch, truncating_to: None }
+    /// The broker `id` follows the leader of this partition, as its log does ([`PartitionLog::follow`]).
+    pub fn new(id: BrokerId, partition: &PartitionImage) -> Follower {
+        Follower {
+            epoch: partition.leader_epoch,
+            truncating_to: None,
+            is_candidate: partition.is_candidate(id),
+            unclean_epoch: partition.unclean_epoch,
+            is_full: false,
+        }
+    }
+
+    /// The controller has changed the partition within the same leader epoch.
+    pub fn decided(&mut self, id: BrokerId, partition: &PartitionImage) {
+        self.is_candidate = partition.is_candidate(id);
     }
 
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
-    /// The request to send now, again if there was no answer. `None` while truncating.
+    /// The request to send now, again if there was no answer. `None` while truncating, or waiting for the controller.
     pub fn next(&mut self, log: &PartitionLog) -> Option<Fetch> {
         let is_cut = self.truncating_to.is_none_or(|end| end == log.log_end() && !log.is_incomplete());
-        if !is_cut || log.is_truncating() {
+        if !is_cut || log.awaits_replacement() || log.is_truncating() {
             return None;
         }
         self.truncating_to = None;
+        let fetch = Fetch { leader_epoch: self.epoch, is_full: self.is_full, ..Fetch::default() };
         if log.is_incomplete() {
-            return Some(Fetch {
-                leader_epoch: self.epoch,
-                from: 0,
-                last_epoch: None,
-                // Not in sync, even if the leader's log is empty.
-                flushed: -1,
-                log_start: 0,
-            });
+            let may_count = self.is_candidate || log.is_withdrawn_in(self.epoch);
+            // Not in sync, even if the leader's log is empty.
+            return (!may_count).then_some(Fetch { flushed: -1, high_watermark: Some(0), ..fetch });
         }
         Some(Fetch {
-            leader_epoch: self.epoch,
             from: log.log_end(),
             last_epoch: log.last_epoch(),
             flushed: log.durable_end(),
             log_start: log.log_start(),
+            high_watermark: Some(log.high_watermark()),
+            copy_of: log.copy_of(),
+            ..fetch
         })
     }
 
-    /// Decides what to do with an answer.
+    /// Decides what to do with an answer. If the log is to be replaced, it is prepared for that.
     ///
     /// # Errors
-    /// See [`LostRecords`]: the partition must not be served here any more.
-    pub fn answered(&mut self, answer: &Answer, log: &PartitionLog) -> Result<Step, LostRecords> {
+    /// See [`FollowError`]: the partition must not be served here any more.
+    pub fn answered(
+        &mut self,
+        answer: &Answer,
+        log: &mut PartitionLog,
+        now_ms: i64,
+    ) -> Result<Step, FollowError> {
         // The log may have been flushed further meanwhile, and old records deleted, but its end must not have changed.
-        let Fetch { flushed, log_start, .. } = answer.to;
-        let now = self.next(log).map(|fetch| Fetch { flushed, log_start, ..fetch });
-        if now != Some(answer.to) {
+        let end_of = |fetch: &Fetch| (fetch.leader_epoch, fetch.from, fetch.last_epoch, fetch.flushed < 0);
+        let to = &answer.to;
+        let is_same_copy =
+            |now: &Fetch| to.high_watermark.is_none() || now.copy_of.is_none_or(|id| to.copy_of == Some(id));
+        if !self.next(log).is_some_and(|now| end_of(&now) == end_of(to) && is_same_copy(&now)) {
             return Ok(Step::Ignore);
         }
-        let end = match answer.found {
-            _ if log.is_incomplete() => {
-                self.truncating_to = Some(0);
-                return Ok(Step::Truncate(0));
+        let end = match &answer.found {
+            Found::Deleted { begins, restart: Some(restart) } => {
+                if let RestartReason::Unproven { known_from } = restart.why {
+                    self.check_cut(known_from, log)?;
+                }
+                log.replace_at(*begins, &restart.state, now_ms)?;
+                *begins
             }
-            Found::Records { .. } => return Ok(Step::Append),
+            _ if log.is_incomplete() => log.replace_at(0, &StartState::default(), now_ms).map(|()| 0)?,
+            Found::Deleted { begins, restart: None } => {
+                log.replace_at(*begins, &StartState::default(), now_ms).map(|()| *begins)?
+            }
+            Found::Records { high_watermark, held_from, .. } => {
+                log.set_held_from(held_from.unwrap_or(*high_watermark));
+                return Ok(Step::Append);
+            }
             Found::Diverges { epoch, end } => {
-                let own = log.leader_epochs().end_offset_for(epoch, log.log_end());
-                own.map_or(log.log_end(), |(_, own_end)| own_end).min(end)
+                let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());
+                let end = own.map_or(log.log_end(), |(_, own_end)| own_end).min(*end);
+                self.check_cut(end, log).map(|()| end)?
             }
-            Found::Deleted { begins } => begins,
         };
-        let high_watermark = log.high_watermark();
-        if end < high_watermark {
-            return Err(LostRecords { end, high_watermark });
-        }
         self.truncating_to = Some(end);
         Ok(Step::Truncate(end))
+    }
+
+    /// Checks that the records from `end` on, which the leader lacks, were never committed.
+    fn check_cut(&self, end: Offset, log: &PartitionLog) -> Result<(), FollowError> {
+        let (high_watermark, last) = (log.high_watermark(), log.log_end() - 1);
+        if end < high_watermark {
+            return Err(FollowError::LostRecords { end, high_watermark });
+        }
+        match end <= last && log.leader_epochs().epoch_for(end) < self.unclean_epoch {
+            true => Err(FollowError::UncleanElection { end, last }),
+            false => Ok(()),
+        }
     }
 }

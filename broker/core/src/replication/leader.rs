@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Fetch, Found};
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionEpoch};
-use crate::log::PartitionLog;
+use crate::log::{PartitionLog, Replica};
 use crate::metadata::PartitionImage;
 
 /// The time between two marks of a follower that is behind.
@@ -25,6 +25,8 @@ const MARKS_MAX: usize = 256;
 /// A follower in sync that is further behind than this makes producers wait, for at most so long after each of its requests.
 const PACE_MS: i64 = 1_000;
 const PAUSE_MS: i64 = 500;
+/// A follower that has fetched no records for this long is away, as far as compaction is concerned.
+const COPY_IDLE_MS: i64 = 60_000;
 
 /// What is known of a follower, from its requests in this leader epoch.
 #[derive(Clone, Debug)]
@@ -33,6 +35,10 @@ struct Progress {
     flushed: Offset,
     /// Whether it has asked since it has left the ISR, or since it was refused.
     may_join: bool,
+    /// [`Fetch::is_full`]
+    is_full: bool,
+    /// The end of its log, and when that has last changed.
+    end: (Offset, i64),
     /// When it had last flushed everything that the leader had.
     in_sync_ms: i64,
     /// Where the leader's flushed log has ended, and when, since then.
@@ -45,6 +51,15 @@ pub struct IsrProposal {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     pub isr: BTreeSet<BrokerId>,
+}
+
+/// What a leader does about a follower that has committed records which it lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Succession {
+    NotNeeded,
+    /// It commits nothing any more, and asks the controller to elect that follower.
+    To(BrokerId),
+    Refused,
 }
 
 /// See the module's documentation.
@@ -62,6 +77,8 @@ pub struct Leader {
     partition_epoch: PartitionEpoch,
     proposed: Option<BTreeSet<BrokerId>>,
     followers: BTreeMap<BrokerId, Progress>,
+    unclean_epoch: Option<LeaderEpoch>,
+    succession: Succession,
 }
 
 impl Leader {
@@ -84,6 +101,8 @@ impl Leader {
             partition_epoch: partition.partition_epoch,
             proposed: None,
             followers: BTreeMap::new(),
+            unclean_epoch: partition.unclean_epoch,
+            succession: Succession::NotNeeded,
         }
     }
 
@@ -93,7 +112,31 @@ impl Leader {
 
     /// Whether enough replicas are in sync to accept records with `acks=all`.
     pub fn can_commit(&self) -> bool {
-        self.isr.len() >= self.min_in_sync
+        self.isr.len() >= self.min_in_sync && self.successor().is_none()
+    }
+
+    /// The follower that should lead instead, since it has committed records that this log lacks: the disk was restored from a
+    /// snapshot.
+    pub fn successor(&self) -> Option<BrokerId> {
+        match self.succession {
+            Succession::To(follower) => Some(follower),
+            Succession::NotNeeded | Succession::Refused => None,
+        }
+    }
+
+    /// The successor cannot be elected. It is told that the logs differ, and keeps its records.
+    pub fn succession_refused(&mut self) {
+        self.succession = Succession::Refused;
+    }
+
+    /// An in-sync replica whose disk is full, and without which too few would be left. Producers must be refused then.
+    pub fn full_replica(&self) -> Option<BrokerId> {
+        let full = || self.isr.iter().filter(|id| self.is_full(**id));
+        full().next().copied().filter(|_| self.isr.len() - full().count() < self.min_in_sync)
+    }
+
+    fn is_full(&self, follower: BrokerId) -> bool {
+        self.followers.get(&follower).is_some_and(|progress| progress.is_full)
     }
 
     /// The controller has changed the partition, and this broker still leads it in the same epoch.
@@ -142,7 +185,7 @@ impl Leader {
 
     /// A follower's request has arrived. Returns the answer if the follower's log does not match. Otherwise, the answer is
     /// the records from the returned offset on ([`Found::records`]). `None` if it follows the leader of another
-    /// epoch.
+    /// epoch, or is to be the [successor](Self::successor).
     pub fn fetched(
         &mut self,
         follower: BrokerId,
@@ -153,13 +196,23 @@ impl Leader {
         if fetch.leader_epoch != self.epoch || !self.replicas.contains(&follower) {
             return None;
         }
+        if fetch.unproven_from(log).is_some() {
+            return Some(Ok(log.log_start()));
+        }
         let log_end = log.log_end();
         let (epoch, end) = match fetch.last_epoch {
             Some(last) => log.leader_epochs().end_offset_for(last, log_end)?,
             None => (self.epoch, log_end),
         };
         if fetch.last_epoch.is_some_and(|last| last != epoch) || fetch.from > end {
-            return Some(Err(Found::Diverges { epoch, end }));
+            // This log has nothing committed that the follower's lacks, and no unclean election explains the difference.
+            let is_prefix = end == self.start && log.high_watermark() <= self.start;
+            let lacks_committed =
+                fetch.high_watermark > Some(self.start) && fetch.last_epoch >= self.unclean_epoch;
+            if is_prefix && lacks_committed && self.succession == Succession::NotNeeded {
+                self.succession = Succession::To(follower);
+            }
+            return self.successor().is_none().then_some(Err(Found::Diverges { epoch, end }));
         }
         // From here on, the follower's log is the beginning of this one.
         let (flushed, durable_end) = (fetch.flushed.min(fetch.from), log.durable_end());
@@ -167,6 +220,8 @@ impl Leader {
             log_start: fetch.log_start,
             flushed,
             may_join: true,
+            is_full: false,
+            end: (fetch.from, now_ms),
             in_sync_ms: self.elected_ms,
             marks: VecDeque::new(),
         });
@@ -180,7 +235,10 @@ impl Leader {
         {
             progress.marks.push_back((durable_end, now_ms));
         }
-        progress.may_join = true;
+        if progress.end.0 != fetch.from {
+            progress.end = (fetch.from, now_ms);
+        }
+        (progress.may_join, progress.is_full) = (true, fetch.is_full);
         progress.log_start = progress.log_start.max(fetch.log_start);
         progress.flushed = progress.flushed.max(flushed);
         Some(Ok(fetch.from.max(log.log_start())))
@@ -218,13 +276,37 @@ impl Leader {
         if !self.can_commit() {
             return log.high_watermark();
         }
+        self.lowest(|progress| progress.flushed)
+    }
+
+    /// The lowest value among the other replicas that count.
+    fn lowest(&self, value: impl Fn(&Progress) -> Offset) -> Offset {
         let counting = self.isr.iter().chain(self.proposed.iter().flatten()).filter(|id| **id != self.id);
-        let flushed = counting.map(|id| self.followers.get(id).map_or(0, |progress| progress.flushed));
-        flushed.min().unwrap_or(Offset::MAX)
+        counting.map(|id| self.followers.get(id).map_or(0, &value)).min().unwrap_or(Offset::MAX)
+    }
+
+    /// Commits the records and deletions that the followers allow, and answers who has waited for them. Returns whether the high
+    /// watermark has moved.
+    pub fn commit<W>(&self, replica: &mut Replica<W>, mut answer: impl FnMut(W)) -> bool {
+        let has_moved = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer);
+        let start_limit = if self.can_commit() { self.lowest(|progress| progress.log_start) } else { 0 };
+        replica.set_start_limit(start_limit, answer);
+        let others = self.replicas.iter().filter(|id| **id != self.id);
+        let needed =
+            others.map(|id| self.followers.get(id).map_or(0, |known| known.needs_from(&replica.log)));
+        replica.log.set_held_from(needed.min().unwrap_or(Offset::MAX));
+        has_moved
+    }
+
+    /// The first offset from which followers that are copying still need all tombstones and markers.
+    pub fn needed_from(&self, log: &PartitionLog, now_ms: i64) -> Offset {
+        let copying = self.followers.values().filter(|progress| now_ms - progress.end.1 < COPY_IDLE_MS);
+        copying.map(|progress| progress.needs_from(log)).min().unwrap_or(Offset::MAX)
     }
 
     /// The ISR to propose to the controller, again if there was no answer. A replica leaves when it has not caught up for
-    /// `lag_max_ms` (`replica.lag.time.max.ms`). One on a `draining` broker joins only if nothing can be committed without it.
+    /// `lag_max_ms` (`replica.lag.time.max.ms`). One on a `draining` broker joins only if nothing can be committed without it, and
+    /// one whose disk is full is in the ISR only then.
     pub fn proposal(
         &mut self,
         log: &PartitionLog,
@@ -232,13 +314,19 @@ impl Leader {
         lag_max_ms: i64,
         draining: &BTreeSet<BrokerId>,
     ) -> Option<IsrProposal> {
-        if self.proposed.is_none() {
+        if self.proposed.is_none() && self.successor().is_none() {
             let stays_out =
                 |id: &BrokerId| draining.contains(id) && !self.isr.contains(id) && self.can_commit();
             let in_sync = |id: &BrokerId| {
                 *id == self.id || !stays_out(id) && self.is_in_sync(*id, log, now_ms - lag_max_ms)
             };
-            let wanted: BTreeSet<BrokerId> = self.replicas.iter().copied().filter(in_sync).collect();
+            let mut wanted: BTreeSet<BrokerId> = self.replicas.iter().copied().filter(in_sync).collect();
+            // Those that are not members go first, so that two full replicas do not take turns.
+            for id in self.replicas.difference(&self.isr).chain(&self.isr) {
+                if wanted.len() > self.min_in_sync && self.is_full(*id) {
+                    wanted.remove(id);
+                }
+            }
             for (_, joining) in self.followers.iter_mut().filter(|(id, _)| !self.isr.contains(id)) {
                 // Once it is in the ISR, it has the whole time to fetch what is not committed yet.
                 joining.in_sync_ms = now_ms;
@@ -256,6 +344,16 @@ impl Leader {
         }
         // The high watermark of a new leader may be behind what its predecessor has committed.
         let start = self.start.max(log.high_watermark());
-        progress.is_some_and(|progress| progress.may_join && progress.flushed >= start)
+        progress.is_some_and(|known| {
+            known.may_join && known.flushed >= start && known.log_start >= log.log_start()
+        })
+    }
+}
+
+impl Progress {
+    /// From where the follower needs all tombstones and markers. Any removal makes a copy start over that has not reached the exact
+    /// part of the log.
+    fn needs_from(&self, log: &PartitionLog) -> Offset {
+        if self.flushed < log.removals().exact_from { 0 } else { self.flushed }
     }
 }

@@ -4,6 +4,8 @@
 //! flushed its log. Only that counts at the leader, which moves the high watermark accordingly ([`leader`]). The
 //! [`Answer`] has the next records, or says where the two logs differ ([`follower`]). The records may be on their way to the
 //! leader's disk, too, so that all replicas flush at the same time.
+//!
+//! Brokers of feature level 4 neither send nor read the optional fields.
 
 pub mod follower;
 pub mod leader;
@@ -11,7 +13,7 @@ pub mod leader;
 mod tests;
 mod throttle;
 
-pub use follower::{Follower, LostRecords, Step};
+pub use follower::{FollowError, Follower, Step};
 pub use leader::{IsrProposal, Leader};
 pub use throttle::{Throttle, Throttles};
 
@@ -19,11 +21,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LeaderEpoch, Offset};
-use crate::log::PartitionLog;
+use crate::log::{PartitionLog, StartState};
 use crate::record_batch::{BatchHeader, Batches, Crc};
 
 /// A follower's request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fetch {
     /// The epoch of the leader that it follows.
     pub leader_epoch: LeaderEpoch,
@@ -35,6 +37,23 @@ pub struct Fetch {
     pub flushed: Offset,
     /// Its first offset: followers apply retention by themselves.
     pub log_start: Offset,
+    /// What it knows to be committed. A follower that does not say it cannot take a [`Restart`] either.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub high_watermark: Option<Offset>,
+    /// [`PartitionLog::copy_of`]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<u64>,
+    /// Its disk had no space for the last records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_full: bool,
+}
+
+impl Fetch {
+    /// If the leader cannot compare the follower's log with its own any more: where the history begins that it knows.
+    fn unproven_from(&self, log: &PartitionLog) -> Option<Offset> {
+        self.high_watermark?;
+        log.leader_epochs().forgotten_until(self.last_epoch?)
+    }
 }
 
 /// The leader's answer. Messages may be lost, delayed and reordered, so it says what it answers.
@@ -45,12 +64,9 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The size of the records.
+    /// The size of what is sent apart from the rest.
     pub fn record_bytes(&self) -> usize {
-        match &self.found {
-            Found::Records { batches, .. } => batches.len(),
-            _ => 0,
-        }
+        self.found.bytes().map_or(0, Bytes::len)
     }
 
     /// The follower's next request, if this has records. The leader goes on from there without being asked.
@@ -70,23 +86,95 @@ pub enum Found {
         batches: Bytes,
         high_watermark: Offset,
         log_start: Offset,
+        /// [`PartitionLog::held_from`], if that is below the high watermark.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        held_from: Option<Offset>,
     },
     /// The leader does not have the follower's last records. Of the epochs up to theirs, it knows `epoch` as the last one,
     /// and its records of that end at `end` (KIP-279, KIP-320).
     Diverges { epoch: LeaderEpoch, end: Offset },
-    /// The leader has deleted records that the follower does not have. The first batch that is left begins here.
-    Deleted { begins: Offset },
+    /// The follower's log cannot be continued, and is replaced by an empty one that begins here.
+    Deleted {
+        begins: Offset,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restart: Option<Box<Restart>>,
+    },
+}
+
+/// How a follower begins anew.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restart {
+    pub why: RestartReason,
+    pub state: StartState,
+}
+
+/// Why a follower's log cannot be continued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum RestartReason {
+    #[error("committed records may be missing in it")]
+    Incomplete,
+    /// The follower's records from `known_from` on are not the leader's.
+    #[error("the leader no longer knows the epoch of its last record")]
+    Unproven { known_from: Offset },
+    #[error("the leader has deleted records that it lacks")]
+    Deleted,
+    #[error("the leader has compacted away tombstones or transaction markers that it lacks")]
+    Compacted,
+    #[error("it ends within a batch of the leader")]
+    WithinBatch,
 }
 
 impl Found {
-    /// The answer to a follower whose log matches. `batches` were read where [`Leader::fetched`] has said.
+    /// The answer to a follower whose log does not diverge. `batches` were read where [`Leader::fetched`] has said, and before
+    /// this is called: so they were read from the log as it is, or the follower learns that they were not.
     pub fn records(to: &Fetch, batches: Bytes, log: &PartitionLog) -> Found {
-        let (high_watermark, log_start) = (log.high_watermark(), log.log_start());
+        let (log_start, removals) = (log.log_start(), log.removals());
         // The log may start within a batch.
-        let begins = BatchHeader::parse(&batches).map_or(log_start, |first| first.base_offset);
-        match log_start > to.from && begins > to.from {
-            true => Found::Deleted { begins },
-            false => Found::Records { batches, high_watermark, log_start },
+        let first = BatchHeader::parse(&batches).ok().map(|first| first.base_offset);
+        let begins = first.unwrap_or(log_start);
+        let lacks_deleted = log_start > to.from && begins > to.from;
+        let why = match to.unproven_from(log) {
+            _ if to.high_watermark.is_none() && lacks_deleted => {
+                return Found::Deleted { begins, restart: None };
+            }
+            _ if to.high_watermark.is_none() => None,
+            _ if to.flushed < 0 => Some(RestartReason::Incomplete),
+            Some(known_from) => Some(RestartReason::Unproven { known_from }),
+            None if lacks_deleted => Some(RestartReason::Deleted),
+            None if removals.exact_from > to.from && to.copy_of != Some(removals.id) => {
+                Some(RestartReason::Compacted)
+            }
+            None => first.filter(|first| *first < to.from).map(|_| RestartReason::WithinBatch),
+        };
+        let Some(why) = why else {
+            return Found::bounds(log.leader_epochs().mark_starts(batches, to.from), log);
+        };
+        let begins = begins.min(log_start);
+        Found::Deleted { begins, restart: Some(Box::new(Restart { why, state: log.start_state(begins) })) }
+    }
+
+    /// These batches, with what else a follower has to know of the leader's log.
+    pub fn bounds(batches: Bytes, log: &PartitionLog) -> Found {
+        let (high_watermark, log_start) = (log.high_watermark(), log.log_start());
+        let held_from = Some(log.held_from()).filter(|held_from| *held_from < high_watermark);
+        Found::Records { batches, high_watermark, log_start, held_from }
+    }
+
+    /// What is sent apart from the rest.
+    pub fn bytes(&self) -> Option<&Bytes> {
+        match self {
+            Found::Records { batches, .. } => Some(batches),
+            Found::Deleted { restart, .. } => restart.as_ref().map(|restart| &restart.state.producers),
+            Found::Diverges { .. } => None,
+        }
+    }
+
+    /// Puts back what was sent apart from the rest.
+    pub fn attach(&mut self, bytes: Bytes) {
+        match self {
+            Found::Records { batches, .. } => *batches = bytes,
+            Found::Deleted { restart: Some(restart), .. } => restart.state.producers = bytes,
+            Found::Deleted { restart: None, .. } | Found::Diverges { .. } => {}
         }
     }
 }

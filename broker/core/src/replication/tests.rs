@@ -1,3 +1,5 @@
+mod divergence;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -9,7 +11,7 @@ use crate::ids::{
 };
 use crate::log::{Effect, PartitionLog, Replica};
 use crate::metadata::PartitionImage;
-use crate::record_batch::{BatchBuilder, Batches, Crc, EndMarker, patch_base};
+use crate::record_batch::{BatchBuilder, BatchHeader, Batches, Crc, EndMarker, patch_base};
 use crate::wal::format::{EntryKind, Item};
 
 const LAG_MAX_MS: i64 = 10_000;
@@ -25,6 +27,11 @@ fn image(leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage
         partition_epoch: PartitionEpoch(partition_epoch),
         unclean_epoch: None,
     }
+}
+
+/// A follower that is not in sync.
+fn follower_in(leader_epoch: i32) -> Follower {
+    Follower::new(BrokerId(2), &image(leader_epoch, 1, &[1]))
 }
 
 /// One broker's replica. Everything that it writes is flushed at once.
@@ -79,7 +86,8 @@ impl Node {
 
     fn truncate(&mut self, end: Offset, epoch: LeaderEpoch) {
         self.write(EntryKind::Truncate, (end, end), epoch, &[]);
-        self.batches.truncate(end as usize);
+        let kept = self.log().log_start()..end;
+        self.batches.retain(|batch| kept.contains(&offset_of(batch)));
         self.replica.copied(end).unwrap();
         let truncated_at = self.log().truncated_at();
         assert!(self.replica.log.checkpointed(truncated_at));
@@ -95,28 +103,25 @@ impl Node {
         if self.log().epoch() < leader.epoch() {
             self.replica.follow(leader.epoch()).unwrap();
         }
-        let (mut follower, mut cuts) = (Follower::new(leader.epoch()), Vec::new());
+        let (mut follower, mut cuts) = (follower_in(leader.epoch().0), Vec::new());
         loop {
             let fetch = follower.next(self.log()).unwrap();
             let found = match leader.fetched(BrokerId(2), &fetch, at.log(), 0).unwrap() {
                 Ok(from) => {
-                    let next = at.batches.get(from as usize..).unwrap_or_default();
-                    let batches = next.iter().take(2).flatten().copied().collect::<Vec<u8>>();
+                    let next = at.batches.iter().filter(|batch| offset_of(batch) >= from);
+                    let batches = next.take(2).flatten().copied().collect::<Vec<u8>>();
                     Found::records(&fetch, batches.into(), at.log())
                 }
                 Err(found) => found,
             };
             let answer = Answer { to: fetch, found };
-            match (follower.answered(&answer, self.log()).unwrap(), answer.found) {
+            match (follower.answered(&answer, &mut self.replica.log, 0).unwrap(), answer.found) {
                 (Step::Append, Found::Records { batches, .. }) if batches.is_empty() => return cuts,
                 (Step::Append, Found::Records { batches, .. }) => self.replicate(&batches),
                 (Step::Truncate(end), _) => {
                     assert_eq!(follower.next(self.log()), None, "it waits for the truncation");
-                    assert_eq!(
-                        follower
-                            .answered(&Answer { to: fetch, found: Found::Deleted { begins: 0 } }, self.log()),
-                        Ok(Step::Ignore)
-                    );
+                    let late = Answer { to: fetch, found: Found::Deleted { begins: 0, restart: None } };
+                    assert_eq!(follower.answered(&late, &mut self.replica.log, 0), Ok(Step::Ignore));
                     self.truncate(end, leader.epoch());
                     cuts.push(end);
                 }
@@ -124,6 +129,10 @@ impl Node {
             }
         }
     }
+}
+
+fn offset_of(batch: &[u8]) -> Offset {
+    BatchHeader::parse(batch).unwrap().base_offset
 }
 
 type Epochs = &'static [(i32, i64)];
@@ -167,7 +176,7 @@ fn trap_the_high_watermark_is_not_taken_before_the_log_is_truncated() {
     new.replica.set_commit_limit(5, drop);
     let mut leader = new.lead(&image(3, 1, &[1]), 1);
     old.replica.follow(LeaderEpoch(3)).unwrap();
-    let to = Follower::new(LeaderEpoch(3)).next(old.log()).unwrap();
+    let to = follower_in(3).next(old.log()).unwrap();
     let found = leader.fetched(BrokerId(2), &to, new.log(), 0).unwrap();
     assert_eq!(found, Err(Found::Diverges { epoch: LeaderEpoch(1), end: 3 }), "it has no high watermark");
     assert_eq!((old.follow(&mut leader, &new), old.log().high_watermark()), (vec![3], 2));
@@ -207,11 +216,14 @@ fn committed_records_are_never_truncated() {
     node.replica.set_commit_limit(4, drop);
     let mut leader = other.lead(&image(2, 1, &[1, 2]), 2);
     node.replica.follow(LeaderEpoch(2)).unwrap();
-    let mut follower = Follower::new(LeaderEpoch(2));
+    let mut follower = follower_in(2);
     let to = follower.next(node.log()).unwrap();
+    assert_eq!(leader.fetched(BrokerId(2), &to, other.log(), 0), None, "it would rather hand over");
+    assert_eq!((leader.successor(), leader.can_commit()), (Some(BrokerId(2)), false));
+    leader.succession_refused();
     let found = leader.fetched(BrokerId(2), &to, other.log(), 0).unwrap().unwrap_err();
-    let lost = follower.answered(&Answer { to, found }, node.log());
-    assert_eq!(lost, Err(LostRecords { end: 3, high_watermark: 4 }));
+    let lost = follower.answered(&Answer { to, found }, &mut node.replica.log, 0);
+    assert_eq!(lost, Err(FollowError::LostRecords { end: 3, high_watermark: 4 }));
 }
 
 /// Its end may be the same as the leader's.
@@ -222,7 +234,7 @@ fn an_incomplete_log_begins_anew_when_there_is_a_leader() {
     node.replica.log.set_incomplete();
     let mut leader = other.lead(&image(2, 1, &[1]), 1);
     node.replica.follow(LeaderEpoch(2)).unwrap();
-    let mut follower = Follower::new(LeaderEpoch(2));
+    let mut follower = follower_in(2);
     let to = follower.next(node.log()).unwrap();
     assert_eq!((to.from, to.flushed, to.last_epoch), (0, -1, None), "not in sync, even with an empty leader");
     assert_eq!((node.follow(&mut leader, &other), node.log().is_incomplete()), (vec![0], false));
@@ -235,7 +247,7 @@ fn an_incomplete_log_begins_anew_when_there_is_a_leader() {
 /// What a follower says about its log.
 fn fetch(leader_epoch: i32, from: Offset, flushed: Offset) -> Fetch {
     let last_epoch = Some(LeaderEpoch(1));
-    Fetch { leader_epoch: LeaderEpoch(leader_epoch), from, last_epoch, flushed, log_start: 0 }
+    Fetch { leader_epoch: LeaderEpoch(leader_epoch), from, last_epoch, flushed, ..Fetch::default() }
 }
 
 fn isr(ids: &[i32]) -> BTreeSet<BrokerId> {
@@ -421,15 +433,18 @@ fn deleted_records_are_not_waited_for() {
     assert_eq!(leader.fetched(BrokerId(3), &to, node.log(), 0), Some(Ok(6)));
     let sixth = || Bytes::from(node.batches[6].clone());
     let deleted = Found::records(&to, sixth(), node.log());
-    assert_eq!(deleted, Found::Deleted { begins: 6 });
+    assert_eq!(deleted, Found::Deleted { begins: 6, restart: None });
     assert!(matches!(Found::records(&fetch(2, 6, 6), sixth(), node.log()), Found::Records { .. }));
     assert_eq!(Found::records(&to, Bytes::new(), node.log()), deleted, "nothing is left");
 
     let mut behind = Node::with(&[(1, 4)]);
     behind.replica.follow(LeaderEpoch(2)).unwrap();
-    let mut follower = Follower::new(LeaderEpoch(2));
+    let mut follower = follower_in(2);
     let to = follower.next(behind.log()).unwrap();
-    assert_eq!(follower.answered(&Answer { to, found: deleted }, behind.log()), Ok(Step::Truncate(6)));
+    assert_eq!(
+        follower.answered(&Answer { to, found: deleted }, &mut behind.replica.log, 0),
+        Ok(Step::Truncate(6))
+    );
     behind.truncate(6, LeaderEpoch(2));
     let next = follower.next(behind.log()).unwrap();
     assert_eq!((next.from, next.last_epoch, behind.log().log_start()), (6, None, 6));

@@ -12,7 +12,9 @@ use thiserror::Error;
 use crate::compaction::ClosedSegment;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, WalPosition};
 use crate::log::retention::Stretch;
-use crate::log::{AbortedTransaction, Ended, LeaderEpochs, PartitionLog, ProducerStateMap, SnapshotError};
+use crate::log::{
+    AbortedTransaction, Ended, LeaderEpochs, PartitionLog, ProducerStateMap, Removals, SnapshotError, UndoLog,
+};
 
 /// Version 1 had neither segment revisions nor compaction, version 2 no transactions, version 3 only partitions with one
 /// replica. As long as there are no others, version 3 is written, which older programs can read.
@@ -44,6 +46,9 @@ pub struct SegmentState {
     /// How often the cleaner has rewritten it. Part of the file's name.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revision: u32,
+    /// Whether it was written without a gap between its offsets. Then a gap is damage: no checksum covers the offset of a batch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_dense: bool,
 }
 
 impl SegmentState {
@@ -59,6 +64,7 @@ impl SegmentState {
             written_ms: unknown(),
             verified_ms: unknown(),
             revision: 0,
+            is_dense: false,
         }
     }
 
@@ -124,6 +130,9 @@ pub struct PartitionState {
     pub high_watermark: Option<Offset>,
     /// The transactions that the producer state covers and whose markers are not committed, ordered by their markers.
     pub uncommitted: Vec<Ended>,
+    /// For the batches that the producer state covers and that are not committed.
+    pub undo: UndoLog,
+    pub removals: Removals,
     /// Entries of the partition before this position of the WAL do not count: the log was truncated there.
     pub truncated_at: WalPosition,
 }
@@ -186,6 +195,11 @@ struct Row {
     truncated_at: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     incomplete: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    undo: String,
+    /// Missing if the log was never compacted, or if an earlier program has written the checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    removals: Option<Removals>,
 }
 
 impl Checkpoint {
@@ -218,6 +232,8 @@ impl Checkpoint {
             uncommitted: p.uncommitted.iter().map(uncommitted_row).collect(),
             truncated_at: p.truncated_at.0,
             incomplete: p.incomplete,
+            undo: to_hex(&p.undo.encode()),
+            removals: (p.cleaned_to > 0 || p.removals != Removals::default()).then_some(p.removals),
         };
         let has_others = |p: &PartitionState| p.high_watermark.is_some() || p.truncated_at.0 > 0;
         let file = File {
@@ -254,6 +270,9 @@ impl Checkpoint {
             for (epoch, start) in row.leader_epochs {
                 leader_epochs.assign(LeaderEpoch(epoch), start);
             }
+            let undo = from_hex(&row.undo).ok_or(CheckpointError::Hex(id))?;
+            // Without a record of the removals, any compacted offset may have been one.
+            let id_of_unknown = if row.cleaned_to > 0 { u64::from(crc) } else { 0 };
             let state = PartitionState {
                 log_start: row.log_start,
                 segment_end: row.segment_end,
@@ -267,6 +286,8 @@ impl Checkpoint {
                 uncommitted: row.uncommitted.into_iter().map(uncommitted).collect(),
                 truncated_at: WalPosition(row.truncated_at),
                 incomplete: row.incomplete,
+                undo: UndoLog::decode(&undo).map_err(|e| CheckpointError::Producers(id, e))?,
+                removals: row.removals.unwrap_or(Removals { exact_from: row.cleaned_to, id: id_of_unknown }),
             };
             partitions.insert(id, state);
         }
@@ -293,9 +314,11 @@ impl PartitionState {
             cleaned_to,
             fenced: None,
             // A truncation that this checkpoint completes replaces it.
-            incomplete: log.is_incomplete() && !log.is_truncating(),
+            incomplete: log.is_incomplete() && !log.is_being_replaced(),
             high_watermark: log.has_other_replicas().then(|| log.high_watermark()),
             uncommitted: log.transactions().uncommitted_below(log.high_watermark(), end).collect(),
+            undo: log.undo().below(end),
+            removals: log.removals(),
             truncated_at: log.truncated_at(),
         }
     }

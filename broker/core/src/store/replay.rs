@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::checkpoint::{Checkpoint, CheckpointError, PartitionState, SegmentState};
 use crate::ids::{Offset, TopicIdPartition, WalPosition};
-use crate::log::{EndedTransactions, LeaderEpochs, ProducerStateMap, Recovered, Run, WalSpan};
+use crate::log::{EndedTransactions, LeaderEpochs, ProducerStateMap, Recovered, Run, UndoLog, WalSpan};
 use crate::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
 use crate::wal::format::{EntryKind, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Row};
@@ -48,6 +48,7 @@ struct Partition {
     segment_producers: ProducerStateMap,
     producers: ProducerStateMap,
     transactions: EndedTransactions,
+    undo: UndoLog,
     epochs: LeaderEpochs,
     runs: Vec<Run>,
     log_start: Offset,
@@ -104,8 +105,7 @@ impl Replay {
                     self.partition(item.tp).append(item, position, body, keep);
                 }
                 EntryKind::LogStart => {
-                    let p = self.partition(item.tp);
-                    p.log_start = p.log_start.max(item.first.min(p.next));
+                    self.partition(item.tp).start_at(item.first, group.body_position(item))
                 }
                 // The checkpoint says what was truncated.
                 EntryKind::Truncate => {}
@@ -157,7 +157,7 @@ impl Replay {
                     p.next = item.last + 1;
                 }
                 // A log start and a deletion are fully described by the directory, so they still apply.
-                EntryKind::LogStart => p.log_start = p.log_start.max(item.first.min(p.next)),
+                EntryKind::LogStart => p.start_at(item.first, hole.end),
                 EntryKind::PartitionDeleted => {
                     self.partitions.remove(&item.tp);
                     self.deleted.insert(item.tp);
@@ -189,6 +189,7 @@ impl Partition {
             producers,
             transactions: EndedTransactions::of(state.aborted.iter().copied())
                 .with_uncommitted(state.uncommitted.iter().copied()),
+            undo: state.undo.clone(),
             epochs,
             runs: Vec::new(),
             log_start: state.log_start,
@@ -196,6 +197,13 @@ impl Partition {
             fenced: state.fenced.clone(),
             possible_loss: None,
             state,
+        }
+    }
+
+    /// Applies a deletion, unless it is from before the last truncation: the log may have been replaced by another.
+    fn start_at(&mut self, offset: Offset, position: WalPosition) {
+        if position >= self.state.truncated_at {
+            self.log_start = self.log_start.max(offset.min(self.next));
         }
     }
 
@@ -244,6 +252,7 @@ impl Partition {
         for (header, range) in Batches::new(body, Crc::Skip).flatten() {
             max_timestamp = max_timestamp.max(header.max_timestamp);
             let marker = body.get(range).and_then(|batch| EndMarker::of(&header, batch));
+            self.undo.record(&self.producers, &header);
             if let Some(ended) = self.producers.apply(&header, marker.as_ref(), header.max_timestamp) {
                 self.transactions.push(ended);
             }
@@ -272,6 +281,8 @@ impl Partition {
                 leader_epochs: self.epochs,
                 producers,
                 transactions: self.transactions,
+                undo: self.undo,
+                removals: self.state.removals,
                 runs: if is_complete { self.runs.clone() } else { Vec::new() },
             },
             committed: self

@@ -143,6 +143,7 @@ fn a_truncation_that_another_election_has_overtaken_has_no_effect() {
 #[test]
 fn a_log_begins_anew_where_its_leader_begins() {
     let mut disk = Disk::with(3);
+    disk.replica.log.replace_at(20, &Default::default(), 0).unwrap();
     assert_eq!(disk.write(EntryKind::Truncate, (20, 20), 1, &[]), Effect::Truncated);
     let state = disk.checkpoint();
     assert!(disk.replica.log.checkpointed(state.truncated_at));
@@ -165,6 +166,33 @@ fn a_replica_that_is_discarded_during_a_truncation_keeps_nothing() {
     disk.replica.follow(LeaderEpoch(3)).unwrap();
     disk.replicate(&batch(0, 1));
     assert_eq!(ends(&disk.restarted(&state)), (2, Some(1), 0), "it is back, without its old entries");
+}
+
+#[test]
+fn a_truncation_restores_a_producer_however_many_batches_it_cuts() {
+    for (copied, restarts) in [(0, false), (0, true), (8, true), (24, true)] {
+        let mut disk = Disk::with(1);
+        let before = disk.replica.log.producers().clone();
+        (1..10).for_each(|n| disk.replicate(&batch(2 * n, 1)));
+        let renewed = BatchBuilder::new().at(20, LeaderEpoch(1)).producer(ProducerId(1), ProducerEpoch(1), 0);
+        disk.replicate(&(0..4).fold(renewed, |batch, _| batch.record(0, None, None)).build());
+        disk.replica.copied(copied).unwrap();
+        let log = if restarts { disk.restarted(&disk.checkpoint()) } else { disk.replica.log.clone() };
+        let after = log.producers_at(2);
+        assert_eq!(Vec::from_iter(after.active()), Vec::from_iter(before.active()), "copied to {copied}");
+    }
+}
+
+#[test]
+fn a_deletion_does_not_apply_to_the_log_that_has_replaced_its_own() {
+    let mut disk = Disk::with(1);
+    disk.write(EntryKind::LogStart, (2, 2), -1, &[]);
+    disk.replica.discard(LeaderEpoch(2)).unwrap();
+    disk.write(EntryKind::Truncate, (0, 0), 2, &[]);
+    disk.replica.checkpointed(disk.checkpoint().truncated_at);
+    disk.replicate(&batch(0, 2));
+    disk.replica.copied(2).unwrap();
+    assert_eq!(disk.restarted(&disk.checkpoint()).log_start(), 0);
 }
 
 /// A marker may be in a segment before it is committed.

@@ -39,8 +39,7 @@ impl Cluster {
         self.stats.checked(GAPLESS);
         let mut next = from;
         for batch in &read {
-            // A log that was truncated within a batch lacks offsets that were never committed, as in Kafka.
-            let is_gap = batch.offset > next && observer.has_promised(next..batch.offset);
+            let is_gap = batch.offset > next && !observer.is_compacted;
             if is_gap || from > position && from > observer.deleted {
                 let what = format!("{batch:?} at broker {broker}, after offset {next}, from {position}");
                 return Err(Violation::new(GAPLESS, what));

@@ -1,4 +1,5 @@
-//! Brokers with replicated partitions, the metadata quorum that they form, producers and a consumer. Brokers crash, disks
+//! Brokers with replicated partitions, the metadata quorum that they form, producers and a consumer. Records are deleted and
+//! compacted. Brokers crash and stay away, disks
 //! are slow, lose what was not flushed, or are lost, and the network loses, delays and reorders messages, or is cut. After a
 //! while, everything is repaired, and the brokers must agree. With [`transactions`], none may stay open. With [`operators`],
 //! the cluster also grows, replicas move, and brokers are taken out of service.
@@ -182,7 +183,13 @@ impl Cluster {
         let is_transactional = scenario == Scenario::Transactions;
         let catalog = match is_transactional {
             true => transactions::catalog(&mut rng),
-            false => Catalog::from([(replicated(), replicated_topic(Kind::Clients, &mut rng))]),
+            false => {
+                let compact = rng.percent(50);
+                Catalog::from([(
+                    replicated(),
+                    Topic { compact, ..replicated_topic(Kind::Clients, &mut rng) },
+                )])
+            }
         };
         let (mut founders, mut brokers, mut life_max_us) = (3, 3, 60_000);
         let disk_loss_percent = if is_transactional { 8 } else { [8, 50, 100][rng.index(3)] };
@@ -217,7 +224,7 @@ impl Cluster {
             consumer: Consumer::default(),
             actors,
             clients,
-            observers: catalog.keys().map(|tp| (*tp, Observer::default())).collect(),
+            observers: catalog.iter().map(|(tp, topic)| (*tp, Observer::of(topic))).collect(),
             catalog,
             agenda: BTreeMap::new(),
             events: 0,
@@ -256,7 +263,7 @@ impl Cluster {
         self.after(1000, Event::Consume);
         self.after(10_000, Event::Links);
         self.after(15_000, Event::Disks);
-        if !self.producers.is_empty() {
+        if !self.producers.is_empty() && self.rng.percent(60) {
             self.after(20_000, Event::DeleteRecords);
         }
         if scenario == Scenario::Maintenance {
@@ -306,10 +313,14 @@ impl Cluster {
             Some(broker.partitions.get(&tp)?.replica.log.log_end())
         });
         let is_consumed = tp != replicated() || Some(self.consumer.position) == leader;
+        let deletion_committed = self.observers.get(&tp).map_or(0, |observer| observer.deletion_committed);
         let has_its_share = |(n, node): (usize, &Node)| {
             let here = node.broker.as_ref().and_then(|broker| broker.partitions.get(&tp));
             here.is_some_and(|here| match partition.replicas.contains(&id(n)) {
-                true => Some(here.replica.log.high_watermark()) == leader,
+                true => {
+                    let log = &here.replica.log;
+                    Some(log.high_watermark()) == leader && log.log_start() >= deletion_committed
+                }
                 false => here.replica.log.log_end() == 0,
             })
         };
@@ -344,22 +355,24 @@ impl Cluster {
         for tp in self.partitions() {
             let replicas = partition_in(self.quorum.newest(), tp).map(|(_, p)| p.replicas.clone());
             for broker in replicas.into_iter().flatten().map(number) {
-                let log = self.read(broker, tp, ReadUpTo::HighWatermark)?;
-                self.observers.entry(tp).or_default().has_all(&mut self.stats, &log)?;
+                let (log_start, log) = self.read(broker, tp, ReadUpTo::HighWatermark)?;
+                self.observers.entry(tp).or_default().has_all(&mut self.stats, log_start, &log)?;
             }
         }
         self.compare_transactions()
     }
 
+    /// The start of a replica's log, and its batches.
     fn read(
         &mut self,
         broker: usize,
         tp: TopicIdPartition,
         up_to: ReadUpTo,
-    ) -> Result<Vec<observer::Stored>, Violation> {
+    ) -> Result<(Offset, Vec<observer::Stored>), Violation> {
         self.on_broker(broker, |broker, env| {
-            let Some(partition) = broker.partitions.get(&tp) else { return Ok(Vec::new()) };
-            observer::read(env, broker, tp, partition.replica.log.log_start(), up_to)
+            let Some(partition) = broker.partitions.get(&tp) else { return Ok((0, Vec::new())) };
+            let log_start = partition.replica.log.log_start();
+            Ok((log_start, observer::read(env, broker, tp, log_start, up_to)?))
         })
     }
 
@@ -446,9 +459,13 @@ impl Cluster {
         let high_watermark = log.high_watermark();
         let now = Seen { high_watermark, led: led.or(seen.get(&tp).and_then(|seen| seen.led)) };
         let before = seen.insert(tp, now).unwrap_or_default();
-        if log.is_incomplete() && log.log_end() == 0 {
-            // The replica has moved away, and begins anew if it comes back.
+        if log.is_being_replaced() {
+            // The replica has moved away, or is copied anew.
             return Ok(());
+        }
+        if led.is_some() {
+            let committed = &mut self.observers.entry(tp).or_default().deletion_committed;
+            *committed = partition.replica.committed_start().max(*committed);
         }
         Observer::moved(&mut self.stats, before.high_watermark, high_watermark, led.and(running.known(tp)))?;
         if high_watermark > before.high_watermark {
@@ -465,11 +482,11 @@ impl Cluster {
             && before.led != led
         {
             self.observers.entry(tp).or_default().leads(&mut self.stats, epoch, id(broker))?;
-            let log = self.read(broker, tp, ReadUpTo::DurableEnd)?;
+            let (log_start, log) = self.read(broker, tp, ReadUpTo::DurableEnd)?;
             let is_newest = self.leads_newest(broker, tp);
             let observer = self.observers.entry(tp).or_default();
             match is_newest {
-                true => observer.has_all(&mut self.stats, &log)?,
+                true => observer.has_all(&mut self.stats, log_start, &log)?,
                 false => observer.found(&mut self.stats, &log)?,
             }
         }
@@ -489,8 +506,7 @@ impl Cluster {
         };
         let batch = request.batch as i64;
         let observer = self.observers.entry(tp).or_default();
-        // What was deleted cannot be compared. As in Kafka, a replica may know a batch by a copy that was replaced there.
-        if producer.until == Until::Committed && offset >= observer.deleted {
+        if producer.until == Until::Committed {
             observer.promised(offset, batch)?;
         }
         if !self.is_lost() {
@@ -669,7 +685,7 @@ impl Cluster {
 
     /// Deletes records at the leader, which may still be missing on others.
     fn delete_records(&mut self) -> Result<(), Violation> {
-        let delay_us = self.rng.between(10_000, 60_000);
+        let delay_us = self.rng.between(2000, 30_000);
         self.after(delay_us, Event::DeleteRecords);
         let leads =
             |n: &usize| self.nodes[*n].broker.as_ref().is_some_and(|b| b.led_epoch(replicated()).is_some());
@@ -678,7 +694,8 @@ impl Cluster {
         };
         let up_to = self.nodes[leader].seen.get(&replicated()).map_or(0, |seen| seen.high_watermark);
         let observer = self.observers.entry(replicated()).or_default();
-        let up_to = self.rng.between(observer.deleted.min(up_to) as u64, up_to as u64) as Offset;
+        let from = if self.rng.percent(30) { up_to } else { observer.deleted.min(up_to) };
+        let up_to = self.rng.between(from as u64, up_to as u64) as Offset;
         observer.deleted = observer.deleted.max(up_to);
         self.act(leader, |broker, env| broker.delete_before(env, replicated(), up_to))
     }

@@ -239,9 +239,13 @@ impl Cluster {
         let delay_us = env.rng.between(300, 4000);
         env.after(delay_us, env::Event::Segments { incarnation });
         env.after(delay_us / 2, env::Event::Evict { incarnation });
+        env.after(delay_us, env::Event::Clean { incarnation });
         for tp in self.partitions() {
-            let log = self.read(broker, tp, ReadUpTo::DurableEnd)?;
+            let (_, log) = self.read(broker, tp, ReadUpTo::DurableEnd)?;
             self.observers.entry(tp).or_default().found(&mut self.stats, &log)?;
+            // A log without other replicas commits what it has recovered.
+            let (_, log) = self.read(broker, tp, ReadUpTo::HighWatermark)?;
+            self.observers.entry(tp).or_default().committed(&mut self.stats, &log)?;
         }
         let registration = registration(broker, incarnation, self.disk_of(broker));
         self.ask(broker, BrokerRequest::Register(registration), None);
@@ -418,6 +422,7 @@ impl Cluster {
         let away_us = match self.rng.below(10) {
             0..3 => self.rng.between(50, 300),
             3..5 => self.rng.between(300, 2000),
+            5 if self.has_faults() => self.rng.between(20_000, 90_000),
             _ => self.rng.between(2000, 20_000),
         };
         self.after(away_us, Event::Start(broker));

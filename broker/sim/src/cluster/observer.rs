@@ -1,18 +1,18 @@
 //! Compares the logs of all brokers with what was promised. The invariants are numbered as in ARCHITECTURE.md.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use chronik_core::log::{ReadRequest, ReadUpTo};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage};
-use chronik_core::record_batch::{Batches, Crc};
+use chronik_core::record_batch::{Batches, Crc, RecordIter};
 
 use crate::env::{Env, Halt};
 use crate::invariants::Violation;
 use crate::shell::{Broker, partition_in};
 use crate::stats::{Activity, Stats};
+use crate::topics::Topic;
 
 const KEPT: &str = "invariant_2_every_leader_has_what_was_acknowledged";
 const FLUSHED: &str = "invariant_3_committed_records_are_flushed_on_all_in_sync_replicas";
@@ -20,6 +20,8 @@ const FORWARD: &str = "invariant_4_the_high_watermark_only_advances";
 const ENOUGH: &str = "invariant_4_nothing_is_committed_below_min_in_sync";
 const ONE: &str = "invariant_5_an_epoch_has_one_leader";
 const ALIKE: &str = "invariant_6_replicas_are_alike";
+const DELETED: &str = "invariant_23_a_committed_deletion_is_never_undone";
+const LAST: &str = "invariant_24_replicas_have_the_same_last_value_of_each_key";
 const MEMBERS: &str = "invariant_8_leaders_are_in_sync_and_nobody_fenced_is";
 const CURRENT: &str = "invariant_8_no_earlier_incarnation_is_in_sync";
 const ONCE: &str = "invariant_9_idempotent_batches_are_stored_once";
@@ -33,12 +35,38 @@ pub fn min_in_sync(partition: &PartitionImage) -> usize {
 }
 
 /// A batch in the log of a broker. Producers use a new timestamp for each batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub offset: Offset,
     pub last_offset: Offset,
     pub epoch: LeaderEpoch,
     pub batch: i64,
+    /// What compaction has left of it.
+    pub records: Vec<(Offset, Keyed)>,
+}
+
+/// A record, as far as compaction is concerned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keyed {
+    key: Vec<u8>,
+    is_tombstone: bool,
+}
+
+/// The offset of the last record of each key that is not deleted.
+fn last_values<'a>(records: impl Iterator<Item = (Offset, &'a Keyed)>) -> BTreeMap<&'a [u8], Offset> {
+    let mut last = BTreeMap::new();
+    for (offset, record) in records {
+        match record.is_tombstone {
+            true => last.remove(&record.key[..]),
+            false => last.insert(&record.key[..], offset),
+        };
+    }
+    last
+}
+
+/// The batches that have records. Others have no timestamp.
+fn with_records(log: &[Stored]) -> impl Iterator<Item = &Stored> {
+    log.iter().filter(|stored| !stored.records.is_empty())
 }
 
 /// What was promised about one partition.
@@ -55,8 +83,13 @@ pub struct Observer {
     end: Offset,
     idempotent: BTreeSet<i64>,
     places: BTreeMap<i64, Offset>,
+    /// Whether the topic is compacted, and then its committed records.
+    pub is_compacted: bool,
+    records: BTreeMap<Offset, Keyed>,
     /// Everything below may have been deleted.
     pub deleted: Offset,
+    /// A leader has said that everything below is deleted.
+    pub deletion_committed: Offset,
 }
 
 /// Reads the batches of a partition from `from` on.
@@ -72,12 +105,17 @@ pub fn read(
         let request = ReadRequest { from: at, max_bytes: 1 << 16, at_least_one: true, up_to };
         let bytes = broker.read(env, tp, &request)?.concat();
         for batch in Batches::new(&bytes, Crc::Check) {
-            let (header, _) = batch.map_err(|e| Violation::new(ALIKE, e.to_string()))?;
+            let (header, range) = batch.map_err(|e| Violation::new(ALIKE, e.to_string()))?;
+            let records = RecordIter::new(&bytes[range]).into_iter().flatten().flatten().map(|record| {
+                let key = record.key.unwrap_or_default().to_vec();
+                (record.offset, Keyed { key, is_tombstone: record.value.is_none() })
+            });
             found.push(Stored {
                 offset: header.base_offset,
                 last_offset: header.last_offset(),
                 epoch: header.leader_epoch,
                 batch: header.max_timestamp,
+                records: records.collect(),
             });
         }
         match found.last() {
@@ -88,6 +126,10 @@ pub fn read(
 }
 
 impl Observer {
+    pub fn of(topic: &Topic) -> Observer {
+        Observer { is_compacted: topic.compact, ..Observer::default() }
+    }
+
     /// A producer that repeats its batches until they are acknowledged has sent this one.
     pub fn sent(&mut self, batch: i64) {
         self.idempotent.insert(batch);
@@ -96,7 +138,7 @@ impl Observer {
     /// The same epoch and offset are the same batch on every broker.
     pub fn found(&mut self, stats: &mut Stats, log: &[Stored]) -> Result<(), Violation> {
         stats.checked(ALIKE);
-        for stored in log {
+        for stored in with_records(log) {
             let known = *self.written.entry((stored.epoch, stored.offset)).or_insert(stored.batch);
             if known != stored.batch {
                 return Err(Violation::new(ALIKE, format!("{stored:?} is batch {known} elsewhere")));
@@ -109,13 +151,14 @@ impl Observer {
     pub fn committed(&mut self, stats: &mut Stats, log: &[Stored]) -> Result<(), Violation> {
         self.found(stats, log)?;
         stats.checked(ONCE);
-        let deleted = self.deleted;
         self.end = log.last().map_or(self.end, |last| self.end.max(last.last_offset + 1));
-        for stored in log.iter().filter(|stored| stored.offset >= deleted) {
+        for stored in with_records(log) {
+            if self.is_compacted {
+                self.records.extend(stored.records.iter().cloned());
+            }
             self.promised(stored.offset, stored.batch)?;
             let place = *self.places.entry(stored.batch).or_insert(stored.offset);
-            // A replica that begins after deleted records does not know their producers, as in Kafka.
-            if place != stored.offset && place >= deleted && self.idempotent.contains(&stored.batch) {
+            if place != stored.offset && self.idempotent.contains(&stored.batch) {
                 return Err(Violation::new(ONCE, format!("{stored:?} is also at offset {place}")));
             }
         }
@@ -134,10 +177,6 @@ impl Observer {
         }
     }
 
-    pub fn has_promised(&self, offsets: Range<Offset>) -> bool {
-        self.committed.range(offsets).next().is_some()
-    }
-
     /// A broker begins to lead.
     pub fn leads(&mut self, stats: &mut Stats, epoch: LeaderEpoch, id: BrokerId) -> Result<(), Violation> {
         stats.checked(ONE);
@@ -151,17 +190,47 @@ impl Observer {
     }
 
     /// The log of a new leader has everything that was promised, as all logs do in the end.
-    pub fn has_all(&mut self, stats: &mut Stats, log: &[Stored]) -> Result<(), Violation> {
+    pub fn has_all(&mut self, stats: &mut Stats, log_start: Offset, log: &[Stored]) -> Result<(), Violation> {
         self.found(stats, log)?;
+        stats.checked(DELETED);
+        let allowed = self.deletion_committed..=self.deleted;
+        if !allowed.contains(&log_start) {
+            return Err(Violation::new(
+                DELETED,
+                format!("the log starts at {log_start}, not within {allowed:?}"),
+            ));
+        }
+        if self.is_compacted {
+            return self.has_last_values(stats, log_start, log);
+        }
         stats.checked(KEPT);
         let there: BTreeMap<Offset, i64> = log.iter().map(|stored| (stored.offset, stored.batch)).collect();
-        match self.committed.range(self.deleted..).find(|(offset, batch)| there.get(offset) != Some(batch)) {
+        match self.committed.range(log_start..).find(|(offset, batch)| there.get(offset) != Some(batch)) {
             None => Ok(()),
             Some((offset, batch)) => {
                 let what = there.get(offset);
                 let what =
                     format!("batch {batch} was committed at offset {offset}, the new leader has {what:?}");
                 Err(Violation::new(KEPT, what))
+            }
+        }
+    }
+
+    fn has_last_values(&self, stats: &mut Stats, log_start: Offset, log: &[Stored]) -> Result<(), Violation> {
+        stats.checked(LAST);
+        let offsets = log_start..self.end.max(log_start);
+        let expected =
+            last_values(self.records.range(offsets.clone()).map(|(offset, record)| (*offset, record)));
+        let records = log.iter().flat_map(|stored| &stored.records).map(|(offset, record)| (*offset, record));
+        let found = last_values(records.filter(|(offset, _)| offsets.contains(offset)));
+        match expected.keys().chain(found.keys()).find(|key| expected.get(*key) != found.get(*key)) {
+            None => Ok(()),
+            Some(key) => {
+                let (expected, found) = (expected.get(key), found.get(key));
+                Err(Violation::new(
+                    LAST,
+                    format!("key {key:?} has its value at {found:?}, not at {expected:?}"),
+                ))
             }
         }
     }

@@ -6,6 +6,7 @@ use chronik_core::log::Until;
 use chronik_core::record_batch::BatchBuilder;
 
 use crate::rng::Rng;
+use crate::topics::KEYS;
 
 pub struct Producer {
     id: i64,
@@ -26,7 +27,8 @@ impl Producer {
         Producer { id, until, sequence: 0, batch: None, attempt: 0, target: 0 }
     }
 
-    /// Builds the next batch, whose records all have its number as their timestamp.
+    /// Builds the next batch, whose records all have its number as their timestamp. Some keys are rare, so that a tombstone
+    /// stays the last record of its key.
     pub fn build(&mut self, number: i64, rng: &mut Rng) -> Bytes {
         let records = rng.between(1, 4) as i32;
         let size = if rng.percent(85) { rng.between(0, 300) } else { rng.between(300, 6000) };
@@ -35,7 +37,10 @@ impl Producer {
             builder = builder.producer(ProducerId(self.id), ProducerEpoch(0), self.sequence);
         }
         let value = vec![self.id as u8; size as usize];
-        let builder = (0..records).fold(builder, |batch, _| batch.record(number, None, Some(&value)));
+        let builder = (0..records).fold(builder, |batch, _| {
+            let key = [rng.below(KEYS * 4) as u8];
+            batch.record(number, Some(&key), rng.percent(65).then_some(&value))
+        });
         let bytes = Bytes::from(builder.build());
         self.batch = Some((number, records, bytes.clone()));
         bytes

@@ -109,7 +109,7 @@ impl Cluster {
 
     /// Records what is committed now.
     pub fn record(&mut self, tp: TopicIdPartition, log: &[observer::Stored]) -> Result<(), Violation> {
-        for batch in log {
+        for batch in log.iter().filter(|batch| !batch.records.is_empty()) {
             let Some(number) = self.clients.history.sent_at(batch.batch) else { continue };
             let stored =
                 Stored { batch: number, leader_epoch: batch.epoch.0, last_offset: batch.last_offset };

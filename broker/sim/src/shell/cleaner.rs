@@ -4,8 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use chronik_core::compaction::{Cleaned, ClosedSegment, KeyOffsets, Pass, Plan, Transactions, groups, plan};
-use chronik_core::ids::{Offset, ProducerId, TopicIdPartition};
+use chronik_core::compaction::{
+    Cleaned, ClosedSegment, Hold, KeyOffsets, Pass, Plan, Transactions, groups, plan,
+};
+use chronik_core::ids::{Offset, ProducerId, TopicIdPartition, WalPosition};
 use chronik_core::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN, NO_TIMESTAMP};
 use chronik_core::store::checkpoint::SegmentState;
 
@@ -18,6 +20,8 @@ use crate::stats::Activity;
 /// A pass over one partition.
 pub(super) struct CleaningPass {
     tp: TopicIdPartition,
+    /// Changes when the log is truncated or replaced.
+    truncated_at: WalPosition,
     keys: KeyOffsets,
     keys_end: Offset,
     /// The end of the plan. Keys up to here may have been collected.
@@ -36,6 +40,7 @@ struct Written {
     new: Option<SegmentState>,
     before: Vec<Bytes>,
     after: Vec<u8>,
+    removed_below: Option<Offset>,
 }
 
 /// The memory per key, as calculated by core.
@@ -117,12 +122,14 @@ impl Broker {
         let mut left = affected.into_iter();
         let groups = groups(&facts, partition.topic.compaction.segment_bytes);
         let groups = groups.iter().map(|group| left.by_ref().take(group.len()).collect()).collect();
-        let last_of = partition.replica.log.producers().last_offsets().collect();
+        let log = &partition.replica.log;
+        let last_of = log.producers_at(log.high_watermark()).last_offsets().collect();
         env.note("clean", &[dirty_from as u64, keys_end as u64, plan_end as u64]);
         let now_ms = env.now_ms();
         let written = None;
         Ok(Some(CleaningPass {
             tp,
+            truncated_at: log.truncated_at(),
             keys,
             keys_end,
             plan_end,
@@ -138,9 +145,14 @@ impl Broker {
     fn clean_step(&mut self, env: &mut Env, cleaning: &mut CleaningPass) -> Result<bool, Halt> {
         let bugs = self.settings.bugs;
         let tp = cleaning.tp;
+        let hold = self.hold(env, tp);
         let Some(partition) = self.partitions.get_mut(&tp) else { return Ok(false) };
-        if let Some(written) = cleaning.written.take() {
+        if let Some(mut written) = cleaning.written.take() {
+            written.removed_below.take_if(|_| bugs.removals_forgotten);
             return swap(env, partition, cleaning, &written);
+        }
+        if partition.replica.log.truncated_at() != cleaning.truncated_at {
+            return Ok(false);
         }
         if let Some(old) = cleaning.groups.pop_front() {
             let is_there = |s: &SegmentState| env.disk.inode(&segment_name(tp, s)).is_some();
@@ -151,10 +163,7 @@ impl Broker {
             }
             let retention_ms = partition.topic.delete_retention_ms;
             let delete_retention_ms = if bugs.drop_tombstones_early { 0 } else { retention_ms };
-            let written = rewrite(env, partition, cleaning, old, delete_retention_ms)?;
-            // The transactions must be removed before the files are replaced: consumers must not get a transaction
-            // whose marker is missing.
-            partition.replica.log.remove_markers(&cleaning.transactions.take_removed_markers());
+            let written = rewrite(env, partition, cleaning, old, delete_retention_ms, hold)?;
             if let Some(new) = &written.new
                 && !bugs.swap_without_dir_sync
             {
@@ -169,7 +178,7 @@ impl Broker {
         self.writer.has_obsolete_files = true;
         env.note("cleaned", &[cleaning.keys_end as u64]);
         env.stats.activity(Activity::CleaningDone);
-        if env.rng.percent(30) {
+        if !partition.topic.is_replicated && env.rng.percent(30) {
             invariants::invariant_1_what_counts_is_there(env, self, tp)?;
         }
         Ok(false)
@@ -183,13 +192,22 @@ fn rewrite(
     cleaning: &mut CleaningPass,
     old: Vec<SegmentState>,
     delete_retention_ms: i64,
+    hold: Hold,
 ) -> Result<Written, Halt> {
     let now_ms = cleaning.now_ms;
     let transactions = std::mem::take(&mut cleaning.transactions);
     let (keys, keys_end) = (&cleaning.keys, cleaning.keys_end);
-    let mut pass = Pass { keys, keys_end, now: now_ms.into(), delete_retention_ms, transactions };
+    let mut pass = Pass {
+        keys,
+        keys_end,
+        now: now_ms.into(),
+        delete_retention_ms,
+        transactions,
+        hold,
+        removed_below: None,
+    };
     // The last batch of the closed segments is kept, so that a consumer can reach the end.
-    let log_end = partition.replica.log.segment_end();
+    let log_end = partition.replica.log.compactable_end();
     let (mut before, mut after) = (Vec::new(), Vec::new());
     let (mut max_timestamp, mut first_timestamp) = (NO_TIMESTAMP, NO_TIMESTAMP);
     for segment in &old {
@@ -232,24 +250,30 @@ fn rewrite(
         }
         _ => None,
     };
-    Ok(Written { old, new, before, after })
+    Ok(Written { old, new, before, after, removed_below: pass.removed_below })
 }
 
 /// Replaces the old files with the new one. Returns false if the pass is over.
 fn swap(
     env: &mut Env,
     partition: &mut Partition,
-    cleaning: &CleaningPass,
+    cleaning: &mut CleaningPass,
     written: &Written,
 ) -> Result<bool, Halt> {
-    let Written { old, new, before, after } = written;
-    if !partition.segments.replace(old, new.as_slice()) {
-        // Retention was faster, so the new file is not needed.
+    let Written { old, new, before, after, removed_below } = written;
+    if partition.replica.log.truncated_at() != cleaning.truncated_at
+        || !partition.segments.replace(old, new.as_slice())
+    {
+        // Retention or a truncation was faster, so the new file is not needed.
         env.stats.activity(Activity::CleaningOvertaken);
         if let Some(new) = new {
             env.disk.remove(&segment_name(cleaning.tp, new))?;
         }
         return Ok(false);
+    }
+    partition.replica.log.remove_markers(&cleaning.transactions.take_removed_markers());
+    if let Some(end) = removed_below {
+        partition.replica.log.removed_below(*end, env.rng.next());
     }
     let end = old.last().map_or(0, |s| s.end_offset);
     partition.replica.log.compacted_to(end.min(cleaning.keys_end));

@@ -19,7 +19,7 @@ impl Broker {
         if self.commit.has_failed() || self.stopping {
             return Ok(());
         }
-        let deletes = partition.replica.delete_before(offset, None);
+        let deletes = partition.replica.delete_before(offset);
         if !deletes.map_err(|e| misfit(tp, &e))? {
             return Ok(());
         }

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_core::compaction::Hold;
 use chronik_core::controller::IsrChange;
 use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use chronik_core::log::{Appended, LogError, PartitionLog, ReadRequest, ReadUpTo, Until};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
 use chronik_core::record_batch::check_produced;
-use chronik_core::replication::{Answer, Fetch, Follower, Found, IsrProposal, Leader, Step};
+use chronik_core::replication::{Answer, Fetch, Follower, Found, IsrProposal, Leader, RestartReason, Step};
 use chronik_core::wal::format::{Entry, EntryKind};
 
 use super::{Broker, Waiter, limits};
@@ -180,7 +181,7 @@ impl Broker {
                 leader.decided(decided);
                 leader.set_min_in_sync(min_in_sync);
             }
-            Role::Follower(follower) if follower.epoch() == epoch => {}
+            Role::Follower(follower) if follower.epoch() == epoch => follower.decided(*id, decided),
             _ if decided.leader == *id => match replica.log.become_leader(epoch) {
                 Ok(()) => {
                     env.note("leads", &[epoch.0 as u64, replica.log.log_end() as u64]);
@@ -214,7 +215,7 @@ impl Broker {
                 env.note("follows", &[epoch.0 as u64, replica.log.log_end() as u64]);
                 *role = match decided.leader {
                     NO_LEADER => Role::None,
-                    _ => Role::Follower(Follower::new(epoch)),
+                    _ => Role::Follower(Follower::new(*id, decided)),
                 };
                 self.resigned(env, tp)?;
             }
@@ -232,9 +233,22 @@ impl Broker {
                 replicas.get(&tp)
             && !is_alone(decided, &partition.replica.log)
         {
-            let limit = leader.commit_limit(&partition.replica.log);
-            partition.replica.set_commit_limit(limit, |waiter| answered.push((tp, waiter)));
+            leader.commit(&mut partition.replica, |waiter| answered.push((tp, waiter)));
+            if self.settings.bugs.deletion_not_replicated {
+                partition.replica.set_start_limit(Offset::MAX, drop);
+            }
         }
+    }
+
+    /// The tombstones and markers that compaction has to keep for other replicas.
+    pub(super) fn hold(&self, env: &Env, tp: TopicIdPartition) -> Hold {
+        let Some(partition) = self.partitions.get(&tp) else { return Hold::NOTHING };
+        let log = &partition.replica.log;
+        let needed_from = match self.replication.replicas.get(&tp).map(|replica| &replica.role) {
+            Some(Role::Leader { leader, .. }) => leader.needed_from(log, env.now_ms()),
+            _ => Offset::MAX,
+        };
+        Hold::of(log, partition.topic.delete_retention_ms, needed_from)
     }
 
     /// The epoch in which this broker leads a partition.
@@ -363,8 +377,16 @@ impl Broker {
                 let request = ReadRequest { from: at, max_bytes, at_least_one: true, up_to };
                 let batches = self.read(env, tp, &request)?.concat().into();
                 let found = Found::records(&to, batches, log);
-                if matches!(found, Found::Deleted { .. }) {
-                    env.stats.activity(Activity::DeletedBeforeReplicated);
+                match &found {
+                    Found::Deleted { restart: Some(restart), .. } if to.from > 0 => match restart.why {
+                        RestartReason::Compacted => env.stats.activity(Activity::CompactedBeforeReplicated),
+                        RestartReason::Deleted => env.stats.activity(Activity::DeletedBeforeReplicated),
+                        RestartReason::WithinBatch if to.from > log.log_start() => {
+                            return Err(broken("invariant_6_replicas_are_alike", restart.why));
+                        }
+                        _ => {}
+                    },
+                    _ => {}
                 }
                 found
             }
@@ -390,7 +412,12 @@ impl Broker {
         {
             answer.found = Found::Diverges { epoch: last, end: replica.log.high_watermark() };
         }
-        let step = follower.answered(&answer, &replica.log);
+        if let Found::Deleted { restart: Some(restart), .. } = &mut answer.found
+            && self.settings.bugs.start_state_dropped
+        {
+            restart.state.producers.clear();
+        }
+        let step = follower.answered(&answer, &mut replica.log, env.now_ms());
         match step.map_err(|e| broken("invariant_7_nothing_committed_is_truncated", e))? {
             Step::Ignore => {}
             Step::Truncate(end) => {
@@ -399,7 +426,7 @@ impl Broker {
                 self.commit.push(truncation(tp, end, epoch), env.now_us);
             }
             Step::Append => {
-                let Found::Records { batches, high_watermark, log_start } = answer.found else {
+                let Found::Records { batches, high_watermark, log_start, .. } = answer.found else {
                     return Ok(());
                 };
                 let entries = replica.replicate(&batches, env.now_ms());
@@ -420,9 +447,7 @@ impl Broker {
                 }
                 replica.set_commit_limit(high_watermark, drop);
                 let log_start = log_start.min(replica.log.high_watermark());
-                if log_start > replica.log.log_start() && !replica.is_deleting() {
-                    self.delete_before(env, tp, log_start)?;
-                }
+                self.delete_before(env, tp, log_start)?;
             }
         }
         self.pump(env)

@@ -152,13 +152,18 @@ impl Broker {
         if self.writer.copying.as_ref().is_some_and(|(copied, _)| *copied == tp) {
             self.writer.copying = None;
         }
-        if partition.producers.end_offset() > end {
+        let is_replaced = partition.replica.log.is_being_replaced();
+        if is_replaced || partition.producers.end_offset() > end {
             partition.producers = partition.replica.log.producers_at(end);
         }
-        if partition.replica.log.is_incomplete() && end == 0 {
+        if is_replaced {
+            // A crash may still bring the old log back.
             env.history.partition(tp).log_start = 0;
+            invariants::deletion_requested(env, tp, end);
         }
-        partition.segments.cut(env, end)
+        let kept_end = if is_replaced { 0 } else { end };
+        partition.cleaned_to = partition.cleaned_to.min(kept_end);
+        partition.segments.cut(env, kept_end)
     }
 
     /// Creates a checkpoint of the current state. Later changes are part of the next one.

@@ -19,6 +19,7 @@ use chronik_core::store::checkpoint::SegmentState;
 
 use super::{RepairRequest, Replicas, check_running};
 use crate::metrics::ScrubMetrics;
+use crate::storage::cleaner::random_id;
 use crate::storage::free_space;
 use crate::storage::partition::Partition;
 use crate::storage::segments::{Cursor, Damaged, Reading, files_of, index, walk_from};
@@ -168,8 +169,7 @@ impl<'a> Rewrite<'a> {
     /// Replaces a segment by its intact parts, and the others from their `sources`.
     fn patch(&mut self, old: &SegmentState, damaged: &[Damaged], sources: &[BrokerId]) -> io::Result<()> {
         let new = self.write(old, |this, each| {
-            let mut rest =
-                Cursor { at: 0, next: old.base_offset, end: old.bytes, end_offset: old.end_offset };
+            let mut rest = Cursor::of(old);
             for (part, broker) in damaged.iter().zip(sources) {
                 this.read_intact(old, Cursor { end: part.at, ..rest }, each)?;
                 this.fetch_part(*broker, part, each)?;
@@ -252,12 +252,14 @@ impl<'a> Rewrite<'a> {
             }
         };
         self.created.push(path.clone());
+        let mut next = old.base_offset;
         let (mut out, mut synced) = (BufWriter::with_capacity(256 << 10, &file), 0);
         fill(self, &mut |header, batch| {
             if !disk.space.admits(batch.len() as u64) {
                 return Err(io::Error::other(free_space::REFUSED));
             }
             out.write_all(batch)?;
+            new.is_dense &= std::mem::replace(&mut next, header.next_offset()) == header.base_offset;
             new.bytes += batch.len() as u64;
             new.max_timestamp = new.max_timestamp.max(header.max_timestamp);
             if new.bytes >= synced + SYNC_EVERY_BYTES {
@@ -295,6 +297,8 @@ impl<'a> Rewrite<'a> {
             let markers: Vec<Offset> = aborted.map(|transaction| transaction.last_offset).collect();
             state.log.remove_markers(&markers);
             state.log.compacted_to(end);
+            // It is not known which tombstones and markers the other log lacks.
+            state.log.removed_below(end, random_id());
             on_disk.cleaned_to = 0;
         }
         drop((state, on_disk));

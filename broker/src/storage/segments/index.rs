@@ -9,7 +9,6 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -223,20 +222,6 @@ pub fn replace(log: &Path, entries: &[Entry]) -> io::Result<()> {
 pub fn rebuild(log: &Path, end: u64) -> io::Result<Indexed> {
     let _ = std::fs::remove_file(path_of(log));
     complete(log, end)
-}
-
-/// The position of the first batch from `offset` on, or the end of the range, which must begin and end with a batch.
-///
-/// # Errors
-/// When the segment file cannot be read.
-pub fn position_of(log: &Path, range: Range<u64>, offset: Offset) -> io::Result<u64> {
-    let mut at = range.start;
-    walk_headers(log, range.start, range.end, &mut |header| {
-        if header.base_offset < offset {
-            at += header.size_in_bytes() as u64;
-        }
-    })?;
-    Ok(at)
 }
 
 fn entry_at(index: &File, n: u64) -> io::Result<Option<Entry>> {

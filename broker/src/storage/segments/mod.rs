@@ -13,7 +13,7 @@ mod walk;
 pub use health::{Change, KnownDamage};
 pub use read::{read, records_of};
 pub use verify::{Damaged, Extent, Reading, verify_file};
-pub use walk::{Cursor, Damage, is_damage, walk, walk_from};
+pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{File, OpenOptions};
@@ -100,6 +100,15 @@ pub struct Place {
     pub end: u64,
     /// The offset at which the next file begins.
     pub end_offset: Offset,
+    /// [`SegmentState::is_dense`]
+    pub is_dense: bool,
+}
+
+impl Place {
+    fn cursor(&self) -> Cursor {
+        let Place { at, first: next, end, end_offset, is_dense, .. } = *self;
+        Cursor { at, next, end, end_offset, is_dense }
+    }
 }
 
 /// The segments of one partition.
@@ -258,28 +267,46 @@ impl Segments {
         }
     }
 
-    /// The log was truncated, and ends at `end`. The current checkpoint may still refer to what was after it, so nothing there is
-    /// overwritten, and no file with the same name is created, before [`Segments::remove_cut`].
-    pub fn cut(&mut self, end: Offset) -> io::Result<()> {
-        self.abandon();
+    /// The length that the file which contains `end` has without the batches from there on; `None` if no file has to be cut.
+    ///
+    /// # Errors
+    /// Unless intact batches show that one of them ends there.
+    pub fn find_cut(&mut self, end: Offset) -> io::Result<Option<u64>> {
         let newest = self.segments.range(..end).next_back();
-        if let Some((base, whole)) = newest.filter(|(_, segment)| segment.state.end_offset > end) {
-            let (base, whole) = (*base, whole.state.bytes);
-            let Some(place) = self.place(base, &|entry| entry.offset <= end)? else { return Ok(()) };
-            let bytes = index::position_of(&place.path, place.at..place.end, end)?;
-            if let Some(segment) = self.segments.get_mut(&base) {
-                (segment.state.bytes, segment.state.end_offset, segment.indexed) = (bytes, end, None);
-                self.bytes -= whole - bytes;
-                // What was damaged is verified again.
-                segment.health = Health::default();
+        let Some((&base, _)) = newest.filter(|(_, segment)| segment.state.end_offset > end) else {
+            return Ok(None);
+        };
+        let Some(place) = self.place(base, &|entry| entry.offset <= end)? else { return Ok(None) };
+        let (mut at, mut next) = (place.at, place.first);
+        let damage = walk_part(&place.path, place.cursor(), &mut |position, header, batch| {
+            if header.base_offset < end {
+                (at, next) = (position + batch.len() as u64, header.next_offset());
             }
+            Ok::<_, io::Error>(header.next_offset() < end)
+        })?;
+        match damage {
+            _ if next == end => Ok(Some(at)),
+            Some(damage) => Err(damage.in_file(&place.path)),
+            None => Err(named(&place.path, io::Error::other(format!("no batch ends at offset {end}")))),
+        }
+    }
+
+    /// The log was truncated, and ends at `end`; `bytes` is from [`Segments::find_cut`]. The current checkpoint may still refer to
+    /// what was after it, so nothing there is overwritten, and no file with the same name is created, before
+    /// [`Segments::remove_cut`].
+    pub fn cut(&mut self, end: Offset, bytes: Option<u64>) {
+        self.abandon();
+        if let (Some((_, segment)), Some(bytes)) = (self.segments.range_mut(..end).next_back(), bytes) {
+            self.bytes -= segment.state.bytes - bytes;
+            (segment.state.bytes, segment.state.end_offset, segment.indexed) = (bytes, end, None);
+            // What was damaged is verified again.
+            segment.health = Health::default();
         }
         for segment in self.segments.split_off(&end).into_values() {
             self.bytes -= segment.state.bytes;
             self.cut.extend(files_of(self.path_of(&segment.state)));
         }
         self.sealed = true;
-        Ok(())
     }
 
     /// Removes the files of which [`Segments::cut`] has left nothing.
@@ -343,16 +370,18 @@ impl Segments {
             _ => {
                 self.sync()?;
                 let (first_timestamp, begun_ms) = (chunk.first_timestamp, chunk.now_ms);
-                SegmentState { first_timestamp, begun_ms, ..SegmentState::empty(first) }
+                SegmentState { first_timestamp, begun_ms, is_dense: true, ..SegmentState::empty(first) }
             }
         };
         let mut index = self.begin_indexing(&state);
         let file = self.open_active(&state)?;
         file.write_all_at(bytes, state.bytes)?;
-        if let Some(indexed) = &mut index.indexed {
-            let headers = Batches::new(bytes, Crc::Skip).flatten().map(|(header, _)| header);
-            index.entries.extend(headers.filter_map(|header| indexed.note(&header)));
+        for (header, _) in Batches::new(bytes, Crc::Skip).flatten() {
+            index.entries.extend(index.indexed.as_mut().and_then(|indexed| indexed.note(&header)));
+            state.is_dense &= header.base_offset == state.end_offset;
+            state.end_offset = header.next_offset();
         }
+        state.is_dense &= state.end_offset == next;
         state.bytes += bytes.len() as u64;
         state.end_offset = next;
         state.max_timestamp = state.max_timestamp.max(max_timestamp);
@@ -482,8 +511,8 @@ impl Segments {
             found => found?,
         };
         let (at, first) = entry.map_or((0, base), |entry| (entry.at, entry.offset));
-        let SegmentState { bytes: end, end_offset, .. } = segment.state;
-        Ok(Some(Place { path, at, first, end, end_offset }))
+        let SegmentState { bytes: end, end_offset, is_dense, .. } = segment.state;
+        Ok(Some(Place { path, at, first, end, end_offset, is_dense }))
     }
 
     /// The segment that contains `offset`, or the first one after it.

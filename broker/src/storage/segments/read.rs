@@ -80,7 +80,8 @@ pub fn read(place: &Place, from: Offset, to: Offset, max_bytes: usize, min_one: 
                 Err(e) => return Err(damage(e.to_string())),
             };
             // The checksum does not cover the offset.
-            if header.base_offset < next || header.next_offset() > place.end_offset {
+            let is_gap = place.is_dense && header.base_offset > next;
+            if is_gap || header.base_offset < next || header.next_offset() > place.end_offset {
                 if !result.is_empty() {
                     break;
                 }

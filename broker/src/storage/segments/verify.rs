@@ -50,6 +50,8 @@ pub struct Extent {
     pub bytes: u64,
     /// The offset after the last batch; `Offset::MAX` if it is not known.
     pub end_offset: Offset,
+    /// Whether it is known to have no gaps between its offsets.
+    pub is_dense: bool,
 }
 
 /// The result of a verification.
@@ -109,10 +111,10 @@ pub fn verify<E: From<io::Error>>(
     extent: &Extent,
     each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
 ) -> Result<Verified, E> {
-    let Extent { base_offset, bytes: end, end_offset } = *extent;
+    let Extent { base_offset, bytes: end, end_offset, is_dense } = *extent;
     let mut found = Verified::default();
     let mut indexed = Indexed::default();
-    let mut cursor = Cursor { at: 0, next: base_offset, end, end_offset };
+    let mut cursor = Cursor { at: 0, next: base_offset, end, end_offset, is_dense };
     loop {
         let damage = walk_from(read, cursor, &mut |_, header, batch| {
             found.entries.extend(indexed.note(header));

@@ -62,7 +62,7 @@ impl TestSegment {
     }
 
     fn extent(&self) -> Extent {
-        Extent { base_offset: 0, bytes: self.bytes.len() as u64, end_offset: END }
+        Extent { base_offset: 0, bytes: self.bytes.len() as u64, end_offset: END, is_dense: false }
     }
 
     /// Verifies the file and returns its damaged parts. Checks that all other batches were passed to `each`.

@@ -6,6 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use chronik_core::ids::Offset;
 use chronik_core::record_batch::{BatchError, BatchHeader, Batches, Crc, HEADER_LEN};
+use chronik_core::store::checkpoint::SegmentState;
 use thiserror::Error;
 
 use super::named;
@@ -53,6 +54,16 @@ pub struct Cursor {
     pub end: u64,
     /// All batches end at or before this offset.
     pub end_offset: Offset,
+    /// Whether each batch begins where the one before it ends.
+    pub is_dense: bool,
+}
+
+impl Cursor {
+    /// The whole file of a segment.
+    pub fn of(segment: &SegmentState) -> Cursor {
+        let SegmentState { base_offset: next, bytes: end, end_offset, is_dense, .. } = *segment;
+        Cursor { at: 0, next, end, end_offset, is_dense }
+    }
 }
 
 /// Whether a batch at `at` may be as long as its header says, in a file of `end` bytes. The checksum does not cover the
@@ -82,13 +93,22 @@ pub fn walk<E: From<io::Error>>(
     end: u64,
     each: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<bool, E>,
 ) -> Result<Option<Damage>, E> {
+    walk_part(path, Cursor { at: 0, next: 0, end, end_offset: Offset::MAX, is_dense: false }, each)
+}
+
+/// Like [`walk`], for a part of a file.
+pub fn walk_part<E: From<io::Error>>(
+    path: &Path,
+    part: Cursor,
+    each: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<bool, E>,
+) -> Result<Option<Damage>, E> {
     let file = open(path)?;
     let mut read = |at, len| {
         let mut buf = vec![0; len];
         fill(&file, &mut buf, at).map_err(|e| named_if_needed(path, e))?;
         Ok(Bytes::from(buf))
     };
-    walk_from(&mut read, Cursor { at: 0, next: 0, end, end_offset: Offset::MAX }, each)
+    walk_from(&mut read, part, each)
 }
 
 /// Adds the path to an error, unless it means damage: then the caller needs the original error code.
@@ -96,13 +116,13 @@ fn named_if_needed(path: &Path, e: io::Error) -> io::Error {
     if is_damage(&e) { e } else { named(path, e) }
 }
 
-/// Like [`walk`], but starts at any batch.
+/// Like [`walk_part`], with any way to read.
 pub fn walk_from<E: From<io::Error>>(
     read: ReadAt<'_>,
     from: Cursor,
     each: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<bool, E>,
 ) -> Result<Option<Damage>, E> {
-    let Cursor { mut at, mut next, end, end_offset } = from;
+    let Cursor { mut at, mut next, end, end_offset, is_dense } = from;
     // The position of the previous batch, and the minimum offset that applied to it.
     let mut before = None;
     // The number of bytes to read at a time, and the size of the batch at `at` if it is larger.
@@ -145,6 +165,10 @@ pub fn walk_from<E: From<io::Error>>(
                 // The checksum does not cover the offset, so it may be the previous batch whose offset is wrong.
                 let either = before.filter(|(_, next_then)| header.base_offset >= *next_then);
                 let (place, next) = either.unwrap_or((place, next));
+                return Ok(Some(Damage::new(place, next, next_at, why)));
+            }
+            if is_dense && header.base_offset > next {
+                let why = format!("offset {} is where offset {next} was written", header.base_offset);
                 return Ok(Some(Damage::new(place, next, next_at, why)));
             }
             if header.next_offset() > end_offset {

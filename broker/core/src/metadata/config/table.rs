@@ -466,7 +466,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 81] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 82] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -482,6 +482,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 81] = [
         update: Update::ReadOnly,
         check: Check::Bool,
         doc: "Whether partitions go back to their first replica by themselves, when it is in sync.",
+    },
+    BrokerSetting {
+        name: "chronik.compaction.replica.wait.ms",
+        kind: ConfigKind::Long,
+        default: "86400000",
+        update: Update::Dynamic,
+        check: Check::Number { min: 0, max: i64::MAX },
+        doc: "How much longer than delete.retention.ms compaction keeps tombstones and transaction markers that a replica has not received, in milliseconds. A replica that has missed one is copied anew.",
     },
     BrokerSetting {
         name: "chronik.reassignment.bytes.per.second",

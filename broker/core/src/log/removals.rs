@@ -1,0 +1,44 @@
+//! From where a compacted log is exact.
+//!
+//! Compaction removes tombstones and markers after the records that they concern. That is safe within one log, but a replica that
+//! has such a record, and continues from a log without its tombstone or marker, would keep the record for ever.
+
+use serde::{Deserialize, Serialize};
+
+use super::partition_log::PartitionLog;
+use crate::ids::Offset;
+
+/// The tombstones and markers that a log lacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removals {
+    /// None is missing from this offset on.
+    pub exact_from: Offset,
+    /// A random number that changes with each removal. A copy of the log takes it over, and can continue below `exact_from` only
+    /// from a log that has the same.
+    pub id: u64,
+}
+
+impl PartitionLog {
+    pub fn removals(&self) -> Removals {
+        self.removals
+    }
+
+    /// Tombstones or markers below `end` were removed. `id` is a new random number.
+    pub fn removed_below(&mut self, end: Offset, id: u64) {
+        self.removals = Removals { exact_from: self.removals.exact_from.max(end), id };
+    }
+
+    /// While this log is a copy that has not reached the exact part of its source: the [id](Removals::id) of that.
+    pub fn copy_of(&self) -> Option<u64> {
+        (self.log_end < self.removals.exact_from).then_some(self.removals.id)
+    }
+
+    /// Tombstones and markers from this offset on have not reached all replicas, as far as this one knows.
+    pub fn held_from(&self) -> Offset {
+        self.held_from.unwrap_or(if self.has_other_replicas() { 0 } else { Offset::MAX })
+    }
+
+    pub fn set_held_from(&mut self, offset: Offset) {
+        self.held_from = Some(offset);
+    }
+}
