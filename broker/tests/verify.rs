@@ -1,4 +1,4 @@
-//! `chronik cluster verify` with real brokers.
+//! `chronik cluster verify` and `recopy` with real brokers.
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{BatchBuilder, NewRecord};
@@ -30,6 +30,12 @@ async fn replicas_are_equal_only_if_all_can_be_read() -> Result<()> {
         Ok(())
     };
     eventually(write).await?;
+    // One of them leads.
+    for id in 1..=3 {
+        cluster
+            .expect(&format!("cluster recopy --topic t --partition 0 --broker {id}"), "in sync again")
+            .await?;
+    }
     let output = cluster.shell.output("cluster verify", b"")?;
     ensure!(output.contains("2 partitions with equal replicas"), "{output}");
     cluster.kill(3);

@@ -7,6 +7,7 @@ mod access;
 mod failure;
 mod health;
 mod maintenance;
+mod recopy;
 mod restart;
 mod routes;
 mod time;
@@ -35,6 +36,7 @@ pub use access::{Access, Caller, Denied, read_token};
 pub use failure::Failure;
 pub use health::Health;
 pub use maintenance::{LeaseHolder, LeaseResponse, Progress};
+pub use recopy::RecopyResponse;
 pub use restart::{AffectedPartition, DiskLossResponse, PostRestartResponse, PreRestartResponse};
 pub use views::{Cluster, Identity, PartitionCounts};
 

@@ -12,6 +12,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
+use super::recopy::{RecopyResponse, recopy};
 use super::{
     Admin, CONFIG_BYTES_MAX, Cluster, ConfigCheck, DiskLossResponse, Failure, Identity, PostRestartResponse,
     PreRestartResponse,
@@ -62,6 +63,15 @@ pub fn v1() -> Router<Arc<Admin>> {
         }
     }
 
+    const RECOPY: &str = "/v1/replicas/{topic}/{partition}/recopy";
+    for (method, summary) in
+        [(GET, "Is this broker's replica in sync?"), (POST, "Copy this broker's replica anew")]
+    {
+        let in_path = |(name, kind)| json!({ "name": name, "in": "path", "required": true, "schema": { "type": kind } });
+        api.add::<RecopyResponse, _>(method, RECOPY, recopy, summary)["parameters"] =
+            json!([("topic", "string"), ("partition", "integer")].map(in_path));
+    }
+
     const LEASE: &str = "/v1/disruption-lease";
     api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Who holds the lease?");
     api.add::<LeaseResponse, _>(DELETE, LEASE, maintenance::release_lease, "End the lease");
@@ -106,7 +116,8 @@ impl Routes {
         let lease = [PUT.0, DELETE.0]
             .contains(&method)
             .then(|| integer("lease", "query", "The number of the disruption lease"));
-        let failures = "400: invalid; 401, 403: no access; 404: no such broker; 409: refused; 503: try again";
+        let failures =
+            "400: invalid; 401, 403: no access; 404: no such broker or replica; 409: refused; 503: try again";
         self.paths[path][method] = json!({
             "summary": summary,
             "parameters": Vec::from_iter(id.into_iter().chain(lease)),

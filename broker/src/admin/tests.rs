@@ -291,11 +291,14 @@ async fn every_call_responds_as_the_openapi_description_says() {
     let (address, _fixture) = with_broker().await;
     let (_, api) = call(address, "get", "/v1/openapi.json", "").await;
     let paths = api["paths"].as_object().unwrap();
-    assert_eq!(paths.len(), 10);
+    assert_eq!(paths.len(), 11);
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
-            let url = format!("{}?lease={lease}", path.replace("{id}", "1"));
+            let url = format!(
+                "{}?lease={lease}",
+                path.replace("{id}", "1").replace("{topic}/{partition}", "none/0")
+            );
             let (status, body) =
                 call(address, method, &url, if method == "post" { HOLDER } else { "" }).await;
             if described[method].is_null() {
@@ -305,6 +308,8 @@ async fn every_call_responds_as_the_openapi_description_says() {
             // The only broker cannot be decommissioned.
             let (expected, response) = if method == "put" && path.ends_with("decommission") {
                 (409, "default")
+            } else if path.ends_with("recopy") {
+                (404, "default")
             } else {
                 (200, "200")
             };

@@ -6,6 +6,7 @@ mod members;
 pub(super) mod plan;
 mod progress;
 mod reassignments;
+mod recopy;
 mod status;
 mod verify;
 
@@ -44,6 +45,8 @@ enum Command {
     },
     /// Compare the replicas of a topic or of all, as consumers would see them
     Verify(verify::VerifyArgs),
+    /// Have a broker drop its replica of a partition and copy the leader's; --admin must be that broker's
+    Recopy(recopy::RecopyArgs),
     /// Add replicas to all topics that have too few, internal topics first
     Replicate {
         /// Number of replicas that each partition should have at least
@@ -99,6 +102,7 @@ async fn execute(client: &mut Client, command: Command, out: &mut impl Write) ->
     match command {
         Command::Status { json, admin } => status::run(client, &admin, json, out).await,
         Command::Verify(args) => verify::run(client, &args, out).await,
+        Command::Recopy(args) => recopy::run(client, &args, out).await,
         Command::Replicate { replication_factor, options } => {
             plan::replicate(client, replication_factor.into(), &options, out).await
         }

@@ -46,6 +46,15 @@ pub struct AdminServer {
 impl AdminOptions {
     /// Finds an admin server of the client's cluster.
     pub async fn connect(&self, client: &mut Client) -> Result<AdminServer> {
+        self.find(client, None).await
+    }
+
+    /// Finds the admin server of this broker.
+    pub async fn connect_to(&self, client: &mut Client, broker: i32) -> Result<AdminServer> {
+        self.find(client, Some(broker)).await
+    }
+
+    async fn find(&self, client: &mut Client, only: Option<i32>) -> Result<AdminServer> {
         let cluster = client.cluster(Some(&[])).await?;
         let token = self.token_file.as_deref().map(read_token).transpose().map_err(anyhow::Error::msg)?;
         let config = self.client_config.clone().unwrap_or_default();
@@ -62,13 +71,17 @@ impl AdminOptions {
                 "{} belongs to another cluster",
                 server.address
             );
+            if let Some(id) = only {
+                ensure!(found["brokerId"] == id, "{} is not the admin server of broker {id}", server.address);
+            }
             Ok(server)
         };
         if let Some(address) = &self.admin {
             return check(address.clone()).await;
         }
-        let mut last = anyhow!("there is no broker");
-        for broker in cluster.brokers.values() {
+        let mut last =
+            only.map_or_else(|| anyhow!("there is no broker"), |id| anyhow!("broker {id} does not run"));
+        for broker in cluster.brokers.values().filter(|broker| only.is_none_or(|id| id == broker.id)) {
             match async { check(admin_address(client, broker).await?).await }.await {
                 Ok(server) => return Ok(server),
                 Err(e) => last = e,

@@ -230,8 +230,8 @@ impl Findings {
         let unverified = format!("{} could not be verified", count(self.unverified, "partition"));
         if self.different > 0 {
             bail!(
-                "the replicas of {} differ{}. Decide which one is right, and copy the others anew: see \"Replicas that \
-                 differ\" in docs/maintenance.md",
+                "the replicas of {} differ{}. Decide which one is right, and copy the others anew: \
+                 `chronik cluster recopy --topic TOPIC --partition PARTITION --broker ID`",
                 count(self.different, "partition"),
                 if self.unverified > 0 { format!(", and {unverified}") } else { String::new() }
             );

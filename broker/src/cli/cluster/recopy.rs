@@ -1,0 +1,51 @@
+//! `chronik cluster recopy`: has a broker drop one replica and copy the leader's.
+
+use std::io::Write;
+
+use anyhow::{Result, ensure};
+use chronik_client::Client;
+use clap::Args;
+use hyper::Method;
+
+use super::admin::AdminOptions;
+use super::progress::Meter;
+use crate::admin::RecopyResponse;
+use crate::cli::find_topic;
+
+#[derive(Debug, Args)]
+pub struct RecopyArgs {
+    /// The topic
+    #[arg(long, short)]
+    topic: String,
+    /// The partition
+    #[arg(long, short)]
+    partition: i32,
+    /// The broker whose replica is wrong
+    #[arg(long, value_name = "ID")]
+    broker: i32,
+    #[command(flatten)]
+    admin: AdminOptions,
+}
+
+pub async fn run(client: &mut Client, args: &RecopyArgs, out: &mut impl Write) -> Result<()> {
+    let RecopyArgs { topic, partition, broker, admin } = args;
+    let known = find_topic(client, topic).await?.partitions;
+    let has_replica = known.iter().any(|known| known.index == *partition && known.replicas.contains(broker));
+    ensure!(has_replica, "broker {broker} has no replica of {topic}-{partition}");
+    let server = admin.connect_to(client, *broker).await?;
+    let path = format!("/v1/replicas/{topic}/{partition}/recopy");
+    let mut state: Result<RecopyResponse> = Ok(server.call(Method::POST, &path, Vec::new()).await?);
+    writeln!(out, "Broker {broker} copies {topic}-{partition} anew.")?;
+    let mut meter = Meter::new();
+    loop {
+        match state {
+            Ok(RecopyResponse { in_sync: true, .. }) => return Ok(writeln!(out, "It is in sync again.")?),
+            Ok(RecopyResponse { log_end_offset, .. }) => {
+                meter.report(1, 0, &format!("broker {broker} is at offset {log_end_offset}"), out)?;
+            }
+            Err(error) => meter.tolerate(error)?,
+        }
+        meter.pause().await;
+        state = server.get(&path).await;
+    }
+}
