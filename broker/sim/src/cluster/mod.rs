@@ -20,6 +20,7 @@ mod voters;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use chronik_core::compaction::Policy;
 use chronik_core::controller::{BrokerAnswer, ControllerError};
 use chronik_core::ids::{BrokerId, Offset, TopicIdPartition};
 use chronik_core::log::{ReadUpTo, Until};
@@ -168,6 +169,18 @@ fn replicated_topic(kind: Kind, rng: &mut Rng) -> Topic {
     Topic { is_replicated: true, ..Topic::kept(kind, rng) }
 }
 
+/// The topic of plain producers. If it is compacted, that happens several times while a broker is away.
+fn data_topic(rng: &mut Rng) -> Topic {
+    let topic = replicated_topic(Kind::Clients, rng);
+    Topic {
+        compact: rng.percent(50),
+        segment_ms: rng.between(200, 2000) as i64,
+        delete_retention_ms: rng.between(100, 2000) as i64,
+        compaction: Policy { min_dirty_ratio: 0.0, min_lag_ms: 0, ..topic.compaction },
+        ..topic
+    }
+}
+
 fn id(broker: usize) -> BrokerId {
     BrokerId(broker as i32 + 1)
 }
@@ -183,13 +196,7 @@ impl Cluster {
         let is_transactional = scenario == Scenario::Transactions;
         let catalog = match is_transactional {
             true => transactions::catalog(&mut rng),
-            false => {
-                let compact = rng.percent(50);
-                Catalog::from([(
-                    replicated(),
-                    Topic { compact, ..replicated_topic(Kind::Clients, &mut rng) },
-                )])
-            }
+            false => Catalog::from([(replicated(), data_topic(&mut rng))]),
         };
         let (mut founders, mut brokers, mut life_max_us) = (3, 3, 60_000);
         let disk_loss_percent = if is_transactional { 8 } else { [8, 50, 100][rng.index(3)] };
@@ -488,6 +495,11 @@ impl Cluster {
             match is_newest {
                 true => observer.has_all(&mut self.stats, log_start, &log)?,
                 false => observer.found(&mut self.stats, &log)?,
+            }
+            let partition =
+                self.nodes[broker].broker.as_ref().and_then(|running| running.partitions.get(&tp));
+            if let Some(partition) = partition.filter(|_| is_newest) {
+                observer.knows_producers(&mut self.stats, partition.replica.log.producers())?;
             }
         }
         Ok(())

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
-use chronik_core::log::{ReadRequest, ReadUpTo};
+use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, ProducerId, TopicIdPartition};
+use chronik_core::log::{ProducerStateMap, ReadRequest, ReadUpTo};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage};
 use chronik_core::record_batch::{Batches, Crc, RecordIter};
@@ -24,6 +24,7 @@ const DELETED: &str = "invariant_23_a_committed_deletion_is_never_undone";
 const LAST: &str = "invariant_24_replicas_have_the_same_last_value_of_each_key";
 const MEMBERS: &str = "invariant_8_leaders_are_in_sync_and_nobody_fenced_is";
 const CURRENT: &str = "invariant_8_no_earlier_incarnation_is_in_sync";
+const KNOWN: &str = "invariant_9_every_leader_knows_the_last_batch_of_each_producer";
 const ONCE: &str = "invariant_9_idempotent_batches_are_stored_once";
 
 /// `min.insync.replicas`
@@ -41,6 +42,8 @@ pub struct Stored {
     pub last_offset: Offset,
     pub epoch: LeaderEpoch,
     pub batch: i64,
+    /// If it is idempotent, and not part of a transaction.
+    producer: Option<ProducerId>,
     /// What compaction has left of it.
     pub records: Vec<(Offset, Keyed)>,
 }
@@ -50,6 +53,7 @@ pub struct Stored {
 pub struct Keyed {
     key: Vec<u8>,
     is_tombstone: bool,
+    is_transactional: bool,
 }
 
 /// The offset of the last record of each key that is not deleted.
@@ -83,6 +87,7 @@ pub struct Observer {
     end: Offset,
     idempotent: BTreeSet<i64>,
     places: BTreeMap<i64, Offset>,
+    last_offsets: BTreeMap<ProducerId, Offset>,
     /// Whether the topic is compacted, and then its committed records.
     pub is_compacted: bool,
     records: BTreeMap<Offset, Keyed>,
@@ -106,15 +111,17 @@ pub fn read(
         let bytes = broker.read(env, tp, &request)?.concat();
         for batch in Batches::new(&bytes, Crc::Check) {
             let (header, range) = batch.map_err(|e| Violation::new(ALIKE, e.to_string()))?;
+            let is_transactional = header.is_transactional();
             let records = RecordIter::new(&bytes[range]).into_iter().flatten().flatten().map(|record| {
                 let key = record.key.unwrap_or_default().to_vec();
-                (record.offset, Keyed { key, is_tombstone: record.value.is_none() })
+                (record.offset, Keyed { key, is_tombstone: record.value.is_none(), is_transactional })
             });
             found.push(Stored {
                 offset: header.base_offset,
                 last_offset: header.last_offset(),
                 epoch: header.leader_epoch,
                 batch: header.max_timestamp,
+                producer: (header.has_producer() && !is_transactional).then_some(header.producer_id),
                 records: records.collect(),
             });
         }
@@ -155,6 +162,10 @@ impl Observer {
         for stored in with_records(log) {
             if self.is_compacted {
                 self.records.extend(stored.records.iter().cloned());
+            }
+            if let Some(producer) = stored.producer {
+                let last = self.last_offsets.entry(producer).or_default();
+                *last = stored.last_offset.max(*last);
             }
             self.promised(stored.offset, stored.batch)?;
             let place = *self.places.entry(stored.batch).or_insert(stored.offset);
@@ -216,6 +227,19 @@ impl Observer {
         }
     }
 
+    /// A new leader would recognise the retry of any producer, even if the original was deleted.
+    pub fn knows_producers(&self, stats: &mut Stats, producers: &ProducerStateMap) -> Result<(), Violation> {
+        stats.checked(KNOWN);
+        let known = BTreeMap::from_iter(producers.last_offsets());
+        match self.last_offsets.iter().find(|(id, last)| known.get(id) < Some(last)) {
+            None => Ok(()),
+            Some((id, last)) => Err(Violation::new(
+                KNOWN,
+                format!("producer {id} has committed offset {last}, not {:?}", known.get(id)),
+            )),
+        }
+    }
+
     fn has_last_values(&self, stats: &mut Stats, log_start: Offset, log: &[Stored]) -> Result<(), Violation> {
         stats.checked(LAST);
         let offsets = log_start..self.end.max(log_start);
@@ -223,7 +247,14 @@ impl Observer {
             last_values(self.records.range(offsets.clone()).map(|(offset, record)| (*offset, record)));
         let records = log.iter().flat_map(|stored| &stored.records).map(|(offset, record)| (*offset, record));
         let found = last_values(records.filter(|(offset, _)| offsets.contains(offset)));
-        match expected.keys().chain(found.keys()).find(|key| expected.get(*key) != found.get(*key)) {
+        // What transactions have written is checked by their outcome.
+        let is_plain =
+            |key: &[u8]| !self.records.values().any(|record| record.is_transactional && record.key == key);
+        match expected
+            .keys()
+            .chain(found.keys())
+            .find(|key| expected.get(*key) != found.get(*key) && is_plain(key))
+        {
             None => Ok(()),
             Some(key) => {
                 let (expected, found) = (expected.get(key), found.get(key));
