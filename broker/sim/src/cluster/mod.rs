@@ -127,6 +127,8 @@ struct Cluster {
     life_max_us: u64,
     /// How many crashes lose the disk, of those that may.
     disk_loss_percent: u64,
+    /// Whether brokers sometimes stay away for a large part of the run.
+    has_long_absences: bool,
     operators: Operators,
     lease_renewed_us: u64,
     producers: Vec<Producer>,
@@ -223,6 +225,7 @@ impl Cluster {
             quorum: Quorum::found(&catalog, founders)?,
             life_max_us,
             disk_loss_percent,
+            has_long_absences: rng.percent(40),
             operators,
             lease_renewed_us: 0,
             links: Links::default(),
@@ -442,6 +445,9 @@ impl Cluster {
         if self.nodes[broker].broker.as_ref().is_some_and(Broker::has_failed) {
             self.crash(broker);
             return Ok(());
+        }
+        for tp in self.partitions() {
+            self.observe_replica(broker, tp)?;
         }
         // What is committed now may have been waited for.
         self.on_broker(broker, |broker, env| broker.release(env))?;

@@ -422,7 +422,7 @@ impl Cluster {
         let away_us = match self.rng.below(10) {
             0..3 => self.rng.between(50, 300),
             3..5 => self.rng.between(300, 2000),
-            5 if self.has_faults() => self.rng.between(20_000, 90_000),
+            5..7 if self.has_long_absences && self.has_faults() => self.rng.between(20_000, 90_000),
             _ => self.rng.between(2000, 20_000),
         };
         self.after(away_us, Event::Start(broker));

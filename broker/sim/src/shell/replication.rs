@@ -381,7 +381,9 @@ impl Broker {
                     Found::Deleted { restart: Some(restart), .. } if to.from > 0 => match restart.why {
                         RestartReason::Compacted => env.stats.activity(Activity::CompactedBeforeReplicated),
                         RestartReason::Deleted => env.stats.activity(Activity::DeletedBeforeReplicated),
-                        RestartReason::WithinBatch if to.from > log.log_start() => {
+                        RestartReason::WithinBatch
+                            if to.from > log.log_start() && !partition.topic.compact =>
+                        {
                             return Err(broken("invariant_6_replicas_are_alike", restart.why));
                         }
                         _ => {}
