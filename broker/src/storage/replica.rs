@@ -473,6 +473,9 @@ impl Partition {
         let found = leader.fetched(follower, fetch, &state.log, now_ms);
         if leader.successor().is_some() {
             links.controller.add(self.id);
+            // From here on, nothing is committed.
+            self.commit(&mut state, role, subscribers);
+            return None;
         }
         let found = found?;
         let pause_ms = leader.pause_ms(follower, now_ms);

@@ -379,7 +379,7 @@ impl SegmentWriter {
     }
 
     /// Copies a partition's durable runs into its segments and syncs them. Records that cannot be copied keep the write-ahead log of
-    /// all partitions from being reused. So after a while, the replica is copied anew if possible, and otherwise gets a new file.
+    /// all partitions from being reused. So after a while it gets a new file, and if the log runs short, the replica is copied anew.
     fn copy(&self, partition: &Arc<Partition>, stop: bool) -> io::Result<()> {
         let copied = self.copy_runs(partition, stop);
         let mut on_disk = partition.on_disk();
@@ -392,8 +392,13 @@ impl SegmentWriter {
         if !is_full && on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
             on_disk.segments.seal();
             drop(on_disk);
-            if partition.is_open() && partition.has_other_candidate() {
-                partition.give_up(format!("its records cannot be copied into segments: {e}"));
+            // Its records are intact, so it is served until the controller has another leader for it.
+            let is_pending = partition.state().log.is_incomplete();
+            if self.is_wal_short() && !is_pending && partition.copy_anew().is_ok() {
+                tracing::error!(
+                    partition = partition.name(),
+                    "this replica is copied anew, since it cannot write its segments: {e}"
+                );
             }
         }
         Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
@@ -421,10 +426,14 @@ impl SegmentWriter {
 
     /// Pauses as long as the last step took, unless the WAL is nearly full.
     fn pause(&self, worked: Duration) {
-        let (used, total) = self.disk.wal.fill();
-        if used * 4 < total * 3 {
+        if !self.is_wal_short() {
             std::thread::sleep(worked.min(MAX_PAUSE));
         }
+    }
+
+    fn is_wal_short(&self) -> bool {
+        let (used, total) = self.disk.wal.fill();
+        used * 4 >= total * 3
     }
 }
 

@@ -239,7 +239,8 @@ impl Leader {
             progress.end = (fetch.from, now_ms);
         }
         (progress.may_join, progress.is_full) = (true, fetch.is_full);
-        progress.log_start = progress.log_start.max(fetch.log_start);
+        // It is lower than before if the log was replaced.
+        progress.log_start = fetch.log_start;
         progress.flushed = progress.flushed.max(flushed);
         Some(Ok(fetch.from.max(log.log_start())))
     }

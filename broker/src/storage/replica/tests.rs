@@ -326,3 +326,21 @@ fn compaction_keeps_a_tombstone_for_a_replica_that_is_away_but_not_for_ever() {
     storage.restart();
     assert_eq!(storage.partition(id).unwrap().state().log.removals(), removals);
 }
+
+#[test]
+fn a_leader_that_hands_over_commits_nothing_more() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    let partition = storage.partition(id).unwrap();
+    storage.append(&partition, &batch(0, LeaderEpoch(0), "a")).unwrap();
+    storage.settle();
+    let last_epoch = partition.state().log.last_epoch();
+    let leader_epoch = storage.move_to(id, &[BrokerId(1), LEADER]);
+    let ahead =
+        Fetch { leader_epoch, from: 5, last_epoch, flushed: 5, high_watermark: Some(5), ..Fetch::default() };
+    assert_eq!(partition.fetched((LEADER, BrokerEpoch(7)), &ahead, 0), None);
+    assert_eq!(partition.withdrawal().unwrap().successor, Some((LEADER, BrokerEpoch(7))));
+    storage.append(&partition, &batch(0, LeaderEpoch(0), "b")).unwrap();
+    storage.settle();
+    assert_eq!(partition.high_watermark(), 1);
+}

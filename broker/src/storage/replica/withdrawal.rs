@@ -51,11 +51,6 @@ impl Partition {
         Ok(())
     }
 
-    /// Whether another replica has all committed records.
-    pub(in crate::storage) fn has_other_candidate(&self) -> bool {
-        self.assignment().as_ref().is_some_and(|known| known.image.has_candidate_besides(known.links.me))
-    }
-
     /// Stops serving a damaged replica. It is copied anew as soon as another one leads.
     pub(in crate::storage) fn give_up(&self, why: String) {
         tracing::error!(partition = self.name(), "this replica is fenced until it is copied anew: {why}");

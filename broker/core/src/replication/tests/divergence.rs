@@ -123,6 +123,16 @@ fn a_deletion_is_committed_by_the_isr_and_required_to_join_it() {
 }
 
 #[test]
+fn a_replaced_log_needs_the_deletion_again_to_join() {
+    let mut node = Node::with(&[(1, 8)]);
+    let mut leader = node.lead_all(2, &[1, 2]);
+    node.delete_before(6);
+    report(&mut leader, &node, 3, Fetch { log_start: 6, ..fetch(2, 7, 7) });
+    report(&mut leader, &node, 3, Fetch { log_start: 5, ..fetch(2, 8, 8) });
+    assert_eq!(leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(&[])), None);
+}
+
+#[test]
 fn after_an_unclean_election_a_replica_keeps_what_may_have_been_acknowledged() {
     for high_watermark in [0, 5] {
         let (mut node, mut other) = (Node::with(&[(1, 5)]), Node::with(&[(1, 3)]));
