@@ -159,7 +159,6 @@ pub const RULES: &[Rule] = &[
         ["*", ABSENT],
         "a rejected commit creates no group in Chronik; Kafka has one until its next cleanup",
     ),
-    allowed("DescribeLogDirs", "Results.Topics[__*", ["*", "*"], "the records of internal topics differ"),
     allowed(
         "ApiVersions",
         "*Features[*]",
