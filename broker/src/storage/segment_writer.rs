@@ -329,13 +329,17 @@ impl SegmentWriter {
             }))
         };
         let threads = if stop { THREADS_TO_STOP.min(listed.len()) } else { 1 };
-        std::thread::scope(|scope| {
+        let result = std::thread::scope(|scope| {
             let others: Vec<_> = (1..threads).map(|_| scope.spawn(copy)).collect();
             let ended = others
                 .into_iter()
                 .map(|other| other.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked"))));
             ended.fold(copy(), io::Result::and)
-        })
+        });
+        // On a full disk, the rest waits for the next attempt.
+        let rest = listed.get(next.into_inner()..).unwrap_or_default();
+        self.disk.work.lock().listed.extend(rest.iter().cloned());
+        result
     }
 
     fn write_checkpoint(&mut self) -> io::Result<()> {
@@ -388,8 +392,7 @@ impl SegmentWriter {
             return Ok(());
         };
         on_disk.segments.abandon();
-        let is_full = matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        if !is_full && on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
+        if !is_full(&e) && on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
             on_disk.segments.seal();
             drop(on_disk);
             // Its records are intact, so it is served until the controller has another leader for it.
@@ -437,11 +440,22 @@ impl SegmentWriter {
     }
 }
 
-/// Runs all attempts, since an error of one partition must not hold up the others, and returns the first error.
+/// Runs the attempts and returns the first error. An error of one partition must not hold up the others, but a full disk concerns
+/// them all.
 fn first_error(attempts: impl Iterator<Item = io::Result<()>>) -> io::Result<()> {
     let mut first = Ok(());
-    attempts.for_each(|result| first = std::mem::replace(&mut first, Ok(())).and(result));
+    for result in attempts {
+        let is_hopeless = result.as_ref().is_err_and(is_full);
+        first = first.and(result);
+        if is_hopeless {
+            break;
+        }
+    }
     first
+}
+
+fn is_full(e: &io::Error) -> bool {
+    matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// The age at which a segment is closed even if it is not full: only closed ones can be compacted.
