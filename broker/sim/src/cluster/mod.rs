@@ -175,7 +175,7 @@ fn replicated_topic(kind: Kind, rng: &mut Rng) -> Topic {
 fn data_topic(rng: &mut Rng) -> Topic {
     let topic = replicated_topic(Kind::Clients, rng);
     Topic {
-        compact: rng.percent(50),
+        compact: rng.percent(70),
         segment_ms: rng.between(200, 2000) as i64,
         delete_retention_ms: rng.between(100, 2000) as i64,
         compaction: Policy { min_dirty_ratio: 0.0, min_lag_ms: 0, ..topic.compaction },
