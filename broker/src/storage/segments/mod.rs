@@ -464,7 +464,14 @@ impl Segments {
     /// Discards what was appended since the last sync, after an error. It will be appended again.
     pub fn abandon(&mut self) {
         self.unsynced = None;
-        self.active = None;
+        if let Some((base, file)) = self.active.take() {
+            // On a full disk, a failed write would keep the space that a checkpoint needs to release any files. If this fails,
+            // the bytes are overwritten later.
+            let synced = self.segments.get(&base).map_or(0, |segment| segment.state.bytes);
+            if file.metadata().is_ok_and(|known| known.len() > synced) {
+                let _ = file.set_len(synced);
+            }
+        }
     }
 
     /// Finds the batch that contains `offset`, or the first one after it, since offsets may have gaps. `None` after the last

@@ -47,6 +47,16 @@ fn a_damaged_log_that_is_discarded_leaves_no_files() {
 }
 
 #[test]
+fn an_abandoned_append_gives_its_space_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut segments = filled(dir.path());
+    let newest = segments.states().pop().unwrap();
+    append(&mut segments, 100, 3000);
+    segments.abandon();
+    assert_eq!(std::fs::metadata(segments.path_of(&newest)).unwrap().len(), newest.bytes);
+}
+
+#[test]
 fn synced_batches_are_read_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let states = filled(dir.path()).states();
