@@ -152,7 +152,7 @@ mod tests {
                 ("chronik.version", 5, 5),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 4);
+            assert_eq!(response.finalized_features_epoch, 5);
         }
     }
 
