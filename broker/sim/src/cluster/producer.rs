@@ -27,8 +27,8 @@ impl Producer {
         Producer { id, until, sequence: 0, batch: None, attempt: 0, target: 0 }
     }
 
-    /// Builds the next batch, whose records all have its number as their timestamp. Some keys are rare, so that a tombstone
-    /// stays the last record of its key.
+    /// Builds the next batch, whose records all have its number as their timestamp. Each key is used for a while only, so that a
+    /// tombstone stays the last record of its key.
     pub fn build(&mut self, number: i64, rng: &mut Rng) -> Bytes {
         let records = rng.between(1, 4) as i32;
         let size = if rng.percent(85) { rng.between(0, 300) } else { rng.between(300, 6000) };
@@ -38,7 +38,7 @@ impl Producer {
         }
         let value = vec![self.id as u8; size as usize];
         let builder = (0..records).fold(builder, |batch, _| {
-            let key = [rng.below(KEYS * 4) as u8];
+            let key = (number as u64 / 2 + rng.below(KEYS)).to_be_bytes();
             batch.record(number, Some(&key), rng.percent(65).then_some(&value))
         });
         let bytes = Bytes::from(builder.build());

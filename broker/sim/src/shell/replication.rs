@@ -241,11 +241,12 @@ impl Broker {
     }
 
     /// The tombstones and markers that compaction has to keep for other replicas.
-    pub(super) fn hold(&self, env: &Env, tp: TopicIdPartition) -> Hold {
+    pub(super) fn hold(&self, env: &mut Env, tp: TopicIdPartition) -> Hold {
         let Some(partition) = self.partitions.get(&tp) else { return Hold::NOTHING };
         let log = &partition.replica.log;
         let needed_from = match self.replication.replicas.get(&tp).map(|replica| &replica.role) {
-            Some(Role::Leader { leader, .. }) => leader.needed_from(log, env.now_ms()),
+            // A run is too short for a follower to count as away. Replicas must stay alike without this, too.
+            Some(Role::Leader { leader, .. }) if env.rng.percent(20) => leader.needed_from(log, env.now_ms()),
             _ => Offset::MAX,
         };
         Hold::of(log, partition.topic.delete_retention_ms, needed_from)
