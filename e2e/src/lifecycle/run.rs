@@ -32,6 +32,11 @@ pub struct Run {
 }
 
 impl Run {
+    /// As [`Churn::set_old_leaders`].
+    pub fn set_old_leaders(&self, may_lead: bool) {
+        self.churn.iter().for_each(|churn| churn.set_old_leaders(may_lead));
+    }
+
     /// Starts `brokers` brokers of the version `first`, and the clients. Returns when the topic is filled. `with_churn`
     /// adds compaction, transactions, deletion and retention.
     pub async fn start(
