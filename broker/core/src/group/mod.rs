@@ -220,6 +220,7 @@ impl Shard {
                     value = value.committed_at(at_ms);
                 }
                 // A record of an earlier version has only the name.
+                let has_id = value.topic_id.is_some();
                 value.topic_id = value.topic_id.or_else(|| self.image.topic(&topic).map(|topic| topic.id));
                 // Groups that only commit offsets have no other record.
                 if !self.groups.contains_key(&group) {
@@ -227,6 +228,9 @@ impl Shard {
                     self.groups.insert(group.clone(), Group::Classic(simple));
                 }
                 self.offsets.put(producer, &group, &topic, partition, value);
+                if !has_id {
+                    self.offsets.note_missing_id();
+                }
             }
             (Key::Offset { group, topic, partition }, None) => self.offsets.remove(&group, &topic, partition),
             (Key::Group(id), Some(value)) => {
@@ -280,6 +284,7 @@ impl Shard {
             }
         }
         self.offsets.delete_topics(&mut ctx);
+        self.offsets.store_missing_ids(&mut ctx);
         schedule_expiry(&mut ctx);
         ctx.step
     }

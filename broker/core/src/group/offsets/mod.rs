@@ -39,6 +39,8 @@ pub(super) struct Offsets {
     /// At least the topics that have offsets, so that a change of the metadata need not visit each offset.
     topics: BTreeSet<TopicId>,
     commits: u64,
+    /// While loading: the commits, by their `order`, whose records have no topic id.
+    without_id: BTreeSet<u64>,
 }
 
 /// Whether there is no topic of this name. Metadata without any topic, not even the coordinator's own, is not known yet.
@@ -96,6 +98,26 @@ impl Offsets {
             None => self.pending.put(group, topic, partition, BTreeMap::from([(producer, committed)])),
         }
         self.producers.entry(producer).or_default().insert((own(group), own(topic), partition));
+    }
+
+    /// Notes that the record of the last [`Offsets::put`] has no topic id.
+    pub fn note_missing_id(&mut self) {
+        self.without_id.insert(self.commits);
+    }
+
+    /// Writes the offsets that were loaded without a topic id again, with it. Otherwise a later coordinator would take them for those
+    /// of any topic of that name.
+    pub fn store_missing_ids(&mut self, ctx: &mut Context<'_>) {
+        let without_id = std::mem::take(&mut self.without_id);
+        for (group, topic, partition, Committed { value, order }) in self.committed.iter() {
+            // A new record would overrule the offset of an undecided transaction.
+            if without_id.contains(order)
+                && value.topic_id.is_some()
+                && !self.is_pending(group, topic, partition)
+            {
+                ctx.record(record::offset_key(group, topic, partition), Some(value.encode()));
+            }
+        }
     }
 
     /// Ends a producer's transaction.

@@ -276,3 +276,20 @@ fn offsets_without_a_topic_id_belong_to_the_topic_that_exists_when_they_are_load
     fixture.take(step);
     assert_eq!(fixture.offsets(), [("u".to_string(), 0, 1)]);
 }
+
+#[test]
+fn offsets_without_a_topic_id_get_it_for_later_coordinators() {
+    let mut fixture = Fixture::new();
+    fixture.commit_without_member("t", &[(0, 1)]);
+    fixture.commit_without_member("u", &[(0, 2), (1, 3)]);
+    fixture.txn_commit_without_member(5, "u", &[(1, 4)]);
+    fixture.set_topics(&[("t", 1), ("u", 2)]);
+    fixture.restart();
+    let written = fixture.records.len();
+    fixture.restart();
+    assert_eq!(fixture.records.len(), written, "they are written again only once");
+    fixture.end(5, true);
+    fixture.recreate("t");
+    fixture.restart();
+    assert_eq!(fixture.offsets(), [("u".to_string(), 0, 2), ("u".to_string(), 1, 4)]);
+}
