@@ -333,6 +333,19 @@ async fn a_replica_whose_disk_is_full_leaves_until_there_is_space() {
     until("it has everything", || members[0].high_watermark(id) == 2).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_marker_is_committed_although_no_disk_has_a_free_byte() {
+    let (members, id) = replicated_with(3_600_000, 2).await;
+    for member in &members {
+        member.logs.disk.fill(true);
+        until("the space is checked", || member.logs.refuses_produce().is_some()).await;
+    }
+    let (producer_id, producer_epoch) = (ProducerId(7), ProducerEpoch(0));
+    let marker = EndMarker { producer_id, producer_epoch, coordinator_epoch: 0, commit: true };
+    let committed = members[2].partition(id).append_marker(marker, 0).unwrap();
+    tokio::time::timeout(Duration::from_secs(30), committed).await.unwrap().unwrap();
+}
+
 /// No replica would leave for its lag within an hour.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_replica_delays_no_commit() {

@@ -270,11 +270,12 @@ impl Cleaner {
             // Everything in it has just been verified.
             verified_ms: self.disk.now_ms(),
             revision,
+            in_fallback: last.in_fallback,
             ..SegmentState::empty(first.base_offset)
         };
         let (path, dir) = {
             let on_disk = partition.on_disk();
-            (on_disk.segments.path_of(&new), on_disk.segments.dir().to_path_buf())
+            (on_disk.segments.path_of(&new), on_disk.segments.dir_of(&new).to_path_buf())
         };
         let written = self.write(partition, old, pass, last_of, &path, &mut new);
         if written.is_err() || new.bytes == 0 {

@@ -32,6 +32,7 @@ pub struct LiveSettings {
     pub cleaner_bytes_per_second: u64,
     pub replica_wait_ms: i64,
     pub scrub: scrub::Policy,
+    pub feature_level: u16,
 }
 
 impl Default for LiveSettings {
@@ -45,6 +46,7 @@ impl LiveSettings {
         // The values were validated when they were set.
         let number = |name: &str| broker_value_of(image, name).parse::<u64>().unwrap_or_default();
         LiveSettings {
+            feature_level: image.feature_level(),
             retention_check_ms: number("log.retention.check.interval.ms"),
             cleaner_backoff_ms: number("log.cleaner.backoff.ms"),
             cleaner_key_bytes: usize::try_from(number("log.cleaner.dedupe.buffer.size"))
@@ -124,6 +126,12 @@ impl Disk {
         const ALL: u64 = 1 << 60;
         let (before, after) = if is_full { (0, ALL) } else { (ALL, 0) };
         self.space.uncopied(before, after);
+    }
+
+    /// Whether the rest of the write-ahead log is kept for deletions and markers. Its files are not reused before there is space for
+    /// segments, and if it were full, no deletion could be logged to make that space.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.space.lacks_space_for_segments() && self.wal.is_in_last_quarter()
     }
 
     /// The memory limit for the newest records of all partitions.

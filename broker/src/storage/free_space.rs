@@ -19,6 +19,9 @@ const LAST_BYTES: u64 = 64 << 20;
 
 /// The reason for clients and administrators.
 pub const REFUSED: &str = "the disk's free space is below chronik.disk.reserve.bytes";
+/// The reason why coordinators cannot write either.
+pub const EXHAUSTED: &str =
+    "the disk has no free space, and the rest of the write-ahead log is kept for deletions";
 
 pub struct FreeSpace {
     data_dir: PathBuf,
@@ -32,6 +35,7 @@ pub struct FreeSpace {
     uncopied_bytes: AtomicU64,
     checked: Mutex<Option<Instant>>,
     full: AtomicBool,
+    lacks_space_for_segments: AtomicBool,
 }
 
 fn needed_for(bytes: u64) -> i64 {
@@ -49,6 +53,7 @@ impl FreeSpace {
             uncopied_bytes: AtomicU64::new(0),
             checked: Mutex::new(None),
             full: AtomicBool::new(false),
+            lacks_space_for_segments: AtomicBool::new(false),
         };
         space.check();
         space
@@ -88,6 +93,11 @@ impl FreeSpace {
         self.full.load(Ordering::Relaxed).then(|| REFUSED.to_string())
     }
 
+    /// Whether even the reserve is too little for the records that are not in a segment yet.
+    pub fn lacks_space_for_segments(&self) -> bool {
+        self.lacks_space_for_segments.load(Ordering::Relaxed)
+    }
+
     /// Replaces a part of the records that are not in a segment yet.
     pub fn uncopied(&self, before: u64, after: u64) {
         self.uncopied_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
@@ -96,6 +106,11 @@ impl FreeSpace {
     /// Checks the free space regularly; to be called often.
     pub fn check_regularly(&self) {
         self.check_after(CHECK_EVERY);
+    }
+
+    /// Checks the free space at once, since a write has found none.
+    pub fn check_now(&self) {
+        self.check_after(Duration::ZERO);
     }
 
     /// Checks the free space, unless that was done within `interval`. Others wait for the result.
@@ -113,6 +128,7 @@ impl FreeSpace {
         let free = |dir| known(dir).map_or(u64::MAX, |s| s.f_bavail.saturating_mul(s.f_frsize));
         let (data, wal) = (free(&self.data_dir), free(&self.wal_dir));
         let uncopied = self.uncopied_bytes.load(Ordering::Relaxed);
+        self.lacks_space_for_segments.store(data < uncopied, Ordering::Relaxed);
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let left = signed(data).saturating_sub(signed(uncopied)).min(signed(wal));
         let room = left.saturating_sub(signed(self.reserve_bytes));

@@ -33,7 +33,7 @@ use super::replica::Links;
 use super::scrub::Scrub;
 pub use super::segment_writer::CHECKPOINT_FILE;
 use super::segment_writer::SegmentWriter;
-use super::segments::{Chunk, Limits, Segments};
+use super::segments::{Chunk, Limits, ROOTS, Segments};
 use super::wal::{self, Entry, LoggedRun, Recovering, WalClient, WalError, WalOptions};
 use crate::metrics::{CleanerMetrics, ScrubMetrics};
 use crate::partition::{Journal, Logs, PartitionReader};
@@ -87,16 +87,12 @@ pub fn inspect(
     let (_, partitions) = replay(data_dir, |from, sink| wal::inspect(wal_dir, wal_id, from, sink), |it| it)?;
     let end_of = |(id, found): (TopicIdPartition, Replayed)| {
         let Replayed { log, segments, fenced, is_incomplete, .. } = found.with_other_replicas();
-        let lacks_bytes = Segments::new(partition_dir(data_dir, id), segments).check_lengths().is_err();
+        let lacks_bytes = Segments::of(data_dir, id, segments).check_lengths().is_err();
         let is_damaged = is_incomplete || lacks_bytes || fenced.is_some();
         let epoch = log.leader_epochs.epoch_for(log.log_end - 1);
         (id, LogEnd { is_damaged, committed: log.high_watermark.max(log.log_start), epoch, end: log.log_end })
     };
     Ok(partitions.replayed.into_iter().map(end_of).collect())
-}
-
-fn partition_dir(data_dir: &Path, id: TopicIdPartition) -> PathBuf {
-    data_dir.join("topics").join(id.topic_id.to_string()).join(id.partition.to_string())
 }
 
 /// Replays what `read` finds in the write-ahead log after the checkpoint.
@@ -208,10 +204,12 @@ impl LogManager {
             }
         }
         for id in replayed.keys() {
-            let mut deleted = Segments::new(manager.dir_of(*id), Vec::new());
-            deleted.remove().map_err(|source| OpenError::Io { path: manager.dir_of(*id), source })?;
+            let mut deleted = Segments::of(&manager.disk.data_dir, *id, Vec::new());
+            if let Err(e) = deleted.remove() {
+                tracing::warn!(dir = %deleted.dir().display(), "cannot remove the files of a deleted topic: {e}");
+            }
         }
-        manager.remove_deleted_topics(image)?;
+        manager.remove_deleted_topics(image);
         for partition in partitions.values().filter(|p| p.oldest_needed().is_some()) {
             partition.list();
         }
@@ -220,21 +218,16 @@ impl LogManager {
     }
 
     /// Removes directories of deleted topics that a crash has left behind.
-    fn remove_deleted_topics(&self, image: &MetadataImage) -> Result<(), OpenError> {
-        let topics = self.disk.data_dir.join("topics");
-        let Ok(entries) = std::fs::read_dir(&topics) else { return Ok(()) };
-        for entry in entries.flatten() {
+    fn remove_deleted_topics(&self, image: &MetadataImage) {
+        let roots = ROOTS.iter().filter_map(|root| std::fs::read_dir(self.disk.data_dir.join(root)).ok());
+        for entry in roots.flatten().flatten() {
             let id = entry.file_name().to_str().and_then(|name| name.parse().ok()).map(TopicId);
-            if id.is_some_and(|id| image.topic_by_id(id).is_none()) {
-                let path = entry.path();
-                std::fs::remove_dir_all(&path).map_err(|source| OpenError::Io { path, source })?;
+            if id.is_some_and(|id| image.topic_by_id(id).is_none())
+                && let Err(e) = std::fs::remove_dir_all(entry.path())
+            {
+                tracing::warn!(dir = %entry.path().display(), "cannot remove the files of a deleted topic: {e}");
             }
         }
-        Ok(())
-    }
-
-    fn dir_of(&self, id: TopicIdPartition) -> PathBuf {
-        partition_dir(&self.disk.data_dir, id)
     }
 
     fn has_replica(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
@@ -257,7 +250,7 @@ impl LogManager {
     /// A new, empty partition.
     fn create(&self, id: TopicIdPartition, topic: &TopicImage, closed: Option<Closed>) -> Arc<Partition> {
         let on_disk = OnDisk {
-            segments: Segments::new(self.dir_of(id), Vec::new()),
+            segments: Segments::of(&self.disk.data_dir, id, Vec::new()),
             producers: ProducerStateMap::new(0, PRODUCERS_MAX),
             cleaned_to: 0,
             failing_since: None,
@@ -278,11 +271,11 @@ impl LogManager {
         topic: &TopicImage,
         found: Replayed,
     ) -> Result<Arc<Partition>, OpenError> {
-        let dir = self.dir_of(id);
         let has_others = self.has_others(topic, id);
         let found = if has_others { found.with_other_replicas() } else { found };
         let mut is_incomplete = found.is_incomplete;
-        let mut segments = Segments::new(dir.clone(), found.segments);
+        let mut segments = Segments::of(&self.disk.data_dir, id, found.segments);
+        let dir = segments.dir().to_path_buf();
         let io = |source| OpenError::Io { path: dir.clone(), source };
         let mut producers = found.segment_producers;
         let closed = if let Some(why) = found.fenced {

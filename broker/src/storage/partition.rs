@@ -307,6 +307,9 @@ impl Partition {
         if body.len() as u64 > ENTRY_BYTES_MAX {
             return Err(Refused::TooLarge);
         }
+        if !batch.header.is_control() && self.disk.is_exhausted() {
+            return Err(Refused::Storage(free_space::EXHAUSTED.to_string()));
+        }
         let profile = self.settings().profile.clone();
         let room =
             self.room_for_own(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);

@@ -21,6 +21,7 @@ use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_core::log::{Closed, LogError, Replicated};
 use chronik_core::metadata::PartitionImage;
 use chronik_core::metadata::image::{NO_LEADER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::replication::{Answer, Fetch, Follower, Found, IsrProposal, Leader, RestartReason, Step};
 use chronik_core::wal::format::EntryKind;
 
@@ -290,7 +291,7 @@ impl Partition {
     pub fn fetch_answered(self: &Arc<Self>, mut answer: Answer) -> Result<Appended, String> {
         if let Found::Records { batches, .. } = &mut answer.found
             && !batches.is_empty()
-            && !self.has_space_for(batches.len() as u64)
+            && !self.has_space_for(batches)
         {
             // A later start of the log still applies, and may free the space.
             batches.clear();
@@ -300,8 +301,10 @@ impl Partition {
     }
 
     /// Whether a follower takes these records. If its disk is full, it tells the leader, which continues without it or refuses
-    /// producers. Until then, and where the partition depends on it, it takes them from the reserve.
-    fn has_space_for(&self, bytes: u64) -> bool {
+    /// producers. Until then, and where the partition depends on it, it takes them from the reserve. Markers, like
+    /// the records of internal topics, need no free space: the write-ahead log is preallocated.
+    fn has_space_for(&self, batches: &[u8]) -> bool {
+        let bytes = batches.len() as u64;
         // Without a lock, since it may ask the file system.
         if self.disk.space.admits(bytes) {
             return true;
@@ -319,12 +322,15 @@ impl Partition {
         };
         let is_in_sync = image.isr.contains(&links.me);
         if [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].contains(&&*self.topic) {
-            return is_in_sync || self.disk.space.admits_from_reserve(bytes);
+            return is_in_sync && !self.disk.is_exhausted() || self.disk.space.admits_from_reserve(bytes);
         }
         if !std::mem::replace(&mut follower.is_full, true) {
             subscribers.iter().for_each(|leader| leader.add(self.id));
         }
-        (is_in_sync || image.isr.len() < *min_in_sync) && self.disk.space.admits_from_reserve(bytes)
+        let are_markers =
+            || Batches::new(batches, Crc::Skip).flatten().all(|(header, _)| header.is_control());
+        (is_in_sync || image.isr.len() < *min_in_sync)
+            && (are_markers() || self.disk.space.admits_from_reserve(bytes))
     }
 
     /// Tells the leader if this replica has space again. To be called regularly.

@@ -19,6 +19,7 @@ use chronik_core::ids::{TopicIdPartition, WalPosition};
 use chronik_core::log::Closed;
 use chronik_core::log::retention::{Retention, deletable};
 use chronik_core::metadata::TopicConfig;
+use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
 
 use super::copying::Copying;
@@ -201,7 +202,7 @@ impl SegmentWriter {
 
     /// Removes the obsolete files of truncated logs without their delay: new segments may get the same names.
     fn remove_obsolete_of<'a>(&mut self, truncated: impl Iterator<Item = &'a Arc<Partition>>) {
-        let dirs: HashSet<PathBuf> = truncated.map(|p| p.on_disk().segments.dir().to_path_buf()).collect();
+        let dirs: HashSet<PathBuf> = truncated.flat_map(|p| p.on_disk().segments.dirs()).collect();
         for (path, due) in &mut self.obsolete {
             if path.parent().is_some_and(|dir| dirs.contains(dir)) {
                 *due = Instant::now();
@@ -383,7 +384,7 @@ impl SegmentWriter {
     }
 
     /// Copies a partition's durable runs into its segments and syncs them. Records that cannot be copied keep the write-ahead log of
-    /// all partitions from being reused. So after a while it gets a new file, and if the log runs short, the replica is copied anew.
+    /// all partitions from being reused. So after a while it gets a new file, and more is done if the log runs short.
     fn copy(&self, partition: &Arc<Partition>, stop: bool) -> io::Result<()> {
         let copied = self.copy_runs(partition, stop);
         let mut on_disk = partition.on_disk();
@@ -392,19 +393,40 @@ impl SegmentWriter {
             return Ok(());
         };
         on_disk.segments.abandon();
-        if !is_full(&e) && on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
+        if is_full(&e) {
+            drop(on_disk);
+            // Otherwise producers would be admitted by the last estimate until after the retry.
+            self.disk.space.check_now();
+        } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
             on_disk.segments.seal();
             drop(on_disk);
-            // Its records are intact, so it is served until the controller has another leader for it.
-            let is_pending = partition.state().log.is_incomplete();
-            if self.is_wal_short() && !is_pending && partition.copy_anew().is_ok() {
-                tracing::error!(
-                    partition = partition.name(),
-                    "this replica is copied anew, since it cannot write its segments: {e}"
-                );
+            if self.is_wal_short() {
+                self.free_wal_of(partition, &e);
             }
         }
         Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
+    }
+
+    /// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
+    /// if that does not help either, by copying the replica anew.
+    fn free_wal_of(&self, partition: &Partition, cause: &io::Error) {
+        if self.disk.live.load().feature_level >= INTEGRITY_LEVEL
+            && let Some(dir) = partition.on_disk().segments.use_fallback()
+        {
+            return tracing::error!(
+                partition = partition.name(),
+                "new segments are written to {}, since the partition cannot write to its directory: {cause}",
+                dir.display()
+            );
+        }
+        // Its records are intact, so it is served until the controller has another leader for it.
+        let is_pending = partition.state().log.is_incomplete();
+        if !is_pending && partition.copy_anew().is_ok() {
+            tracing::error!(
+                partition = partition.name(),
+                "this replica is copied anew, since it cannot write its segments: {cause}"
+            );
+        }
     }
 
     fn copy_runs(&self, partition: &Arc<Partition>, stop: bool) -> io::Result<()> {
@@ -497,8 +519,86 @@ fn state_of(partition: &Partition) -> PartitionState {
 mod tests {
     use chronik_client::{BatchBuilder, NewRecord};
 
-    use super::super::testing::TestStorage;
+    use super::super::testing::{Debris, TestStorage};
+    use super::*;
     use crate::storage::partition::Acknowledge;
+
+    fn produce(storage: &mut TestStorage, id: TopicIdPartition) {
+        let mut batch = BatchBuilder::new();
+        batch.push(NewRecord { timestamp: 0, key: None, value: Some(&[7; 50_000]), headers: &[] });
+        storage.append(&storage.partition(id).unwrap(), &batch.build()).unwrap();
+        storage.settle();
+    }
+
+    #[test]
+    fn a_partition_that_cannot_write_its_directory_frees_the_wal_and_keeps_its_records() {
+        let mut storage = TestStorage::new();
+        let [broken, other] = ["broken", "other"].map(|name| storage.create_topic(name));
+        // Nothing can be created below a file.
+        let dir = storage.partition(broken).unwrap().on_disk().segments.dir().to_path_buf();
+        let topic_dir = dir.parent().unwrap();
+        std::fs::create_dir_all(topic_dir.parent().unwrap()).unwrap();
+        std::fs::write(topic_dir, "").unwrap();
+        produce(&mut storage, broken);
+        while !storage.is_nearly_full() {
+            produce(&mut storage, other);
+        }
+        storage.partition(broken).unwrap().on_disk().failing_since =
+            Instant::now().checked_sub(COPY_PATIENCE);
+        storage.checkpoint(true).unwrap_err();
+        // Several times the size of the log.
+        for _ in 0..30 {
+            storage.checkpoint(true).unwrap();
+            produce(&mut storage, broken);
+            produce(&mut storage, other);
+        }
+        let durable = storage.delivered();
+        storage.crash(Debris::default(), durable);
+        for offset in 0..=30 {
+            let read = storage.runtime.block_on(storage.reader(broken).read(offset, offset + 1, 1, true));
+            assert!(read.unwrap().len() > 50_000, "{offset}");
+        }
+        // The directory that cannot be removed does not prevent a start.
+        let [_, fallback] = storage.partition(broken).unwrap().on_disk().segments.dirs();
+        assert!(fallback.is_dir());
+        storage.delete_topic("broken");
+        storage.restart();
+        assert!(!fallback.exists());
+    }
+
+    #[test]
+    fn producers_are_refused_as_soon_as_a_segment_finds_no_space() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        produce(&mut storage, id);
+        let partition = storage.partition(id).unwrap();
+        let dir = partition.on_disk().segments.dir().to_path_buf();
+        std::fs::create_dir_all(&dir).unwrap();
+        std::os::unix::fs::symlink("/dev/full", dir.join(format!("{:020}.log", 0))).unwrap();
+        partition.disk.space.check_now();
+        partition.disk.fill(true);
+        assert!(is_full(&storage.checkpoint(true).unwrap_err()));
+        assert!(partition.disk.space.refuses_produce().is_some());
+    }
+
+    #[test]
+    fn coordinators_leave_room_for_deletions_on_a_disk_without_a_free_byte() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let partition = storage.partition(id).unwrap();
+        partition.disk.fill(true);
+        partition.disk.space.check_now();
+        let mut batch = BatchBuilder::new();
+        batch.push(NewRecord { timestamp: 0, key: Some(b"k"), value: Some(&[7; 10_000]), headers: &[] });
+        let batch = batch.build();
+        while let Ok(committed) = partition.append_own(batch.clone(), 0) {
+            assert!(!storage.wait(committed), "the log is full");
+        }
+        assert!(!storage.wait(partition.delete_before(1).unwrap().unwrap()), "the log is full");
+        partition.disk.fill(false);
+        partition.disk.space.check_now();
+        storage.wait(partition.append_own(batch, 0).unwrap());
+    }
 
     #[test]
     fn partitions_that_are_not_compacted_are_not_looked_at_every_second() {

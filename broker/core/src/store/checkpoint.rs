@@ -49,6 +49,9 @@ pub struct SegmentState {
     /// Whether it was written without a gap between its offsets. Then a gap is damage: no checksum covers the offset of a batch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_dense: bool,
+    /// Whether the file is in the partition's fallback directory. From feature level 5 on: earlier programs do not look there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_fallback: bool,
 }
 
 impl SegmentState {
@@ -65,6 +68,7 @@ impl SegmentState {
             verified_ms: unknown(),
             revision: 0,
             is_dense: false,
+            in_fallback: false,
         }
     }
 

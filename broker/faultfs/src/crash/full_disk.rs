@@ -18,8 +18,9 @@ const RESERVE: u64 = 256 << 10;
 /// Acknowledged batches before the disk fills up, so that there are segments by then.
 const BATCHES: usize = 2000;
 
-/// The number of records to delete, at least.
-const DELETED: i64 = 12_000;
+/// The number of records to delete, at least, of about 300 bytes each. They must make room for the reserve, and for all that
+/// producers write before the broker notices the full disk.
+const DELETED: i64 = 16_000;
 
 /// A broker whose logs are cleaned up all the time, on a file system of its own.
 fn frequent_cleanup(env: &TestEnv) -> Result<(Mounted, Spec)> {

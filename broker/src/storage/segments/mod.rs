@@ -3,6 +3,9 @@
 //! Batches are appended and synced before they count (`SegmentState::bytes`). Bytes after that are never read, and are
 //! overwritten by the next attempt. Batches are appended to the newest file only; all others are closed. Files that are no
 //! longer needed are *released*: since the current checkpoint may still refer to them, they are removed after the next one.
+//!
+//! If a partition cannot write to its directory, its new files go to a *fallback* directory, so that its records can leave the
+//! write-ahead log that all partitions share.
 
 mod health;
 pub mod index;
@@ -21,7 +24,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use chronik_core::ids::Offset;
+use chronik_core::ids::{Offset, TopicIdPartition};
 use chronik_core::metadata::TopicConfig;
 use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::store::checkpoint::SegmentState;
@@ -29,6 +32,9 @@ use chronik_core::store::checkpoint::SegmentState;
 use self::health::Health;
 use self::index::{Entry, Indexed};
 use super::wal::files::sync_dir;
+
+/// The directories below the data directory with one for each topic: the usual one, and the fallback.
+pub const ROOTS: [&str; 2] = ["topics", "fallback"];
 
 fn file_name(base_offset: Offset, revision: u32) -> String {
     match revision {
@@ -114,6 +120,9 @@ impl Place {
 /// The segments of one partition.
 pub struct Segments {
     dir: PathBuf,
+    fallback_dir: PathBuf,
+    /// Whether new files are created in `fallback_dir`. After a restart, `dir` is tried again.
+    uses_fallback: bool,
     segments: BTreeMap<Offset, Segment>,
     /// The file being written, and whether its directory entry is synced.
     active: Option<(Offset, File)>,
@@ -133,8 +142,16 @@ pub struct Segments {
 
 impl Segments {
     /// Opens the segments listed in a checkpoint. Other files and bytes are not touched here.
-    pub fn new(dir: PathBuf, states: Vec<SegmentState>) -> Segments {
+    pub fn of(data_dir: &Path, id: TopicIdPartition, states: Vec<SegmentState>) -> Segments {
+        let [dir, fallback_dir] = ROOTS
+            .map(|root| data_dir.join(root).join(id.topic_id.to_string()).join(id.partition.to_string()));
+        Segments { fallback_dir, ..Segments::new(dir, states) }
+    }
+
+    fn new(dir: PathBuf, states: Vec<SegmentState>) -> Segments {
         Segments {
+            fallback_dir: dir.join("fallback"),
+            uses_fallback: false,
             dir,
             bytes: states.iter().map(|s| s.bytes).sum(),
             segments: states.into_iter().map(|state| (state.base_offset, Segment::new(state))).collect(),
@@ -150,12 +167,28 @@ impl Segments {
 
     /// The file of a segment.
     pub fn path_of(&self, state: &SegmentState) -> PathBuf {
-        self.dir.join(file_name(state.base_offset, state.revision))
+        self.dir_of(state).join(file_name(state.base_offset, state.revision))
     }
 
-    /// The directory of the files. The cleaner writes new ones there.
+    /// The directory with the file of a segment.
+    pub fn dir_of(&self, state: &SegmentState) -> &Path {
+        if state.in_fallback { &self.fallback_dir } else { &self.dir }
+    }
+
+    /// The partition's usual directory.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// All directories that may have files of the partition.
+    pub fn dirs(&self) -> [PathBuf; 2] {
+        [self.dir.clone(), self.fallback_dir.clone()]
+    }
+
+    /// Creates further files in the fallback directory. Returns that, unless it is in use already.
+    pub fn use_fallback(&mut self) -> Option<&Path> {
+        self.seal();
+        (!std::mem::replace(&mut self.uses_fallback, true)).then_some(&self.fallback_dir)
     }
 
     /// Closes the newest file: further batches are appended to a new one.
@@ -183,10 +216,10 @@ impl Segments {
     }
 
     fn remove_unlisted(&self) -> io::Result<()> {
-        if self.dir.is_dir() {
+        for dir in self.dirs().iter().filter(|dir| dir.is_dir()) {
             let logs = self.segments.values().map(|s| self.path_of(&s.state));
             let known: HashSet<PathBuf> = logs.flat_map(files_of).collect();
-            for entry in std::fs::read_dir(&self.dir)? {
+            for entry in std::fs::read_dir(dir)? {
                 let path = entry?.path();
                 let is_ours = path.extension().is_some_and(|e| e == "log" || e == "index");
                 if is_ours && !known.contains(&path) {
@@ -370,7 +403,14 @@ impl Segments {
             _ => {
                 self.sync()?;
                 let (first_timestamp, begun_ms) = (chunk.first_timestamp, chunk.now_ms);
-                SegmentState { first_timestamp, begun_ms, is_dense: true, ..SegmentState::empty(first) }
+                let in_fallback = self.uses_fallback;
+                SegmentState {
+                    first_timestamp,
+                    begun_ms,
+                    is_dense: true,
+                    in_fallback,
+                    ..SegmentState::empty(first)
+                }
             }
         };
         let mut index = self.begin_indexing(&state);
@@ -395,9 +435,10 @@ impl Segments {
         if let Some(begun) = self.unsynced.take() {
             return begun;
         }
+        let path = self.path_of(state);
         let indexed = match self.segments.get_mut(&state.base_offset) {
             None => Some(Indexed::default()),
-            Some(segment) => indexed(segment, &self.dir.join(file_name(state.base_offset, state.revision))),
+            Some(segment) => indexed(segment, &path),
         };
         // After damage, nothing can be indexed.
         let indexed = indexed.filter(|indexed| indexed.to() == state.bytes);
@@ -408,10 +449,12 @@ impl Segments {
     fn open_active(&mut self, state: &SegmentState) -> io::Result<&File> {
         let base = state.base_offset;
         if self.active.as_ref().is_none_or(|(open, _)| *open != base) {
-            if !self.dir.is_dir() {
-                std::fs::create_dir_all(&self.dir)?;
-                for dir in self.dir.ancestors().skip(1).take(2) {
-                    sync_dir(dir)?;
+            let dir = self.dir_of(state);
+            if !dir.is_dir() {
+                std::fs::create_dir_all(dir)?;
+                // Up to the data directory.
+                for parent in dir.ancestors().skip(1).take(3) {
+                    sync_dir(parent)?;
                 }
             }
             let path = self.path_of(state);
@@ -428,14 +471,12 @@ impl Segments {
 
     /// Makes the appended batches durable. From then on, they count.
     pub fn sync(&mut self) -> io::Result<()> {
-        if self.unsynced.is_none() {
-            return Ok(());
-        }
+        let Some(unsynced) = &self.unsynced else { return Ok(()) };
         if let Some((_, file)) = &self.active {
             file.sync_data()?;
         }
         if self.dir_dirty {
-            sync_dir(&self.dir)?;
+            sync_dir(self.dir_of(&unsynced.state))?;
             self.dir_dirty = false;
         }
         let Some(Unsynced { state, indexed, entries, first_entry }) = self.unsynced.take() else {
@@ -501,8 +542,8 @@ impl Segments {
 
     /// The last indexed batch of a segment for which `is_before` is true, or the start of the segment.
     fn place(&mut self, base: Offset, is_before: &dyn Fn(&Entry) -> bool) -> io::Result<Option<Place>> {
-        let Some(segment) = self.segments.get_mut(&base) else { return Ok(None) };
-        let path = self.dir.join(file_name(base, segment.state.revision));
+        let path = self.segments.get(&base).map(|segment| self.path_of(&segment.state));
+        let Some((segment, path)) = self.segments.get_mut(&base).zip(path) else { return Ok(None) };
         let known = match indexed(segment, &path) {
             Some(known) => index::search(&path, &known, is_before),
             None => Ok(None),
@@ -534,15 +575,16 @@ impl Segments {
         Some(segment.state.end_offset)
     }
 
-    /// Removes the partition's directory.
+    /// Removes the partition's directories.
     pub fn remove(&mut self) -> io::Result<()> {
         self.abandon();
         self.segments.clear();
         self.bytes = 0;
-        match std::fs::remove_dir_all(&self.dir) {
+        let [usual, fallback] = self.dirs().map(|dir| match std::fs::remove_dir_all(dir) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
             _ => Ok(()),
-        }
+        });
+        usual.and(fallback)
     }
 }
 

@@ -301,6 +301,12 @@ impl Wal {
         self.shared.pool().fill()
     }
 
+    /// Whether no file is free, and three quarters of the one being written are used.
+    pub fn is_in_last_quarter(&self) -> bool {
+        let pool = self.shared.pool();
+        pool.free() == 0 && pool.locate(self.delivered()).is_none_or(|(_, at)| at >= self.file_bytes / 4 * 3)
+    }
+
     /// The total size of the group buffers that readers and caches still use.
     pub fn cached_bytes(&self) -> usize {
         self.shared.cached.load(Ordering::Relaxed)
