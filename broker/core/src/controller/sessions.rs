@@ -553,7 +553,8 @@ impl Sessions {
     }
 }
 
-/// The partition with the first suitable replica as its leader: one that is in sync, or else an eligible one.
+/// The partition with the first suitable replica as its leader: one that is in sync, or else an eligible one. The old leader
+/// leaves the ISR if enough remain: it is unlikely to follow, and `acks=all` would wait for it for `replica.lag.time.max.ms`.
 fn replace_leader(
     topic: &TopicImage,
     p: &PartitionImage,
@@ -562,7 +563,12 @@ fn replace_leader(
     let first =
         |among: &[BrokerId]| p.replicas.iter().copied().find(|id| among.contains(id) && is_suitable(*id));
     match first(&p.isr) {
-        Some(leader) => Some(PartitionImage { leader, ..p.clone() }),
+        Some(leader) => {
+            let others: Vec<BrokerId> = p.isr.iter().copied().filter(|id| *id != p.leader).collect();
+            let next =
+                if others.len() >= topic.min_in_sync(p) { with_isr(topic, p, others) } else { p.clone() };
+            Some(PartitionImage { leader, ..next })
+        }
         None => first(&p.elr).map(|leader| PartitionImage { leader, ..with_isr(topic, p, vec![leader]) }),
     }
 }

@@ -97,7 +97,7 @@ fn a_leader_that_too_few_followers_reach_is_replaced_and_does_not_return() {
     let all_in_sync = replicated(&brokers(3), "t", &[1, 2, 3], 2);
     for (image, cut, expected) in [
         (&all_in_sync, &[(2, 1)][..], "on 123, in sync 123, led by 1"),
-        (&all_in_sync, &[(2, 1), (3, 1)], "on 123, in sync 123, led by 2"),
+        (&all_in_sync, &[(2, 1), (3, 1)], "on 123, in sync 23, led by 2"),
         (&in_sync(&all_in_sync, &[1]), &[(2, 1), (3, 1)], "on 123, in sync 2, led by 2"),
         // Nobody would do better.
         (&all_in_sync, &[(2, 1), (3, 1), (1, 2), (3, 2), (1, 3), (2, 3)], "on 123, in sync 123, led by 1"),
@@ -171,7 +171,7 @@ fn a_stalled_leader_is_replaced_before_the_upgrade_without_new_records() {
     let image = founded_at(INTEGRITY_LEVEL - 1, &[(1, None), (2, None), (3, None)]);
     let image = replicated(&image, "t", &[1, 2, 3], 2);
     let image = report(&mut Sessions::new(TIMEOUT_MS, 0), image, [STALL_MS, 0, 0], 0);
-    assert_eq!(shown(&image), "on 123, in sync 123, led by 2");
+    assert_eq!(shown(&image), "on 123, in sync 23, led by 2");
     assert_eq!(image.broker(BrokerId(1)).unwrap().impairment, None);
 }
 
