@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use chronik_core::controller::{BrokerAnswer, BrokerRequest, ControllerError, Join, Registration};
+use chronik_core::controller::{
+    BrokerAnswer, BrokerRequest, ControllerError, DiskDelay, Join, Registration, VoterChange,
+};
 use chronik_core::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Listener, LocalConfig, MetadataImage, MetadataRecord, SecurityProtocol};
@@ -337,6 +339,49 @@ async fn a_controller_that_nobody_reaches_resigns() {
     nodes[old].peers().unreachable.store(true, Ordering::SeqCst);
     until("another one leads", || (1..3).any(|n| nodes[(old + n) % 3].store().leads())).await;
     until("it knows that it lacks changes", || nodes[old].controller().is_outdated()).await;
+}
+
+/// With too many such voters, nothing could be changed any more.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_whose_disk_hangs_gets_no_vote() {
+    let nodes = cluster::<2>().await;
+    nodes[1].controller().report_disk(DiskDelay { write_age_ms: 1, limit_ms: 1 });
+    let is_impaired = || nodes[0].image().broker(BrokerId(2)).is_some_and(|b| b.impairment.is_some());
+    until("it is impaired", is_impaired).await;
+    let change =
+        VoterChange { broker_id: BrokerId(2), disk_uuid: nodes[1].peers().me().disk_uuid, votes: true };
+    let refused = nodes[0].store().change_voter(change, Duration::from_secs(60)).await.unwrap_err();
+    assert!(refused.message.contains("Broker 2 cannot vote"), "{refused}");
+}
+
+/// Its start counter is current, so it returns as the same member, with fewer entries than it has acknowledged.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_restored_from_a_snapshot_of_its_running_disk_gets_its_entries_again() {
+    let mut nodes = three().await;
+    let first = leader(&nodes).await;
+    let restored = (first + 1) % 3;
+    let copy = MemoryWal::default();
+    for replayed in nodes[restored].wal.replay() {
+        copy.submit(replayed.entry, Box::new(drop));
+    }
+    let dir = tempfile::tempdir().unwrap();
+    // After the log, so that the snapshots cover all that it has purged.
+    std::fs::create_dir(dir.path().join("snapshots")).unwrap();
+    for file in std::fs::read_dir(nodes[restored].dir.path().join("snapshots")).unwrap().flatten() {
+        // A file that is being written may be gone.
+        let _ = std::fs::copy(file.path(), dir.path().join("snapshots").join(file.file_name()));
+    }
+    define(&nodes[restored], "forgotten").await;
+    let is_acknowledged = || nodes.iter().any(|node| node.store().known_quorum().caught_up.len() == 3);
+    until("the controller knows that all have it", is_acknowledged).await;
+    nodes[restored].stop().await;
+    (nodes[restored].wal, nodes[restored].dir) = (copy, dir);
+    tokio::time::timeout(Duration::from_secs(60), nodes[restored].start(None)).await.expect("it catches up");
+    assert!(nodes[restored].image().wal_profile("forgotten").is_some());
+    // It is needed for a majority now.
+    nodes[first].stop().await;
+    define(&nodes[restored], "later").await;
+    assert!(nodes[restored].image().wal_profile("forgotten").is_some());
 }
 
 /// Both have voted for themselves, and go on with that: each time, one of them must win after all.

@@ -9,7 +9,7 @@ use chronik_core::controller::{
 };
 use chronik_core::ids::BrokerId;
 use chronik_core::metadata::record::MAINTENANCE_LEVEL;
-use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_core::metadata::{BrokerRegistration, Impairment, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::task::JoinSet;
@@ -117,7 +117,7 @@ impl MetadataStore {
                 rack: registration.and_then(|b| b.rack.clone()),
                 is_voter: membership.voter_ids().any(|voter| voter == *id),
                 is_staying: registration.is_some_and(|b| !b.maintenance.decommissioning),
-                is_fit: has_newest && registration.is_some_and(|b| !b.fenced),
+                is_fit: has_newest && registration.is_some_and(|b| can_write(b)),
                 is_lost: false,
             }
         };
@@ -152,6 +152,11 @@ impl MetadataStore {
         let done = self.raft.wait(Some(limit)).metrics(is_done, "the voters have changed").await;
         done.map(drop).map_err(|_| timed_out("The change of the voters was not finished in time."))
     }
+}
+
+/// Whether a broker runs and takes entries. One whose disk hangs still answers, and lacks few entries while little changes.
+fn can_write(broker: &BrokerRegistration) -> bool {
+    !broker.fenced && !broker.impairment.is_some_and(Impairment::drains)
 }
 
 /// The voters, unless they are being changed.

@@ -1,12 +1,14 @@
 //! Which members of the metadata quorum vote.
 //!
 //! One voter up to two brokers, because two could not lose one either; three voters from three brokers on, and five from
-//! five on, in as many racks as possible. A voter stays one until its broker is decommissioned, gets another disk, has been
+//! five on, in as many racks as possible. It stays at three if those survive the loss of any rack, and five would not.
+//!
+//! A voter stays one until its broker is decommissioned, gets another disk, has been
 //! away for long, or shares a rack while another one has room: then another member takes its place in the same change.
 //!
 //! An administrator may choose other voters (KIP-853). The cluster then keeps them, and replaces only those that are gone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 
@@ -31,14 +33,23 @@ pub struct Member {
 }
 
 fn usual_count(members: &[Member]) -> usize {
-    usual_voter_count(members.iter().filter(|m| m.is_staying).count())
+    let staying = || members.iter().filter(|m| m.is_staying);
+    let count = usual_voter_count(staying().map(|m| m.rack.as_deref()));
+    // The vote of a lost broker goes to another one, which must not give that one's rack the majority.
+    let present: Vec<Option<&str>> = staying().filter(|m| !m.is_lost).map(|m| m.rack.as_deref()).collect();
+    if present.len() >= count { count.min(usual_voter_count(present)) } else { count }
 }
 
-/// How many of this many brokers vote, unless an administrator chooses.
-pub fn usual_voter_count(brokers: usize) -> usize {
-    match brokers {
-        0..=2 => 1,
+/// How many brokers vote, unless an administrator chooses. `racks` has the rack of each broker.
+pub fn usual_voter_count<'a>(racks: impl IntoIterator<Item = Option<&'a str>>) -> usize {
+    let mut sizes = BTreeMap::<_, usize>::new();
+    racks.into_iter().for_each(|rack| *sizes.entry(rack).or_default() += 1);
+    let survives_any_rack =
+        |voters: usize| sizes.values().map(|size| (voters / 2).min(*size)).sum::<usize>() >= voters;
+    match sizes.values().sum() {
+        0..=2_usize => 1,
         3 | 4 => 3,
+        _ if survives_any_rack(3) && !survives_any_rack(5) => 3,
         _ => 5,
     }
 }
@@ -213,6 +224,23 @@ mod tests {
             // Not while a voter or the new one restarts.
             ("VVvl", "aabc", None),
             ("VVV.", "aabc", None),
+        ] {
+            assert_eq!(next(members, racks), expected, "{members} in {racks}");
+        }
+    }
+
+    #[test]
+    fn three_vote_if_five_would_give_one_rack_the_majority() {
+        for (members, racks, expected) in [
+            ("VVVVV", "aaabc", Some(vec![1, 4, 5])),
+            ("VllVV", "aaabc", None),
+            ("VlllVV", "aaaabc", None),
+            ("VllV_", "aaabc", Some(vec![1, 2, 4])),
+            ("VVlV_V", "aaabbc", Some(vec![1, 4, 6])),
+            // Five survive the loss of any rack, or three would not either.
+            ("VllVVl", "aaabcb", Some(vec![1, 2, 4, 5, 6])),
+            ("VVVV_", "aabbc", None),
+            ("VVVVV", "aaabb", None),
         ] {
             assert_eq!(next(members, racks), expected, "{members} in {racks}");
         }

@@ -22,7 +22,8 @@ pub fn decide(input: &Input<'_>) -> Decision {
     let rack = |b: &Broker| b.member.as_ref().and_then(|member| member.rack.clone());
     let in_rack = |b: &Broker| voters.iter().filter(|voter| rack(voter) == rack(b)).count();
     let best = spare.iter().min_by_key(|b| in_rack(b));
-    let count = usual_voter_count(voters.len() + spare.len());
+    let racks: Vec<Option<String>> = voters.iter().chain(&spare).map(|b| rack(b)).collect();
+    let count = usual_voter_count(racks.iter().map(Option::as_deref));
     let would_spread =
         |b: &Broker| voters.len() == count && voters.iter().any(|voter| in_rack(voter) > in_rack(b) + 1);
     // Adding comes first, so that the quorum is never smaller than at the end.

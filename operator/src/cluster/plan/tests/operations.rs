@@ -158,6 +158,20 @@ fn votes_move_to_a_controller_in_another_rack() {
 }
 
 #[test]
+fn a_rack_with_three_of_five_controllers_keeps_one_vote() {
+    let mut brokers = [0, 1, 2, 3, 4].map(|id| Broker { controller: id == 0, ..broker(id) });
+    for (b, rack) in brokers.iter_mut().zip(["a", "a", "a", "b", "c"]) {
+        let member = b.member.as_mut().unwrap();
+        (member.rack, member.voter) = (Some(rack.into()), true);
+    }
+    for id in [1, 2] {
+        assert_eq!(action(&with_lease(&brokers)), (id, Action::SetVoter(false)));
+        brokers[id as usize].member.as_mut().unwrap().voter = false;
+    }
+    assert_eq!(decide(&with_lease(&brokers)), Decision::Nothing);
+}
+
+#[test]
 fn an_old_pod_that_advertises_a_removed_listener_is_replaced() {
     let waits_for = vec!["waiting for a valid advertised-listeners in /p: there is no listener OLD".into()];
     let mut stuck = Broker { waits_for, pre_restart: None, ..outdated_broker(0) };
