@@ -1,6 +1,7 @@
 //! Runs a broker: opens its data directory, joins the metadata quorum, serves clients, and shuts down.
 
 mod certificates;
+mod disk_probe;
 mod open;
 mod restored;
 mod wal_setup;
@@ -156,6 +157,7 @@ async fn serve(config: Config, descriptors: Shares) -> Result<()> {
         recovered_bytes,
     } = opened;
     let _ = admin.broker.set(broker.clone());
+    let probes = disk_probe::DiskProbe::start_all(&broker.config)?;
 
     let connections = Connections::new(broker.clone(), descriptors.clients);
     descriptors.warn_if_short(&broker.metadata.image());
@@ -180,6 +182,8 @@ async fn serve(config: Config, descriptors: Shares) -> Result<()> {
         connections: connections.clone(),
         logs: logs.clone(),
         metadata_wal: metadata_wal.clone(),
+        probes,
+        metrics: metrics.clone(),
         limit_ms: broker.config.disk_stall_timeout_ms,
     };
     // It runs on the main thread, since workers may wait for the disk.

@@ -24,6 +24,7 @@ mod released;
 mod replication;
 mod sasl;
 mod scrub;
+mod stalled_disk;
 mod tls;
 mod tools;
 mod transactions;

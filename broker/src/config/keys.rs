@@ -319,7 +319,7 @@ static OWN: &[Key] = &[
         "chronik.disk.stall.timeout.ms",
         "8000",
         int(0, INT_MAX, |c, n| c.disk_stall_timeout_ms = n),
-        "How long one write of the write-ahead log or the metadata log may take until the broker is not ready and others take over its partitions, in milliseconds. After five times as long it stops, if they have taken over all. 0: no limit.",
+        "How long one write to the write-ahead log, the metadata log or the disk of the segments may take until the broker is not ready and others take over its partitions, in milliseconds. After five times as long it stops, if they have taken over all. 0: no limit.",
     ),
     key(
         "replica.lag.time.max.ms",

@@ -64,6 +64,10 @@ pub struct Metrics {
     pub replica_lag: Gauge,
     /// Partitions that are not served because records were lost.
     pub partitions_fenced: Gauge,
+    /// The age of the oldest unfinished write, in whole seconds.
+    pub disk_write_age: Gauge,
+    /// 1 while that is beyond `chronik.disk.stall.timeout.ms`, otherwise 0.
+    pub disk_stalled: Gauge,
     pub metadata_offset: Gauge,
     /// 1 if this broker is the active controller, otherwise 0.
     pub active_controller: Gauge,
@@ -215,6 +219,8 @@ impl Metrics {
             partitions_offline: Gauge::default(),
             replica_lag: Gauge::default(),
             partitions_fenced: Gauge::default(),
+            disk_write_age: Gauge::default(),
+            disk_stalled: Gauge::default(),
             metadata_offset: Gauge::default(),
             active_controller: Gauge::default(),
             cleaner: CleanerMetrics::default(),
@@ -345,6 +351,12 @@ impl Metrics {
                 &self.replica_lag,
             ),
             ("partitions_fenced", "Partitions not served because records were lost", &self.partitions_fenced),
+            ("disk_write_age_seconds", "Age of the oldest unfinished write to a disk", &self.disk_write_age),
+            (
+                "disk_stalled",
+                "Whether a write has taken longer than chronik.disk.stall.timeout.ms",
+                &self.disk_stalled,
+            ),
             ("metadata_offset", "Offset of the last applied metadata record", &self.metadata_offset),
             ("active_controller", "Whether this broker is the active controller", &self.active_controller),
             ("scrub_damaged_segments", "Segments known to be damaged", &self.scrub.damaged_segments),

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use chronik_core::controller::DiskDelay;
 
+use super::disk_probe::DiskProbe;
 use crate::admin::Health;
 use crate::controller::Controller;
+use crate::metrics::Metrics;
 use crate::net::listener::Connections;
 use crate::quorum::DiskWal;
 use crate::storage::logs::LogManager;
@@ -23,25 +25,31 @@ pub(super) struct Watchdog {
     pub connections: Arc<Connections>,
     pub logs: Arc<LogManager>,
     pub metadata_wal: Arc<DiskWal>,
+    pub probes: Vec<DiskProbe>,
+    pub metrics: Arc<Metrics>,
     pub limit_ms: i64,
 }
 
 impl Watchdog {
     /// Resolves with the reason when the broker should stop.
-    pub async fn run(self) -> String {
+    pub async fn run(mut self) -> String {
         let mut disk = DiskDelay { write_age_ms: 0, limit_ms: self.limit_ms };
         let mut was_outdated = false;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let (age, log) = std::cmp::max(
+            let logs = std::cmp::max(
                 (self.logs.disk.wal.write_age(), "write-ahead log"),
                 (self.metadata_wal.write_age(), "metadata log"),
             );
+            let probes = self.probes.iter_mut().map(|probe| (probe.write_age(), probe.name));
+            let (age, target) = probes.fold(logs, std::cmp::max);
             let was_stalled = disk.is_stalled();
             disk.write_age_ms = (age.as_millis() as i64).min(disk.write_age_ms + STEP_MAX_MS);
             self.controller.report_disk(disk);
+            self.metrics.disk_write_age.set(disk.write_age_ms / 1_000);
+            self.metrics.disk_stalled.set(i64::from(disk.is_stalled()));
             if disk.is_stalled() {
-                let why = format!("a write of the {log} has not finished for {} s", age.as_secs());
+                let why = format!("a write to the {target} has not finished for {} s", age.as_secs());
                 self.health.unmet("disk-responding", &why);
                 if !was_stalled {
                     tracing::error!("the disk is stalled: {why}. Other brokers take over where they can");

@@ -12,7 +12,7 @@ const SLOW_MS: i64 = 3 * HEARTBEAT_MS as i64;
 /// How long a broker's disk takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskDelay {
-    /// The age of the oldest unfinished write of its logs.
+    /// The age of the oldest unfinished write to one of its disks.
     pub write_age_ms: i64,
     /// Its `chronik.disk.stall.timeout.ms`; 0: there is no limit.
     pub limit_ms: i64,

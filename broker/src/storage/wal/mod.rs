@@ -9,7 +9,7 @@ pub mod engine;
 pub mod files;
 pub mod inbox;
 pub mod probe;
-mod progress;
+pub mod progress;
 pub mod reader;
 mod timer;
 

@@ -1,4 +1,4 @@
-//! How long the WAL thread has been at its oldest unfinished work. Others can read it while the thread hangs.
+//! How long a thread that writes has been at its oldest unfinished work. Others can read it while the thread hangs.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
