@@ -59,8 +59,6 @@ impl Replication {
         let Some(broker_epoch) = self.own_epoch().ok().filter(|_| !due.is_empty()) else { return true };
         if self.metadata.image().feature_level() < INTEGRITY_LEVEL {
             // A damaged replica then waits for the next leader epoch, or for a restart.
-            let leaders = due.iter().filter(|(_, withdrawal)| withdrawal.successor.is_some());
-            leaders.for_each(|(partition, withdrawal)| partition.succession_refused(withdrawal));
             return true;
         }
         let replicas = due.iter().map(|(_, withdrawal)| *withdrawal).collect();
@@ -73,16 +71,9 @@ impl Replication {
             }
         };
         for ((partition, withdrawal), result) in due.iter().zip(&results) {
-            match (result, withdrawal.successor) {
-                (Ok(()), None) => {}
-                (Ok(()), Some((successor, _))) => tracing::warn!(
-                    partition = partition.name(),
-                    "broker {successor} has committed records that this replica lacks, and leads instead"
-                ),
-                (Err(_), Some(_)) => partition.succession_refused(withdrawal),
-                (Err(why), None) => {
-                    tracing::debug!(partition = partition.name(), "it is not withdrawn: {why}")
-                }
+            match result {
+                Ok(()) => partition.withdrawn(withdrawal),
+                Err(why) => tracing::debug!(partition = partition.name(), "it is not withdrawn: {why}"),
             }
         }
         results.iter().all(Result::is_ok)

@@ -21,6 +21,7 @@ use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_core::log::{Closed, LogError, Replicated};
 use chronik_core::metadata::PartitionImage;
 use chronik_core::metadata::image::{NO_LEADER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::replication::{Answer, Fetch, Follower, Found, IsrProposal, Leader, RestartReason, Step};
 use chronik_core::wal::format::EntryKind;
@@ -99,6 +100,9 @@ pub(super) struct Assignment {
     image: PartitionImage,
     min_in_sync: usize,
     role: Role,
+    /// A follower that has committed records which this replica lacks. Until the controller has decided about that, this broker
+    /// does not lead, in whichever epoch it is elected.
+    successor: Option<(BrokerId, BrokerEpoch)>,
     /// The queues of the brokers that are notified when records become durable.
     subscribers: Vec<Arc<News>>,
 }
@@ -122,6 +126,10 @@ fn answer(waiter: Waiter) {
     let _ = waiter.send(Ok(()));
 }
 
+fn not_leader(waiter: Waiter) {
+    let _ = waiter.send(Err(Unconfirmed::NotLeader));
+}
+
 impl Partition {
     fn assignment(&self) -> MutexGuard<'_, Option<Assignment>> {
         self.assignment.lock().unwrap_or_else(PoisonError::into_inner)
@@ -130,11 +138,22 @@ impl Partition {
     /// The controller has decided about this partition, which has several replicas, or has had them.
     pub(super) fn decided(&self, links: &Arc<Links>, image: &PartitionImage, min_in_sync: usize) {
         let mut assignment = self.assignment();
-        let (role, subscribers) = assignment
-            .take()
-            .map_or((Role::None, Vec::new()), |assignment| (assignment.role, assignment.subscribers));
+        let (role, successor, subscribers) =
+            assignment.take().map_or((Role::None, None, Vec::new()), |last| {
+                // Another leader compares the logs by itself, and an unclean election is the administrator's choice.
+                let still_counts = [links.me, NO_LEADER].contains(&image.leader)
+                    && image.unclean_epoch == last.image.unclean_epoch;
+                (last.role, last.successor.filter(|_| still_counts), last.subscribers)
+            });
         let (links, image) = (links.clone(), image.clone());
-        self.take_role(assignment.insert(Assignment { links, image, min_in_sync, role, subscribers }));
+        self.take_role(assignment.insert(Assignment {
+            links,
+            image,
+            min_in_sync,
+            role,
+            successor,
+            subscribers,
+        }));
     }
 
     /// The partition has no replica on this broker in this epoch: removes its records.
@@ -153,7 +172,7 @@ impl Partition {
         }
         match state.discard(epoch) {
             Ok(waiting) => {
-                waiting.into_iter().for_each(|waiter| _ = waiter.send(Err(Unconfirmed::NotLeader)));
+                waiting.into_iter().for_each(not_leader);
                 self.submit(EntryKind::Truncate, 0..0, epoch, 0, Bytes::new());
                 tracing::info!(partition = self.name(), "its replica has moved away, and is removed here");
             }
@@ -168,11 +187,11 @@ impl Partition {
     fn take_role(&self, assignment: &mut Assignment) {
         self.paused_until_ms.store(0, Ordering::Relaxed);
         self.has_full_replica.store(false, Ordering::Relaxed);
-        let Assignment { links, image, min_in_sync, role, subscribers } = assignment;
+        let Assignment { links, image, min_in_sync, role, successor, subscribers } = assignment;
         let (me, epoch) = (links.me, image.leader_epoch);
         let last = subscribers.clone();
         let mut state = self.state();
-        if withdrawal::is_due(&state, image, me) {
+        if successor.is_some() || withdrawal::must_withdraw(&state, image, me) {
             links.controller.add(self.id);
         }
         let has_leader = ![me, NO_LEADER].contains(&image.leader);
@@ -181,6 +200,7 @@ impl Partition {
             return;
         }
         let taken = match role {
+            _ if image.leader == me && successor.is_some() => Ok(()),
             Role::Leader { leader, .. } if leader.epoch() == epoch => {
                 leader.decided(image);
                 leader.set_min_in_sync(*min_in_sync);
@@ -200,9 +220,7 @@ impl Partition {
             }),
             _ if state.log.epoch() < epoch || image.leader != NO_LEADER => {
                 state.follow(epoch).map(|waiting| {
-                    for waiter in waiting {
-                        let _ = waiter.send(Err(Unconfirmed::NotLeader));
-                    }
+                    waiting.into_iter().for_each(not_leader);
                     // Only the leader knows what else is committed.
                     let known = state.log.high_watermark();
                     state.set_commit_limit(known, answer);
@@ -316,6 +334,7 @@ impl Partition {
             min_in_sync,
             role: Role::Follower { follower, .. },
             subscribers,
+            ..
         }) = assignment.as_mut()
         else {
             return false;
@@ -464,7 +483,8 @@ impl Partition {
         now_ms: i64,
     ) -> Option<Result<Offset, Found>> {
         let mut assignment = self.assignment();
-        let Assignment { links, image, role, subscribers, .. } = assignment.as_mut()?;
+        let assignment = assignment.as_mut()?;
+        let Assignment { links, image, role, successor, subscribers, .. } = assignment;
         let Role::Leader { leader, followers } = role else { return None };
         let known = followers.entry(follower).or_insert(broker_epoch);
         if broker_epoch < *known {
@@ -476,14 +496,23 @@ impl Partition {
             leader.forget(follower);
         }
         let mut state = self.state();
-        let found = leader.fetched(follower, fetch, &state.log, now_ms);
-        if leader.successor().is_some() {
-            links.controller.add(self.id);
-            // From here on, nothing is committed.
-            self.commit(&mut state, role, subscribers);
+        if leader.should_hand_over(follower, fetch, &state.log)
+            && links.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
+        {
+            // Under this lock, so that nothing is committed any more.
+            state.resign().into_iter().for_each(not_leader);
+            let known = state.log.high_watermark();
+            state.set_commit_limit(known, answer);
+            drop(state);
+            tracing::warn!(
+                partition = self.name(),
+                "broker {follower} has committed records that this replica lacks, and is to lead instead"
+            );
+            (*role, *successor) = (Role::None, Some((follower, broker_epoch)));
+            self.take_role(assignment);
             return None;
         }
-        let found = found?;
+        let found = leader.fetched(follower, fetch, &state.log, now_ms)?;
         let pause_ms = leader.pause_ms(follower, now_ms);
         if pause_ms > 0 {
             self.paused_until_ms.fetch_max(now_ms + pause_ms, Ordering::Relaxed);

@@ -154,7 +154,7 @@ pub fn register_broker(
         let others = p.isr.iter().copied().filter(|other| *other != id).collect();
         let mut next = with_isr(topic, p, others);
         let is_damaged = request.damaged.get(&topic.id).is_some_and(|numbers| numbers.contains(&number));
-        let have_others = next.isr.iter().chain(&next.elr).any(|other| *other != id);
+        let have_others = next.has_candidate_besides(id);
         // Even a replica that was out of sync may have more than a backup.
         let has_copies = || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
         if disk_lost || (is_damaged && have_others) || (request.is_restored && has_copies()) {

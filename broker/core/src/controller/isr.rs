@@ -37,19 +37,28 @@ pub fn change_isrs(
     changes: &[IsrChange],
 ) -> Result<(Vec<MetadataRecord>, IsrResults), ControllerError> {
     check_epoch(image, leader, broker_epoch)?;
+    Ok(decide_each(changes, |change| change.partition, |change| change_isr(image, leader, change)))
+}
+
+/// Decides a broker's requests for single partitions. All are based on one image, so a partition can have only one.
+pub(super) fn decide_each<T>(
+    requests: &[T],
+    partition_of: impl Fn(&T) -> TopicIdPartition,
+    decide: impl Fn(&T) -> Result<Option<MetadataRecord>, ControllerError>,
+) -> (Vec<MetadataRecord>, IsrResults) {
     let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
-    let results = changes.iter().map(|change| {
-        if !seen.insert(change.partition) {
+    let results = requests.iter().map(|request| {
+        if !seen.insert(partition_of(request)) {
             return reject(ResponseError::InvalidRequest, "The partition is listed twice.");
         }
-        records.extend(change_isr(image, leader, change)?);
+        records.extend(decide(request)?);
         Ok(())
     });
     let results = results.collect();
-    Ok((records, results))
+    (records, results)
 }
 
-fn reject<T>(code: ResponseError, message: impl Into<String>) -> Result<T, ControllerError> {
+pub(super) fn reject<T>(code: ResponseError, message: impl Into<String>) -> Result<T, ControllerError> {
     Err(ControllerError::new(code, message))
 }
 

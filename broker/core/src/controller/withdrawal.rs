@@ -4,15 +4,15 @@
 //! The partition gets a new leader epoch, so that nothing counts that the replica has reported before. Only then may it drop its
 //! log.
 
-use std::collections::BTreeSet;
-
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::check_epoch;
+use super::isr::{decide_each, reject};
 use super::replicas::{is_active, partition_change, with_isr, with_leader};
 use super::{ControllerError, IsrResults};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
+use crate::metadata::image::NO_LEADER;
 use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage};
 
 /// A replica that its broker withdraws.
@@ -36,19 +36,7 @@ pub fn withdraw(
     withdrawals: &[Withdrawal],
 ) -> Result<(Vec<MetadataRecord>, IsrResults), ControllerError> {
     check_epoch(image, broker_id, broker_epoch)?;
-    let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
-    let results = withdrawals.iter().map(|withdrawal| {
-        if !seen.insert(withdrawal.partition) {
-            return Err(ControllerError::new(
-                ResponseError::InvalidRequest,
-                "The partition is listed twice.",
-            ));
-        }
-        records.extend(withdraw_one(image, broker_id, withdrawal)?);
-        Ok(())
-    });
-    let results = results.collect();
-    Ok((records, results))
+    Ok(decide_each(withdrawals, |one| one.partition, |one| withdraw_one(image, broker_id, one)))
 }
 
 fn withdraw_one(
@@ -56,7 +44,6 @@ fn withdraw_one(
     id: BrokerId,
     withdrawal: &Withdrawal,
 ) -> Result<Option<MetadataRecord>, ControllerError> {
-    let reject = |code: ResponseError, why: &str| Err(ControllerError::new(code, why));
     let TopicIdPartition { topic_id, partition: number } = withdrawal.partition;
     let topic = image.topic_by_id(topic_id);
     let Some((topic, p)) = topic.and_then(|topic| Some((topic, topic.partition(number)?))) else {
@@ -66,17 +53,19 @@ fn withdraw_one(
         return reject(ResponseError::FencedLeaderEpoch, "The partition has another leader epoch.");
     }
     let next = match withdrawal.successor {
-        Some((leader, epoch)) => {
-            let is_there = is_active(image, leader) && check_epoch(image, leader, epoch).is_ok();
-            if p.leader != id || !p.replicas.contains(&leader) || !is_there {
-                return reject(
-                    ResponseError::IneligibleReplica,
-                    "The successor is fenced, or has started again.",
-                );
-            }
-            // Whoever is in sync with this leader lacks the same records.
-            PartitionImage { leader, isr: vec![leader], elr: Vec::new(), ..p.clone() }
+        Some(_) if p.leader != id => {
+            return reject(ResponseError::NotLeaderOrFollower, "Only the leader can name a successor.");
         }
+        Some((successor, epoch))
+            if p.replicas.contains(&successor) && check_epoch(image, successor, epoch).is_ok() =>
+        {
+            // Whoever is in sync with this leader lacks the same records, so a fenced successor is waited for.
+            let next =
+                PartitionImage { leader: NO_LEADER, isr: Vec::new(), elr: vec![successor], ..p.clone() };
+            with_leader(next, |other| is_active(image, other))
+        }
+        // The successor has started again, perhaps without its disk. The leader continues, and compares again in the new epoch.
+        Some(_) => p.clone(),
         None if p.is_candidate(id) && !p.has_candidate_besides(id) => {
             return reject(ResponseError::NotEnoughReplicas, "No other replica has all committed records.");
         }
@@ -91,7 +80,7 @@ fn withdraw_one(
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{apply, brokers, in_sync, partition, replicated, shown};
+    use super::super::testing::{apply, brokers, in_sync, partition, replicated, shown, stopped};
     use super::*;
 
     fn withdrawn(
@@ -110,7 +99,6 @@ mod tests {
         let after = apply(image, &records);
         let (late, results) = withdraw(&after, known(id).0, known(id).1, &[withdrawal]).unwrap();
         assert!(late.is_empty() && results[0].is_err(), "it is not applied twice");
-        assert!(!partition(&after).is_candidate(BrokerId(id)));
         Ok(after)
     }
 
@@ -121,6 +109,7 @@ mod tests {
         assert_eq!(shown(&image), "on 123, in sync 23, led by 2");
         let image = withdrawn(&withdrawn(&image, 1, None).unwrap(), 3, None).unwrap();
         assert_eq!(shown(&image), "on 123, in sync 2, led by 2");
+        assert!(!partition(&image).has_candidate_besides(BrokerId(2)));
         assert_eq!(withdrawn(&image, 2, None), Err(ResponseError::NotEnoughReplicas));
     }
 
@@ -136,7 +125,16 @@ mod tests {
         let after = withdrawn(&image, 1, Some(3)).unwrap();
         assert_eq!(shown(&after), "on 123, in sync 3, led by 3");
         assert!(partition(&after).elr.is_empty());
-        assert_eq!(withdrawn(&image, 2, Some(3)), Err(ResponseError::IneligibleReplica), "it does not lead");
-        assert_eq!(withdrawn(&image, 1, Some(4)), Err(ResponseError::IneligibleReplica), "no replica");
+        assert_eq!(withdrawn(&image, 2, Some(3)), Err(ResponseError::NotLeaderOrFollower));
+        let same = withdrawn(&image, 1, Some(4)).unwrap();
+        assert_eq!(shown(&same), shown(&image), "broker 4 has no replica");
+    }
+
+    #[test]
+    fn a_partition_waits_for_a_successor_that_is_fenced() {
+        let image = in_sync(&replicated(&brokers(3), "t", &[1, 2, 3], 1), &[1, 2]);
+        let after = withdrawn(&stopped(&image, 3), 1, Some(3)).unwrap();
+        let p = partition(&after);
+        assert_eq!((p.leader, p.isr.len(), &p.elr[..]), (NO_LEADER, 0, &[BrokerId(3)][..]));
     }
 }

@@ -37,8 +37,9 @@ struct Progress {
     may_join: bool,
     /// [`Fetch::is_full`]
     is_full: bool,
-    /// The end of its log, and when that has last changed.
-    end: (Offset, i64),
+    /// The end of its log, flushed or not.
+    end: Offset,
+    end_changed_ms: i64,
     /// When it had last flushed everything that the leader had.
     in_sync_ms: i64,
     /// Where the leader's flushed log has ended, and when, since then.
@@ -51,15 +52,6 @@ pub struct IsrProposal {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     pub isr: BTreeSet<BrokerId>,
-}
-
-/// What a leader does about a follower that has committed records which it lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Succession {
-    NotNeeded,
-    /// It commits nothing any more, and asks the controller to elect that follower.
-    To(BrokerId),
-    Refused,
 }
 
 /// See the module's documentation.
@@ -78,7 +70,6 @@ pub struct Leader {
     proposed: Option<BTreeSet<BrokerId>>,
     followers: BTreeMap<BrokerId, Progress>,
     unclean_epoch: Option<LeaderEpoch>,
-    succession: Succession,
 }
 
 impl Leader {
@@ -102,7 +93,6 @@ impl Leader {
             proposed: None,
             followers: BTreeMap::new(),
             unclean_epoch: partition.unclean_epoch,
-            succession: Succession::NotNeeded,
         }
     }
 
@@ -112,21 +102,19 @@ impl Leader {
 
     /// Whether enough replicas are in sync to accept records with `acks=all`.
     pub fn can_commit(&self) -> bool {
-        self.isr.len() >= self.min_in_sync && self.successor().is_none()
+        self.isr.len() >= self.min_in_sync
     }
 
-    /// The follower that should lead instead, since it has committed records that this log lacks: the disk was restored from a
-    /// snapshot.
-    pub fn successor(&self) -> Option<BrokerId> {
-        match self.succession {
-            Succession::To(follower) => Some(follower),
-            Succession::NotNeeded | Succession::Refused => None,
-        }
-    }
-
-    /// The successor cannot be elected. It is told that the logs differ, and keeps its records.
-    pub fn succession_refused(&mut self) {
-        self.succession = Succession::Refused;
+    /// Whether this follower should lead instead: it has committed records that this log lacks, as after the disk was restored
+    /// from a snapshot. Not if an unclean election explains that, or if records that only this log has may be committed.
+    pub fn should_hand_over(&self, follower: BrokerId, fetch: &Fetch, log: &PartitionLog) -> bool {
+        let common_end = || log.leader_epochs().end_offset_for(fetch.last_epoch?, log.log_end());
+        log.high_watermark() <= self.start
+            && fetch.high_watermark > Some(self.start)
+            && fetch.leader_epoch == self.epoch
+            && fetch.last_epoch >= self.unclean_epoch
+            && self.replicas.contains(&follower)
+            && common_end().is_some_and(|(_, end)| end == self.start)
     }
 
     /// An in-sync replica whose disk is full, and without which too few would be left. Producers must be refused then.
@@ -184,8 +172,7 @@ impl Leader {
     }
 
     /// A follower's request has arrived. Returns the answer if the follower's log does not match. Otherwise, the answer is
-    /// the records from the returned offset on ([`Found::records`]). `None` if it follows the leader of another
-    /// epoch, or is to be the [successor](Self::successor).
+    /// the records from the returned offset on ([`Found::records`]). `None` if it follows the leader of another epoch.
     pub fn fetched(
         &mut self,
         follower: BrokerId,
@@ -205,14 +192,7 @@ impl Leader {
             None => (self.epoch, log_end),
         };
         if fetch.last_epoch.is_some_and(|last| last != epoch) || fetch.from > end {
-            // This log has nothing committed that the follower's lacks, and no unclean election explains the difference.
-            let is_prefix = end == self.start && log.high_watermark() <= self.start;
-            let lacks_committed =
-                fetch.high_watermark > Some(self.start) && fetch.last_epoch >= self.unclean_epoch;
-            if is_prefix && lacks_committed && self.succession == Succession::NotNeeded {
-                self.succession = Succession::To(follower);
-            }
-            return self.successor().is_none().then_some(Err(Found::Diverges { epoch, end }));
+            return Some(Err(Found::Diverges { epoch, end }));
         }
         // From here on, the follower's log is the beginning of this one.
         let (flushed, durable_end) = (fetch.flushed.min(fetch.from), log.durable_end());
@@ -221,7 +201,8 @@ impl Leader {
             flushed,
             may_join: true,
             is_full: false,
-            end: (fetch.from, now_ms),
+            end: fetch.from,
+            end_changed_ms: now_ms,
             in_sync_ms: self.elected_ms,
             marks: VecDeque::new(),
         });
@@ -235,8 +216,8 @@ impl Leader {
         {
             progress.marks.push_back((durable_end, now_ms));
         }
-        if progress.end.0 != fetch.from {
-            progress.end = (fetch.from, now_ms);
+        if progress.end != fetch.from {
+            (progress.end, progress.end_changed_ms) = (fetch.from, now_ms);
         }
         (progress.may_join, progress.is_full) = (true, fetch.is_full);
         // It is lower than before if the log was replaced.
@@ -301,7 +282,8 @@ impl Leader {
 
     /// The first offset from which followers that are copying still need all tombstones and markers.
     pub fn needed_from(&self, log: &PartitionLog, now_ms: i64) -> Offset {
-        let copying = self.followers.values().filter(|progress| now_ms - progress.end.1 < COPY_IDLE_MS);
+        let copying =
+            self.followers.values().filter(|progress| now_ms - progress.end_changed_ms < COPY_IDLE_MS);
         copying.map(|progress| progress.needs_from(log)).min().unwrap_or(Offset::MAX)
     }
 
@@ -315,7 +297,7 @@ impl Leader {
         lag_max_ms: i64,
         draining: &BTreeSet<BrokerId>,
     ) -> Option<IsrProposal> {
-        if self.proposed.is_none() && self.successor().is_none() {
+        if self.proposed.is_none() {
             let stays_out =
                 |id: &BrokerId| draining.contains(id) && !self.isr.contains(id) && self.can_commit();
             let in_sync = |id: &BrokerId| {

@@ -218,9 +218,7 @@ fn committed_records_are_never_truncated() {
     node.replica.follow(LeaderEpoch(2)).unwrap();
     let mut follower = follower_in(2);
     let to = follower.next(node.log()).unwrap();
-    assert_eq!(leader.fetched(BrokerId(2), &to, other.log(), 0), None, "it would rather hand over");
-    assert_eq!((leader.successor(), leader.can_commit()), (Some(BrokerId(2)), false));
-    leader.succession_refused();
+    assert!(leader.should_hand_over(BrokerId(2), &to, other.log()));
     let found = leader.fetched(BrokerId(2), &to, other.log(), 0).unwrap().unwrap_err();
     let lost = follower.answered(&Answer { to, found }, &mut node.replica.log, 0);
     assert_eq!(lost, Err(FollowError::LostRecords { end: 3, high_watermark: 4 }));

@@ -328,19 +328,35 @@ fn compaction_keeps_a_tombstone_for_a_replica_that_is_away_but_not_for_ever() {
 }
 
 #[test]
-fn a_leader_that_hands_over_commits_nothing_more() {
+fn a_leader_that_lacks_committed_records_takes_none_until_the_controller_has_decided() {
     let mut storage = TestStorage::new();
     let id = storage.create_topic("t");
     let partition = storage.partition(id).unwrap();
-    storage.append(&partition, &batch(0, LeaderEpoch(0), "a")).unwrap();
-    storage.settle();
+    let append = |storage: &mut TestStorage| {
+        let is_taken = storage.append(&partition, &batch(0, LeaderEpoch(0), "a")).is_ok();
+        storage.settle();
+        (is_taken, partition.high_watermark())
+    };
+    assert_eq!(append(&mut storage), (true, 1));
     let last_epoch = partition.state().log.last_epoch();
     let leader_epoch = storage.move_to(id, &[BrokerId(1), LEADER]);
+    partition.assignment().as_ref().unwrap().links.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
     let ahead =
         Fetch { leader_epoch, from: 5, last_epoch, flushed: 5, high_watermark: Some(5), ..Fetch::default() };
     assert_eq!(partition.fetched((LEADER, BrokerEpoch(7)), &ahead, 0), None);
-    assert_eq!(partition.withdrawal().unwrap().successor, Some((LEADER, BrokerEpoch(7))));
-    storage.append(&partition, &batch(0, LeaderEpoch(0), "b")).unwrap();
-    storage.settle();
-    assert_eq!(partition.high_watermark(), 1);
+    assert_eq!(append(&mut storage), (false, 1));
+
+    // It is elected again before its request has reached the controller.
+    let leader_epoch = storage.move_to(id, &[BrokerId(1), LEADER]);
+    assert_eq!(append(&mut storage), (false, 1));
+    let withdrawal = partition.withdrawal().unwrap();
+    assert_eq!(
+        (withdrawal.leader_epoch, withdrawal.successor),
+        (leader_epoch, Some((LEADER, BrokerEpoch(7))))
+    );
+
+    // The successor is gone, and the controller leaves the partition to this broker.
+    storage.move_to(id, &[BrokerId(1), LEADER]);
+    partition.withdrawn(&withdrawal);
+    assert_eq!((append(&mut storage), partition.withdrawal()), ((true, 2), None));
 }

@@ -10,7 +10,7 @@ use chronik_core::metadata::PartitionImage;
 use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use thiserror::Error;
 
-use super::{Assignment, Role};
+use super::Assignment;
 use crate::storage::partition::{Partition, State};
 
 /// Why a replica is not copied anew.
@@ -23,7 +23,7 @@ pub enum CopyRefused {
 }
 
 /// Whether the controller has to act before this replica is out of the way.
-pub(super) fn is_due(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
+pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
     let is_unfit = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
     match image.is_candidate(me) {
         true => is_unfit && image.has_candidate_besides(me),
@@ -62,25 +62,21 @@ impl Partition {
     /// What to ask of the controller for this replica, if anything.
     pub fn withdrawal(&self) -> Option<Withdrawal> {
         let assignment = self.assignment();
-        let Assignment { links, image, role, .. } = assignment.as_ref()?;
-        let successor = match role {
-            Role::Leader { leader, followers } => {
-                leader.successor().and_then(|id| Some((id, *followers.get(&id)?)))
-            }
-            Role::None | Role::Follower { .. } => None,
-        };
-        let is_due = successor.is_some() || is_due(&self.state(), image, links.me);
-        is_due.then_some(Withdrawal { partition: self.id, leader_epoch: image.leader_epoch, successor })
+        let Assignment { links, image, successor, .. } = assignment.as_ref()?;
+        let successor = successor.filter(|_| image.leader == links.me);
+        (successor.is_some() || must_withdraw(&self.state(), image, links.me)).then_some(Withdrawal {
+            partition: self.id,
+            leader_epoch: image.leader_epoch,
+            successor,
+        })
     }
 
-    /// The controller does not elect the successor that this leader has asked for.
-    pub fn succession_refused(&self, withdrawal: &Withdrawal) {
-        let mut assignment = self.assignment();
-        let Some(assignment) = assignment.as_mut() else { return };
-        if let Role::Leader { leader, .. } = &mut assignment.role
-            && leader.epoch() == withdrawal.leader_epoch
+    /// The controller has accepted this withdrawal, and begun a new leader epoch.
+    pub fn withdrawn(&self, withdrawal: &Withdrawal) {
+        if let Some(assignment) = self.assignment().as_mut()
+            && assignment.successor.take_if(|successor| withdrawal.successor == Some(*successor)).is_some()
+            && assignment.image.leader_epoch > withdrawal.leader_epoch
         {
-            leader.succession_refused();
             self.take_role(assignment);
         }
     }
