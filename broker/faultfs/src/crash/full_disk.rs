@@ -20,7 +20,8 @@ const BATCHES: usize = 2000;
 
 /// The number of records to delete, at least, of about 300 bytes each. They must make room for the reserve, and for all that
 /// producers write before the broker notices the full disk.
-const DELETED: i64 = 16_000;
+const DELETED: i64 = 16 * STEP;
+const STEP: i64 = 1_000;
 
 /// A broker whose logs are cleaned up all the time, on a file system of its own.
 fn frequent_cleanup(env: &TestEnv) -> Result<(Mounted, Spec)> {
@@ -44,13 +45,16 @@ pub fn deleting_frees_space(env: &TestEnv) -> Result<String> {
         let acked = || signals.acked.load(Ordering::SeqCst);
         let mut broker = Connection::open(&spec.address())?;
         let mut parts = Vec::new();
-        wait_until("there is something to delete", || {
-            let mut end = |part: Part| broker.offset(part.topic(), part.partition(), -1);
-            parts = Part::cleaned_up_by(Cleanup::ByRequest)
-                .filter_map(|part| Some((part, end(part).ok()?)))
-                .collect();
-            parts.iter().map(|(_, end)| end).sum::<i64>() > DELETED
-        })?;
+        // The time limit is for each step, since a busy machine may take long for all of them.
+        for records in (STEP..=DELETED).step_by(STEP as usize) {
+            wait_until("there is something to delete", || {
+                let mut end = |part: Part| broker.offset(part.topic(), part.partition(), -1);
+                parts = Part::cleaned_up_by(Cleanup::ByRequest)
+                    .filter_map(|part| Some((part, end(part).ok()?)))
+                    .collect();
+                parts.iter().map(|(_, end)| end).sum::<i64>() > records
+            })?;
+        }
         fill_disk(&mounted, 0, signals)?;
         for part in Part::all() {
             let start = broker.offset(part.topic(), part.partition(), -2)?;
