@@ -378,6 +378,9 @@ async fn a_voter_restored_from_a_snapshot_of_its_running_disk_gets_its_entries_a
     (nodes[restored].wal, nodes[restored].dir) = (copy, dir);
     tokio::time::timeout(Duration::from_secs(60), nodes[restored].start(None)).await.expect("it catches up");
     assert!(nodes[restored].image().wal_profile("forgotten").is_some());
+    for node in &nodes {
+        node.store().raft.with_raft_state(|_| ()).await.expect("the controller goes on");
+    }
     // It is needed for a majority now.
     nodes[first].stop().await;
     define(&nodes[restored], "later").await;
