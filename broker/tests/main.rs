@@ -6,6 +6,7 @@ mod admin_port;
 mod clocks;
 mod cluster;
 mod common;
+mod defaults;
 mod descriptors;
 mod dev_cluster;
 mod groups;

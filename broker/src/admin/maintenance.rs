@@ -14,6 +14,7 @@ use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::metadata::Lease;
 use chronik_core::metadata::record::MAINTENANCE_LEVEL;
 use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::restart::{AffectedPartition, list};
@@ -99,6 +100,13 @@ fn lease_number(uri: &Uri) -> Result<u64, Failure> {
     parameters.map(|parameters| parameters.lease).map_err(|_| Failure::new(StatusCode::BAD_REQUEST, why))
 }
 
+/// Reads JSON as people save it. `what` names the expected content.
+pub fn parse_body<T: DeserializeOwned>(body: &[u8], what: &str) -> Result<T, Failure> {
+    let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    serde_json::from_slice(json)
+        .map_err(|e| Failure::new(StatusCode::BAD_REQUEST, format!("the body is not {what}: {e}")))
+}
+
 pub async fn lease(State(admin): State<Arc<Admin>>) -> Result<Json<LeaseResponse>, Failure> {
     Ok(LeaseResponse::of(admin.started()?.metadata.image().lease()))
 }
@@ -107,10 +115,7 @@ pub async fn acquire_lease(
     State(admin): State<Arc<Admin>>,
     body: Bytes,
 ) -> Result<Json<LeaseResponse>, Failure> {
-    let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
-    let LeaseHolder { cluster_uid, operation_id, ttl } = serde_json::from_slice(json).map_err(|e| {
-        Failure::new(StatusCode::BAD_REQUEST, format!("the body is not a request for the lease: {e}"))
-    })?;
+    let LeaseHolder { cluster_uid, operation_id, ttl } = parse_body(&body, "a request for the lease")?;
     let request = LeaseRequest { cluster_uid, operation_id, ttl_ms: i64::from(ttl) * 1000 };
     match ask(capable(&admin)?, BrokerRequest::AcquireLease(request)).await? {
         BrokerAnswer::Lease(lease) => Ok(LeaseResponse::of(Some(&lease))),

@@ -5,6 +5,7 @@
 
 mod access;
 mod failure;
+mod give_up;
 mod health;
 mod maintenance;
 mod recopy;
@@ -34,6 +35,7 @@ use tokio::net::TcpListener;
 
 pub use access::{Access, Caller, Denied, read_token};
 pub use failure::Failure;
+pub use give_up::{GiveUpRequest, GiveUpResponse, PartitionName};
 pub use health::Health;
 pub use maintenance::{LeaseHolder, LeaseResponse, Progress};
 pub use recopy::RecopyResponse;
@@ -156,6 +158,7 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
             (&metrics.partitions_under_replicated, partitions.under_replicated),
             (&metrics.partitions_under_min_isr, partitions.under_min_isr),
             (&metrics.partitions_offline, partitions.offline),
+            (&metrics.partitions_at_risk, partitions.at_risk),
         ] {
             gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
         }

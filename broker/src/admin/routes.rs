@@ -11,6 +11,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
+use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
 use super::{
@@ -71,6 +72,11 @@ pub fn v1() -> Router<Arc<Admin>> {
         api.add::<RecopyResponse, _>(method, RECOPY, recopy, summary)["parameters"] =
             json!([("topic", "string"), ("partition", "integer")].map(in_path));
     }
+
+    let partitions = api.content::<GiveUpRequest>();
+    let summary = "Continue partitions without the records of stopped brokers";
+    api.add::<GiveUpResponse, _>(POST, "/v1/partitions/give-up", give_up, summary)["requestBody"] =
+        json!({ "required": true, "content": partitions });
 
     const LEASE: &str = "/v1/disruption-lease";
     api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Who holds the lease?");

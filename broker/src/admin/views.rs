@@ -54,6 +54,12 @@ pub struct Cluster {
     pub brokers: Vec<ClusterBroker>,
     pub topics: usize,
     pub partitions: PartitionCounts,
+    /// The first ten topics with partitions at risk.
+    #[serde(default)]
+    pub topics_at_risk: Vec<String>,
+    /// Whether topics get several replicas where nothing is set: the cluster was founded at feature level 6 or later.
+    #[serde(default)]
+    pub safe_defaults: bool,
     /// Why this broker rejects all produce requests at the moment, if it does.
     pub produce_refused: Option<String>,
 }
@@ -94,6 +100,9 @@ pub struct PartitionCounts {
     pub offline: usize,
     /// Their replicas are being moved.
     pub reassigning: usize,
+    /// The loss of one broker would stop `acks=all`: they have one replica, or no more than `min.insync.replicas`.
+    #[serde(default)]
+    pub at_risk: usize,
     /// Partitions that this broker does not serve because records were lost. Its log names them.
     pub fenced: i64,
 }
@@ -154,6 +163,7 @@ impl Cluster {
             disk_uuid: b.disk_uuid.to_string(),
             listeners: b.listeners.iter().map(|l| format!("{}://{}:{}", l.name, l.host, l.port)).collect(),
         });
+        let at_risk = image.topics().filter(|topic| topic.partitions.iter().any(|p| topic.is_at_risk(p)));
         Cluster {
             cluster_id: image.cluster_id().to_string(),
             controller_id: broker.metadata.leader().map(|id| id.0),
@@ -166,6 +176,8 @@ impl Cluster {
                 fenced: broker.logs.partitions_fenced() as i64,
                 ..PartitionCounts::of(&image)
             },
+            topics_at_risk: at_risk.take(10).map(|topic| topic.name.to_string()).collect(),
+            safe_defaults: image.has_safe_defaults(),
             produce_refused: broker.logs.refuses_produce(),
         }
     }
@@ -183,6 +195,7 @@ impl PartitionCounts {
                 counts.under_replicated += usize::from(p.isr.len() < p.original().len());
                 counts.reassigning += usize::from(p.reassignment.is_some());
                 counts.under_min_isr += usize::from(p.isr.len() < topic.min_in_sync(p));
+                counts.at_risk += usize::from(topic.is_at_risk(p));
                 counts.offline += usize::from(offline(p));
             }
         }

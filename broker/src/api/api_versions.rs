@@ -149,10 +149,10 @@ mod tests {
                 ("metadata.version", 30, 30),
                 ("group.version", 1, 1),
                 ("transaction.version", 2, 2),
-                ("chronik.version", 5, 5),
+                ("chronik.version", 6, 6),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 5);
+            assert_eq!(response.finalized_features_epoch, 6);
         }
     }
 

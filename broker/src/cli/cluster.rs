@@ -1,6 +1,7 @@
 //! `chronik cluster`: shows the state of a cluster, and looks after it.
 
 mod admin;
+mod give_up;
 mod maintenance;
 mod members;
 pub(super) mod plan;
@@ -47,6 +48,8 @@ enum Command {
     Verify(verify::VerifyArgs),
     /// Have a broker drop its replica of a partition and copy the leader's; --admin must be that broker's
     Recopy(recopy::RecopyArgs),
+    /// Continue offline partitions without the records that were lost with their brokers
+    GiveUp(give_up::GiveUpArgs),
     /// Add replicas to all topics that have too few, internal topics first
     Replicate {
         /// Number of replicas that each partition should have at least
@@ -103,6 +106,7 @@ async fn execute(client: &mut Client, command: Command, out: &mut impl Write) ->
         Command::Status { json, admin } => status::run(client, &admin, json, out).await,
         Command::Verify(args) => verify::run(client, &args, out).await,
         Command::Recopy(args) => recopy::run(client, &args, out).await,
+        Command::GiveUp(args) => give_up::run(client, &args, out).await,
         Command::Replicate { replication_factor, options } => {
             plan::replicate(client, replication_factor.into(), &options, out).await
         }

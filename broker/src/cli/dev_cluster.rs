@@ -211,6 +211,8 @@ impl ClusterArgs {
                 let others = (1..=self.brokers).filter(|other| *other != broker).map(peer);
                 let seeds = others.collect::<Result<Vec<_>>>()?.join(",");
                 settings.push(("controller.quorum.bootstrap.servers", seeds));
+            } else {
+                settings.push(("chronik.expected.brokers", self.brokers.to_string()));
             }
         }
         Ok(settings)

@@ -219,6 +219,12 @@ static OWN: &[Key] = &[
         "The id of the cluster this broker belongs to; a data directory of another cluster is refused. If not set, the id stored in the data directory is used, and a new one is generated on the first start.",
     ),
     key(
+        "chronik.expected.brokers",
+        "1",
+        int(1, u16::MAX as i64, |c, n| c.expected_brokers = n as u16),
+        "How many brokers a new cluster is meant to have. Topics that get the default replication factor before these have joined get their other replicas afterwards. Used only by the broker that founds the cluster.",
+    ),
+    key(
         "broker.rack",
         "",
         text("any text", |c, v| {

@@ -60,6 +60,8 @@ pub enum EngineChoice {
 pub struct Config {
     pub broker_id: BrokerId,
     pub cluster_id: Option<String>,
+    /// `chronik.expected.brokers`
+    pub expected_brokers: u16,
     pub rack: Option<String>,
     /// At least one; names are unique.
     pub listeners: Vec<Listener>,

@@ -60,6 +60,7 @@ pub struct Metrics {
     pub partitions: Gauge,
     pub partitions_under_replicated: Gauge,
     pub partitions_under_min_isr: Gauge,
+    pub partitions_at_risk: Gauge,
     pub partitions_offline: Gauge,
     pub replica_lag: Gauge,
     /// Partitions that are not served because records were lost.
@@ -216,6 +217,7 @@ impl Metrics {
             partitions: Gauge::default(),
             partitions_under_replicated: Gauge::default(),
             partitions_under_min_isr: Gauge::default(),
+            partitions_at_risk: Gauge::default(),
             partitions_offline: Gauge::default(),
             replica_lag: Gauge::default(),
             partitions_fenced: Gauge::default(),
@@ -343,6 +345,11 @@ impl Metrics {
                 "partitions_under_min_isr",
                 "Partitions in the cluster with fewer in-sync replicas than min.insync.replicas",
                 &self.partitions_under_min_isr,
+            ),
+            (
+                "partitions_at_risk",
+                "Partitions in the cluster that would not survive the loss of one broker",
+                &self.partitions_at_risk,
             ),
             ("partitions_offline", "Partitions in the cluster without a leader", &self.partitions_offline),
             (

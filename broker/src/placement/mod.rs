@@ -15,11 +15,12 @@ use thiserror::Error;
 
 use crate::config::{Config, HostPort, Listener};
 
-pub use watch::{PlacementWatcher, read_seeds, wait, watch};
+pub use watch::{PlacementWatcher, read_expected_brokers, read_seeds, wait, watch};
 
 const LISTENERS: &str = "advertised-listeners";
 const RACK: &str = "rack";
 const BOOTSTRAP: &str = "bootstrap";
+const EXPECTED_BROKERS: &str = "expected-brokers";
 
 /// The contents of the files, without surrounding white space. A missing file counts as empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use chronik_core::controller::BrokerRequest;
 use chronik_core::ids::BrokerEpoch;
 use chronik_core::metadata::Listener as AdvertisedListener;
 
-use super::{BOOTSTRAP, Files, LISTENERS, NotPlaced, Placement, RACK, advertised, last};
+use super::{BOOTSTRAP, EXPECTED_BROKERS, Files, LISTENERS, NotPlaced, Placement, RACK, advertised, last};
 use crate::admin::Health;
 use crate::config::Config;
 use crate::quorum::MetadataStore;
@@ -35,22 +35,39 @@ impl Files {
     /// # Errors
     /// When a file cannot be read. A missing file is not an error.
     pub fn read(dir: &Path) -> Result<Files, NotPlaced> {
-        let read = |file: &'static str| {
-            let invalid = |why: String| NotPlaced::Invalid { file, dir: dir.to_path_buf(), why };
-            let opened = match File::open(dir.join(file)) {
-                Ok(opened) => opened,
-                Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
-                Err(e) => return Err(invalid(e.to_string())),
-            };
-            let mut text = String::new();
-            let bytes = opened.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
-            match bytes.map_err(|e| invalid(e.to_string()))? as u64 {
-                ..=FILE_BYTES_MAX => Ok(text.trim().to_string()),
-                _ => Err(invalid(format!("it is longer than {FILE_BYTES_MAX} bytes"))),
-            }
-        };
+        let read = |file| read_file(dir, file);
         Ok(Files { listeners: read(LISTENERS)?, rack: read(RACK)?, bootstrap: read(BOOTSTRAP)? })
     }
+}
+
+fn read_file(dir: &Path, file: &'static str) -> Result<String, NotPlaced> {
+    let invalid = |why: String| NotPlaced::Invalid { file, dir: dir.to_path_buf(), why };
+    let opened = match File::open(dir.join(file)) {
+        Ok(opened) => opened,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
+        Err(e) => return Err(invalid(e.to_string())),
+    };
+    let mut text = String::new();
+    let bytes = opened.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
+    match bytes.map_err(|e| invalid(e.to_string()))? as u64 {
+        ..=FILE_BYTES_MAX => Ok(text.trim_start_matches('\u{feff}').trim().to_string()),
+        _ => Err(invalid(format!("it is longer than {FILE_BYTES_MAX} bytes"))),
+    }
+}
+
+/// What `dir` has in place of `chronik.expected.brokers`, if anything.
+///
+/// # Errors
+/// When the file cannot be read, or has no such number.
+pub fn read_expected_brokers(dir: &Path) -> anyhow::Result<Option<u16>> {
+    let text = read_file(dir, EXPECTED_BROKERS)?;
+    let count = text.parse().ok().filter(|count| *count > 0);
+    anyhow::ensure!(
+        count.is_some() || text.is_empty(),
+        "{}: {text:?} is not a number of brokers",
+        dir.join(EXPECTED_BROKERS).display()
+    );
+    Ok(count)
 }
 
 /// Waits until the files in `dir` are complete and valid or, after a while, the [last placement](last) counts. What is

@@ -114,6 +114,7 @@ impl Node {
             peers.introduce(|me| me.cluster_id = Some(cluster_id.clone()));
         }
         let options = QuorumOptions {
+            expected_brokers: 1,
             cluster_id: self.cluster_id.clone(),
             disk_uuid,
             generation: self.generation,

@@ -76,6 +76,8 @@ pub struct QuorumOptions {
     /// Whether the disk is new, so that its log may be empty. A disk of generation 0 then founds the cluster. Otherwise an
     /// empty log is an error, so that a disk that lost its log never founds a second cluster.
     pub bootstrap: bool,
+    /// If this broker founds the cluster: how many brokers it is meant to have.
+    pub expected_brokers: u16,
     /// A snapshot is taken after this many log entries or records.
     pub snapshot_every: u64,
     /// The other brokers; `None` if this one has no peer listener.
@@ -221,6 +223,7 @@ impl MetadataStore {
             local,
             snapshot_dir: PathBuf::new(),
             bootstrap: true,
+            expected_brokers: 1,
             snapshot_every: QuorumOptions::SNAPSHOT_EVERY,
             peers: None,
             seeds: Vec::new(),
@@ -365,7 +368,8 @@ impl MetadataStore {
             let cluster_id = &options.cluster_id;
             let founding = |_: &MetadataImage| {
                 let cluster = MetadataRecord::Cluster { cluster_id: cluster_id.clone() };
-                Ok((vec![cluster, MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }], ()))
+                let defaults = MetadataRecord::SafeDefaults { expected_brokers: options.expected_brokers };
+                Ok((vec![cluster, MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }, defaults], ()))
             };
             self.change(founding).await.map_err(failed)?;
         }

@@ -37,6 +37,7 @@ fn options(dir: &Path) -> QuorumOptions {
         local: local(),
         snapshot_dir: dir.join("snapshots"),
         bootstrap: true,
+        expected_brokers: 1,
         snapshot_every: 10_000,
         peers: None,
         seeds: Vec::new(),

@@ -77,6 +77,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Saves what unclean elections have left behind, one partition at a time. Runs until it is aborted.
+async fn set_aside(logs: Arc<LogManager>) {
+    loop {
+        logs.links.set_aside.any().await;
+        for partition in logs.links.set_aside.take().into_iter().filter_map(|id| logs.get(id)) {
+            partition.set_aside().await;
+        }
+    }
+}
+
 impl Replication {
     /// Begins to follow other brokers, and to be followed. A broker without a peer listener does neither.
     pub fn start(logs: Arc<LogManager>, metadata: Arc<MetadataStore>, lag_max_ms: i64) -> Option<Arc<Self>> {
@@ -108,6 +118,7 @@ impl Replication {
             let mut tasks = lock(&replication.tasks);
             tasks.running.spawn_on(isr::keep(replication.clone()), metadata.control());
             tasks.running.spawn(repair::run(replication.clone()));
+            tasks.running.spawn(set_aside(replication.logs.clone()));
         }
         let weak = Arc::downgrade(&replication);
         let image = metadata.subscribe(Box::new(move |_, changes| {

@@ -73,6 +73,7 @@ pub(super) async fn open(
         addresses: config.seeds.iter().map(ToString::to_string).collect(),
         placement_dir: config.placement_dir.clone(),
     };
+    let mut expected_brokers = config.expected_brokers;
     if let Some(dir) = &config.placement_dir
         && !identity::is_used(&config.data_dir)?
     {
@@ -81,6 +82,7 @@ pub(super) async fn open(
         if let Ok(addresses) = files.seeds() {
             seeds.addresses = addresses;
         }
+        expected_brokers = placement::read_expected_brokers(dir)?.unwrap_or(expected_brokers);
     }
     // The locks are held until the process ends.
     let apart = Some(&config.metadata_dir).filter(|dir| !dir.starts_with(&config.data_dir));
@@ -120,6 +122,7 @@ pub(super) async fn open(
             local: Arc::new(config.local()),
             snapshot_dir: metadata_dir.clone(),
             bootstrap: !data_id.bootstrapped,
+            expected_brokers,
             snapshot_every: QuorumOptions::SNAPSHOT_EVERY,
             peers: peers.as_ref().map(|(peers, _)| peers.clone()),
             seeds: seeds.clone(),

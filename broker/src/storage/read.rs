@@ -84,7 +84,7 @@ impl Partition {
         })
     }
 
-    async fn read_pieces(
+    pub(super) async fn read_pieces(
         self: Arc<Self>,
         from: Offset,
         to: Offset,

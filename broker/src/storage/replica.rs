@@ -3,6 +3,7 @@
 //!
 //! The role is locked before the state of the log.
 
+mod set_aside;
 mod truncation;
 mod withdrawal;
 
@@ -21,9 +22,11 @@ use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_core::log::{Closed, LogError, Replicated};
 use chronik_core::metadata::PartitionImage;
 use chronik_core::metadata::image::{NO_LEADER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use chronik_core::metadata::record::INTEGRITY_LEVEL;
+use chronik_core::metadata::record::{INTEGRITY_LEVEL, SAFE_DEFAULTS_LEVEL};
 use chronik_core::record_batch::{Batches, Crc};
-use chronik_core::replication::{Answer, Fetch, Follower, Found, IsrProposal, Leader, RestartReason, Step};
+use chronik_core::replication::{
+    Answer, Fetch, FollowError, Follower, Found, IsrProposal, Leader, RestartReason, Step,
+};
 use chronik_core::wal::format::EntryKind;
 
 use super::news::News;
@@ -46,6 +49,8 @@ pub struct Links {
     behind: Mutex<HashMap<BrokerId, Arc<News>>>,
     /// Partitions that have a change of their in-sync replicas to ask for.
     pub controller: Arc<News>,
+    /// Partitions that have records to [set aside](Partition::set_aside).
+    pub set_aside: Arc<News>,
     /// Brokers whose replicas are not proposed to the controller, unless they are needed.
     pub draining: ArcSwap<BTreeSet<BrokerId>>,
     /// That of the cluster.
@@ -103,6 +108,8 @@ pub(super) struct Assignment {
     /// A follower that has committed records which this replica lacks. Until the controller has decided about that, this broker
     /// does not lead, in whichever epoch it is elected.
     successor: Option<(BrokerId, BrokerEpoch)>,
+    /// In this epoch, the leader lacks the records from this offset on, which are being saved. Meanwhile, this replica asks nothing.
+    to_set_aside: Option<(LeaderEpoch, Offset)>,
     /// The queues of the brokers that are notified when records become durable.
     subscribers: Vec<Arc<News>>,
 }
@@ -138,22 +145,24 @@ impl Partition {
     /// The controller has decided about this partition, which has several replicas, or has had them.
     pub(super) fn decided(&self, links: &Arc<Links>, image: &PartitionImage, min_in_sync: usize) {
         let mut assignment = self.assignment();
-        let (role, successor, subscribers) =
-            assignment.take().map_or((Role::None, None, Vec::new()), |last| {
-                // Another leader compares the logs by itself, and an unclean election is the administrator's choice.
-                let still_counts = [links.me, NO_LEADER].contains(&image.leader)
-                    && image.unclean_epoch == last.image.unclean_epoch;
-                (last.role, last.successor.filter(|_| still_counts), last.subscribers)
-            });
-        let (links, image) = (links.clone(), image.clone());
-        self.take_role(assignment.insert(Assignment {
-            links,
-            image,
+        let mut next = Assignment {
+            links: links.clone(),
+            image: image.clone(),
             min_in_sync,
-            role,
-            successor,
-            subscribers,
-        }));
+            role: Role::None,
+            successor: None,
+            to_set_aside: None,
+            subscribers: Vec::new(),
+        };
+        if let Some(last) = assignment.take() {
+            // Another leader compares the logs by itself, and an unclean election is the administrator's choice.
+            let still_counts = [links.me, NO_LEADER].contains(&image.leader)
+                && image.unclean_epoch == last.image.unclean_epoch;
+            next.successor = last.successor.filter(|_| still_counts);
+            next.to_set_aside = last.to_set_aside.filter(|(epoch, _)| *epoch == image.leader_epoch);
+            (next.role, next.subscribers) = (last.role, last.subscribers);
+        }
+        self.take_role(assignment.insert(next));
     }
 
     /// The partition has no replica on this broker in this epoch: removes its records.
@@ -187,7 +196,7 @@ impl Partition {
     fn take_role(&self, assignment: &mut Assignment) {
         self.paused_until_ms.store(0, Ordering::Relaxed);
         self.has_full_replica.store(false, Ordering::Relaxed);
-        let Assignment { links, image, min_in_sync, role, successor, subscribers } = assignment;
+        let Assignment { links, image, min_in_sync, role, successor, to_set_aside, subscribers } = assignment;
         let (me, epoch) = (links.me, image.leader_epoch);
         let last = subscribers.clone();
         let mut state = self.state();
@@ -200,7 +209,7 @@ impl Partition {
             return;
         }
         let taken = match role {
-            _ if image.leader == me && successor.is_some() => Ok(()),
+            _ if to_set_aside.is_some() || image.leader == me && successor.is_some() => Ok(()),
             Role::Leader { leader, .. } if leader.epoch() == epoch => {
                 leader.decided(image);
                 leader.set_min_in_sync(*min_in_sync);
@@ -366,12 +375,11 @@ impl Partition {
 
     fn apply_answer(self: &Arc<Self>, answer: Answer, lacks_records: bool) -> Result<Appended, String> {
         let mut assignment = self.assignment();
-        let Some(Assignment {
-            links, image, role: Role::Follower { follower, is_behind }, subscribers, ..
-        }) = assignment.as_mut()
+        let Some(Assignment { links, image, role, to_set_aside, subscribers, .. }) = assignment.as_mut()
         else {
             return Ok(Appended::Mismatch);
         };
+        let Role::Follower { follower, is_behind } = role else { return Ok(Appended::Mismatch) };
         let mut state = self.state();
         match follower.answered(&answer, &mut state.log, now_ms()) {
             Ok(Step::Ignore) => Ok(Appended::Mismatch),
@@ -390,6 +398,14 @@ impl Partition {
                     return Ok(Appended::NothingToWaitFor);
                 }
                 Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
+            }
+            Err(FollowError::UncleanElection { end, .. })
+                if self.settings().topic.unclean_election
+                    && links.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL =>
+            {
+                (*role, *to_set_aside) = (Role::None, Some((image.leader_epoch, end)));
+                links.set_aside.add(self.id);
+                Ok(Appended::Mismatch)
             }
             Err(why) => {
                 links.controller.add(self.id);

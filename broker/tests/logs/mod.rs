@@ -34,7 +34,8 @@ pub async fn client(broker: &Broker) -> Result<Client> {
 
 pub async fn topic(client: &mut Client, name: &str, settings: &[(&str, &str)]) -> Result<()> {
     let configs = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    let topic = NewTopic { name: name.to_string(), partitions: Some(1), replication_factor: None, configs };
+    let topic =
+        NewTopic { name: name.to_string(), partitions: Some(1), replication_factor: Some(1), configs };
     client.create_topic(&topic).await?;
     Ok(())
 }

@@ -37,7 +37,7 @@ async fn in_sync(cluster: &Cluster, name: &str, expected: &[i32]) -> Result<i32>
 /// Creates a topic with one record on these brokers.
 async fn create(cluster: &Cluster, name: &str, replicas: &[i32]) -> Result<()> {
     let mut client = cluster.client().await?;
-    topic(&mut client, name, &[]).await?;
+    topic(&mut client, name, &[("min.insync.replicas", "1")]).await?;
     client.reassign(&[Move { topic: name.into(), partition: 0, replicas: Some(replicas.into()) }]).await?;
     in_sync(cluster, name, replicas).await?;
     append(cluster, name, "first").await

@@ -134,7 +134,7 @@ pub fn register_broker(
         let count = count_only_here(image, id);
         if count > 0 {
             return Err(reject(format!(
-                "broker {id} registers without its disks {} (data) and {} (WAL), which hold the only copy of {count} partitions",
+                "broker {id} registers without its disks {} (data) and {} (WAL), which hold the only copy of {count} partitions. Restore them, or run `chronik cluster give-up --broker {id}`",
                 b.disk_uuid, b.wal_disk_uuid
             )));
         }
@@ -280,7 +280,7 @@ pub fn unregister_broker(
         0 => {}
         count => {
             return refuse(format!(
-                "Broker {broker_id} has the only copy of {count} partitions. Start it again, or delete their topics."
+                "Broker {broker_id} has the only copy of {count} partitions. Start it again, or run `chronik cluster give-up --broker {broker_id}`."
             ));
         }
     }

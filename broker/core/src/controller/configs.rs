@@ -382,7 +382,9 @@ fn check_min_in_sync(
     let why = match (resource, edits.get(MIN_IN_SYNC)) {
         _ if image.disk_generations().is_empty() => return Ok(()),
         (ConfigResource::Broker(_), Some(_)) => "cannot be set for single brokers",
-        (ConfigResource::BrokerDefault, Some(None)) => "can be changed for all brokers, but not be removed",
+        (ConfigResource::BrokerDefault, Some(None)) if !image.has_safe_defaults() => {
+            "can be changed for all brokers, but not be removed"
+        }
         _ => return Ok(()),
     };
     Err(ControllerError::new(ResponseError::InvalidConfig, format!("{MIN_IN_SYNC} {why}")).into())

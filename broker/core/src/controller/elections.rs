@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use kafka_protocol::error::ResponseError;
 
 use super::ControllerError;
-use super::replicas::{is_active, is_in_service, partition_change, unclean_election, with_leader};
+use super::replicas::{is_active, is_in_service, partition_change, with_leader};
+use super::unclean::elect_uncleanly;
 use crate::metadata::image::{NO_LEADER, PartitionImage};
 use crate::metadata::{MetadataImage, MetadataRecord, TopicImage};
 
@@ -92,38 +93,23 @@ fn elect(
         return Err(not_needed());
     }
     let next = match election {
+        ElectionType::Preferred if partition.isr.contains(&preferred) && is_in_service(image, preferred) => {
+            PartitionImage { leader: preferred, ..partition.clone() }
+        }
         ElectionType::Preferred => {
-            let next = PartitionImage { leader: preferred, ..partition.clone() };
-            Some(next).filter(|next| next.isr.contains(&preferred) && is_in_service(image, preferred))
+            let why = "The preferred leader was not available.";
+            return Err(ControllerError::new(ResponseError::PreferredLeaderNotAvailable, why));
         }
-        ElectionType::Unclean => {
-            let next = with_leader(partition.clone(), |id| is_active(image, id));
-            let any = || partition.replicas.iter().copied().find(|id| is_active(image, *id));
-            match next.leader {
-                NO_LEADER => any().map(|leader| PartitionImage {
-                    leader,
-                    isr: vec![leader],
-                    elr: Vec::new(),
-                    ..partition.clone()
-                }),
-                _ => Some(next),
-            }
-        }
+        ElectionType::Unclean => with_leader(partition.clone(), |id| is_active(image, id)),
     };
-    let next = next.ok_or_else(|| match election {
-        ElectionType::Preferred => ControllerError::new(
-            ResponseError::PreferredLeaderNotAvailable,
-            "The preferred leader was not available.",
-        ),
-        ElectionType::Unclean => ControllerError::new(
-            ResponseError::EligibleLeadersNotAvailable,
-            "Eligible topic partition leaders are not available.",
-        ),
-    })?;
-    let unclean = unclean_election(image, (topic, number, partition));
-    let unclean = unclean.filter(|_| !partition.is_candidate(next.leader));
-    let change = partition_change(topic, number, partition, next, false)?.ok_or_else(not_needed)?;
-    Ok(unclean.into_iter().chain([change]).collect())
+    if next.leader != NO_LEADER {
+        return Ok(vec![partition_change(topic, number, partition, next, false)?.ok_or_else(not_needed)?]);
+    }
+    let Some(leader) = partition.replicas.iter().copied().find(|id| is_active(image, *id)) else {
+        let why = "Eligible topic partition leaders are not available.";
+        return Err(ControllerError::new(ResponseError::EligibleLeadersNotAvailable, why));
+    };
+    elect_uncleanly(image, (topic, number, partition), partition.clone(), leader)
 }
 
 #[cfg(test)]

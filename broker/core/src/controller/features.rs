@@ -6,8 +6,9 @@
 use kafka_protocol::error::ResponseError;
 
 use super::ControllerError;
+use super::growth::wanted_at_upgrade;
 use crate::ids::BrokerId;
-use crate::metadata::record::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
+use crate::metadata::record::{FEATURE_LEVEL, SAFE_DEFAULTS_LEVEL, SEVERAL_BROKERS_LEVEL};
 use crate::metadata::{MetadataImage, MetadataRecord};
 
 /// Its name among Kafka's features (KIP-584).
@@ -63,7 +64,16 @@ pub fn raise_level(
             }
         }
     }
-    Ok(vec![MetadataRecord::FeatureLevel { level }])
+    Ok(level_records(image, level))
+}
+
+/// The records that raise the level.
+pub(super) fn level_records(image: &MetadataImage, level: u16) -> Vec<MetadataRecord> {
+    let mut records = vec![MetadataRecord::FeatureLevel { level }];
+    if image.feature_level() < SAFE_DEFAULTS_LEVEL && level >= SAFE_DEFAULTS_LEVEL {
+        records.extend(wanted_at_upgrade(image));
+    }
+    records
 }
 
 #[cfg(test)]

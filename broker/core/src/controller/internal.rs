@@ -3,7 +3,6 @@
 use kafka_protocol::error::ResponseError;
 
 use super::ControllerError;
-use super::placement::uncordoned;
 use super::topics::{NewTopic, create_topics};
 use crate::ids::TopicId;
 use crate::metadata::config::table::broker_setting;
@@ -11,13 +10,23 @@ use crate::metadata::config::{ConfigSource, broker_value, broker_value_of};
 use crate::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::metadata::{MetadataImage, MetadataRecord};
 
+/// How the names of an internal topic's settings begin; `None` for other topics.
+fn settings_prefix(name: &str) -> Option<&'static str> {
+    match name {
+        OFFSETS_TOPIC => Some("offsets.topic"),
+        TRANSACTIONS_TOPIC => Some("transaction.state.log"),
+        _ => None,
+    }
+}
+
+/// How many replicas an internal topic should have once there are enough brokers; `None` for other topics.
+pub(super) fn wanted_factor(image: &MetadataImage, name: &str) -> Option<u16> {
+    broker_value_of(image, &format!("{}.replication.factor", settings_prefix(name)?)).parse().ok()
+}
+
 /// The definition of an internal topic according to the settings; `None` for other names.
 pub fn internal_topic(image: &MetadataImage, name: &str) -> Option<NewTopic> {
-    let settings = match name {
-        OFFSETS_TOPIC => "offsets.topic",
-        TRANSACTIONS_TOPIC => "transaction.state.log",
-        _ => return None,
-    };
+    let settings = settings_prefix(name)?;
     let value = |of: &str| broker_value_of(image, &format!("{settings}.{of}"));
     // The settings were validated when they were set.
     let number = |of: &str| value(of).parse::<i32>().unwrap_or(1);
@@ -41,7 +50,7 @@ fn replication_factor(image: &MetadataImage, setting: &str) -> i16 {
         return 1;
     };
     let factor = value.parse().unwrap_or(1);
-    let brokers = uncordoned(image).count();
+    let brokers = image.uncordoned().count();
     match source {
         ConfigSource::Default => factor.min(i16::try_from(brokers).unwrap_or(i16::MAX)).max(1),
         _ => factor,

@@ -40,11 +40,11 @@ pub fn change_isrs(
     Ok(decide_each(changes, |change| change.partition, |change| change_isr(image, leader, change)))
 }
 
-/// Decides a broker's requests for single partitions. All are based on one image, so a partition can have only one.
-pub(super) fn decide_each<T>(
+/// Decides requests for single partitions. All are based on one image, so a partition can have only one.
+pub(super) fn decide_each<T, R: IntoIterator<Item = MetadataRecord>>(
     requests: &[T],
     partition_of: impl Fn(&T) -> TopicIdPartition,
-    decide: impl Fn(&T) -> Result<Option<MetadataRecord>, ControllerError>,
+    mut decide: impl FnMut(&T) -> Result<R, ControllerError>,
 ) -> (Vec<MetadataRecord>, IsrResults) {
     let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
     let results = requests.iter().map(|request| {

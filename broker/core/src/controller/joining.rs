@@ -3,6 +3,7 @@
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
+use super::features::level_records;
 use super::{ControllerError, Registration, register_broker};
 use crate::ids::{BrokerId, DiskUuid, Uuid};
 use crate::metadata::config::MIN_IN_SYNC;
@@ -82,9 +83,8 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
     })?;
     let mut records = Vec::new();
     if image.feature_level() < SEVERAL_BROKERS_LEVEL {
-        records.push(MetadataRecord::FeatureLevel {
-            level: request.feature_level.clamp(SEVERAL_BROKERS_LEVEL, FEATURE_LEVEL),
-        });
+        records
+            .extend(level_records(image, request.feature_level.clamp(SEVERAL_BROKERS_LEVEL, FEATURE_LEVEL)));
     }
     if generations.is_empty() {
         records.extend(share_min_in_sync(image));
@@ -104,8 +104,9 @@ fn share_min_in_sync(image: &MetadataImage) -> Vec<MetadataRecord> {
     if is_set(&own) {
         records.push(config(own, None));
     }
-    if !is_set(&ConfigResource::BrokerDefault) {
-        let value = image.local().settings.get(MIN_IN_SYNC).map_or("1", String::as_str);
+    let value = image.local().settings.get(MIN_IN_SYNC).map(String::as_str);
+    let value = value.or((!image.has_safe_defaults()).then_some("1"));
+    if let Some(value) = value.filter(|_| !is_set(&ConfigResource::BrokerDefault)) {
         records.push(config(ConfigResource::BrokerDefault, Some(value.to_string())));
     }
     records

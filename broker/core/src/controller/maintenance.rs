@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::ControllerError;
 use super::layout::{Host, Layout};
 use super::lease::check_lease;
-use super::placement::uncordoned;
 use super::reassignments::moving_to;
 use super::replicas::{PART, all_partitions, is_in_service, partition_changes, with_isr};
 use super::restart::{AffectedList, Quorum};
@@ -129,13 +128,13 @@ fn lack_of_room(image: &MetadataImage, id: BrokerId) -> Option<String> {
     })
 }
 
-fn layout(image: &MetadataImage) -> Layout<'_> {
+pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
     let hosts = image.brokers().iter().map(|(id, broker)| {
         let takes_replicas =
             is_in_service(image, *id) && !image.is_cordoned(*id) && broker.impairment.is_none();
         (*id, Host { rack: broker.rack.clone(), takes_replicas })
     });
-    let absent = uncordoned(image).map(|b| b.broker_id).filter(|id| !is_in_service(image, *id));
+    let absent = image.uncordoned().map(|b| b.broker_id).filter(|id| !is_in_service(image, *id));
     Layout::new(hosts.collect(), all_partitions(image).map(|(topic, _, p)| (&*topic.name, p.target())))
         .expecting(absent)
 }

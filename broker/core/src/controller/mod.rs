@@ -10,6 +10,7 @@ mod elections;
 mod error;
 mod features;
 mod fitness;
+mod growth;
 mod internal;
 mod isr;
 mod joining;
@@ -28,6 +29,7 @@ mod restart;
 mod sessions;
 mod starts;
 mod topics;
+mod unclean;
 mod voters;
 mod withdrawal;
 
@@ -64,6 +66,7 @@ pub use topics::{
     check_topic_name, create_partitions, create_partitions_within, create_topics, create_topics_within,
     delete_topics, delete_topics_within,
 };
+pub use unclean::give_up;
 pub use voters::{Member, VoterChange, choose_voters, is_usual, next_voters, usual_voter_count};
 pub use withdrawal::{Withdrawal, withdraw};
 

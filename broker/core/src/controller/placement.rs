@@ -46,16 +46,12 @@ pub fn check_assignment(
     Ok(())
 }
 
-pub(super) fn uncordoned(image: &MetadataImage) -> impl Iterator<Item = &BrokerRegistration> {
-    image.brokers().values().filter(|b| !image.is_cordoned(b.broker_id)).map(|b| &**b)
-}
-
 /// Running brokers that may get replicas, ordered so that neighbours are in different racks where possible.
 fn candidates(image: &MetadataImage) -> Vec<(BrokerId, Option<&str>)> {
     // Impaired brokers count as stopped ones, unless there are no others.
     let is_well = |b: &BrokerRegistration| b.is_active() && b.impairment.is_none();
-    let has_well = uncordoned(image).any(is_well);
-    let usable = uncordoned(image).filter(|b| if has_well { is_well(b) } else { b.is_active() });
+    let has_well = image.uncordoned().any(is_well);
+    let usable = image.uncordoned().filter(|b| if has_well { is_well(b) } else { b.is_active() });
     let mut racks: std::collections::BTreeMap<Option<&str>, Vec<BrokerId>> = Default::default();
     for broker in usable {
         racks.entry(broker.rack.as_deref()).or_default().push(broker.broker_id);
@@ -88,7 +84,7 @@ pub fn place(
         )));
     }
     // As in Kafka, stopped brokers make up the number: topics must not have to wait for the end of a restart.
-    let others = uncordoned(image).map(|b| (b.broker_id, b.rack.as_deref()));
+    let others = image.uncordoned().map(|b| (b.broker_id, b.rack.as_deref()));
     let stopped = Vec::from_iter(others.filter(|other| !brokers.contains(other)));
     let usable = brokers.len() + stopped.len();
     if wanted > usable {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::error::ResponseError;
 
+use super::growth::with_growth_ended;
 use super::placement::check_assignment;
 use super::replicas::{Located, partition_change, with_leader};
 use super::{ControllerError, require_level};
@@ -41,7 +42,8 @@ pub fn reassign(
         Ok(())
     });
     let results = results.collect();
-    (changes.into_values().flatten().collect(), results)
+    let records = changes.into_values().flatten().collect();
+    (with_growth_ended(image, records), results)
 }
 
 fn reassign_one(
@@ -184,7 +186,7 @@ mod tests {
         ];
         for (original, min, target, isr, expected) in cases {
             let moving = reassigned(&replicated(&brokers(4), "t", original, min), target);
-            assert!(partition(&moving).has_in_sync(min as i32), "it is available during the copy");
+            assert!(partition(&moving).has_in_sync(Some(min as i32)), "it is available during the copy");
             assert_eq!(shown(&settled(&in_sync(&moving, isr))), expected);
         }
     }

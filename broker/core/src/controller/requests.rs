@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     AlterOp, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest, MaintenanceRequest,
     ProducerIdBlock, Registration, Withdrawal, acquire_lease, allocate_producer_ids, auto_create_topics,
-    change_isrs, change_registration, create_internal_topic, incremental_alter_configs, join, maintain,
-    register_broker, release_lease, withdraw,
+    change_isrs, change_registration, create_internal_topic, give_up, incremental_alter_configs, join,
+    maintain, register_broker, release_lease, withdraw,
 };
-use crate::ids::{BrokerEpoch, BrokerId, TopicId};
+use crate::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use crate::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
 use crate::security::users::Change;
 
@@ -44,6 +44,8 @@ pub enum BrokerRequest {
         broker_epoch: BrokerEpoch,
         replicas: Vec<Withdrawal>,
     },
+    /// Continues partitions whose records are lost. From feature level 6 on.
+    GiveUp(Vec<TopicIdPartition>),
     /// Creates an internal topic unless it exists.
     CreateInternalTopic {
         name: String,
@@ -121,6 +123,10 @@ pub fn decide(
         }
         BrokerRequest::Withdraw { broker_id, broker_epoch, replicas } => {
             let (records, results) = withdraw(image, *broker_id, *broker_epoch, replicas)?;
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::GiveUp(partitions) => {
+            let (records, results) = give_up(image, partitions);
             Ok((records, BrokerAnswer::Isrs(results)))
         }
         BrokerRequest::CreateInternalTopic { name } => {

@@ -17,12 +17,15 @@ use serde::{Deserialize, Serialize};
 use super::ControllerError;
 use super::brokers::{check_epoch, fence_broker, unfence_broker};
 use super::fitness::{DiskDelay, Fitness};
+use super::growth::grow;
 use super::maintenance::{evacuate, without_drained};
 use super::reach::Reach;
 use super::reassignments::completed;
 use super::replicas::{
-    PART, all_partitions, is_active, is_in_service, partition_changes, some_partitions, with_isr, with_leader,
+    Located, PART, all_partitions, is_active, is_in_service, partition_changes, some_partitions, with_isr,
+    with_leader,
 };
+use super::unclean::elect_where_enabled;
 use crate::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
 use crate::metadata::config::broker_value_of;
 use crate::metadata::image::{NO_LEADER, PartitionImage};
@@ -281,7 +284,7 @@ impl Sessions {
         for id in changes.topics_deleted.iter().flat_map(|topic| partitions_of(topic)) {
             self.moved.remove(&id);
         }
-        if !changes.brokers_changed.is_empty() {
+        if !changes.brokers_changed.is_empty() || changes.feature_level_changed {
             self.unsettled = Unsettled::AllPartitions;
         }
         if let Unsettled::Partitions(ids) = &mut self.unsettled {
@@ -349,9 +352,16 @@ impl Sessions {
         if !changes.is_empty() {
             return Ok(changes);
         }
-        let changes = evacuate(image)?;
+        let may_lead = |id| self.may_lead(image, id);
+        let changes = elect_where_enabled(image, self.unsettled(image), may_lead)?;
         if !changes.is_empty() {
             return Ok(changes);
+        }
+        for step in [evacuate, grow] {
+            let changes = step(image)?;
+            if !changes.is_empty() {
+                return Ok(changes);
+            }
         }
         self.settle(image);
         if now_ms < self.balance_at_ms || broker_value_of(image, "auto.leader.rebalance.enable") == "false" {
@@ -470,9 +480,13 @@ impl Sessions {
             let next = next.or_else(|| completed(topic, p, serves).filter(|_| is_steady()));
             Some((next.or_else(|| without_drained(image, topic, p, serves))?, false))
         };
+        partition_changes(self.unsettled(image), PART, step)
+    }
+
+    fn unsettled<'a>(&'a self, image: &'a MetadataImage) -> Box<dyn Iterator<Item = Located<'a>> + 'a> {
         match &self.unsettled {
-            Unsettled::AllPartitions => partition_changes(all_partitions(image), PART, step),
-            Unsettled::Partitions(ids) => partition_changes(some_partitions(image, ids), PART, step),
+            Unsettled::AllPartitions => Box::new(all_partitions(image)),
+            Unsettled::Partitions(ids) => Box::new(some_partitions(image, ids)),
         }
     }
 

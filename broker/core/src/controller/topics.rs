@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 
+use super::growth::wanted_at_creation;
 use super::internal::internal_topic;
 use super::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
 use super::{ControllerError, after, configs};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
-use crate::metadata::config::{ConfigEntry, broker_value_of, describe_topic};
+use crate::metadata::config::{ConfigEntry, DEFAULT_FACTOR, broker_value_of, describe_topic};
 use crate::metadata::image::{INTERNAL_TOPICS, NO_LEADER};
 use crate::metadata::record::KAFKA_PLACEMENT_LEVEL;
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord, TopicImage};
@@ -185,6 +186,7 @@ fn create_topic(
     if image.feature_level() >= KAFKA_PLACEMENT_LEVEL && INTERNAL_TOPICS.contains(&topic.name.as_str()) {
         records.push(MetadataRecord::KafkaPlacement { topic_id });
     }
+    records.extend(wanted_at_creation(image, topic, topic_id, factor));
     records.extend((0..).zip(partitions).map(|(number, p)| p.record(topic_id, number)));
     records.extend(settings.into_iter().map(|(name, value)| MetadataRecord::Config {
         resource: ConfigResource::Topic(topic.name.clone()),
@@ -240,7 +242,7 @@ fn placed_partitions(
         }
     };
     let factor = match topic.replication_factor {
-        -1 => i16::try_from(default("default.replication.factor")).unwrap_or(i16::MAX),
+        -1 => i16::try_from(default(DEFAULT_FACTOR)).unwrap_or(i16::MAX),
         factor if factor > 0 => factor,
         _ => {
             let message = "Replication factor must be larger than 0, or -1 to use the default value.";

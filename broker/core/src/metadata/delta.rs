@@ -30,6 +30,7 @@ pub struct Changes {
     pub wal_profiles_changed: BTreeSet<String>,
     pub brokers_changed: BTreeSet<BrokerId>,
     pub acls_changed: bool,
+    pub feature_level_changed: bool,
     pub quotas_changed: bool,
 }
 
@@ -61,6 +62,7 @@ impl Changes {
         let brokers = base.brokers().keys().chain(next.brokers().keys());
         changes.brokers_changed =
             brokers.filter(|id| base.broker(**id) != next.broker(**id)).copied().collect();
+        changes.feature_level_changed = base.feature_level() != next.feature_level();
         changes.acls_changed = base.acls() != next.acls();
         changes.quotas_changed = base.quotas() != next.quotas();
         changes
@@ -127,7 +129,19 @@ impl<'a> MetadataDelta<'a> {
                     return Err(MetadataError::FeatureLevelTooHigh { level: *level });
                 }
                 self.next.feature_level = *level;
+                self.changes.feature_level_changed = true;
             }
+            MetadataRecord::SafeDefaults { expected_brokers } => {
+                self.next.expected_brokers = Some(*expected_brokers);
+                self.resolve_all = true;
+            }
+            MetadataRecord::WantedReplicas { topic_id, count } => match count {
+                _ if self.next.topic_by_id(*topic_id).is_none() => {
+                    return inconsistent(format!("there is no topic {topic_id}"));
+                }
+                Some(count) => self.next.wanted_replicas.insert_mut(*topic_id, *count),
+                None => _ = self.next.wanted_replicas.remove_mut(topic_id),
+            },
             // Whoever applies the batch has checked them.
             MetadataRecord::DecidedIn { .. } | MetadataRecord::Part { .. } => {}
             MetadataRecord::DiskGeneration { disk_uuid, generation } => {
@@ -412,6 +426,7 @@ impl<'a> MetadataDelta<'a> {
         };
         self.next.topic_names.remove_mut(&id);
         self.next.topics.remove_mut(&name);
+        self.next.wanted_replicas.remove_mut(&id);
         self.next.configs.remove_mut(&ConfigResource::Topic(name.to_string()));
         self.topics_touched.insert(id);
         Ok(())

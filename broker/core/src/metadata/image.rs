@@ -63,6 +63,14 @@ impl BrokerRegistration {
     }
 }
 
+/// How many replicas a topic gets where nothing is set, if there are as many brokers.
+pub const DEFAULT_REPLICAS: u16 = 3;
+
+/// `min.insync.replicas` where nothing is set: two, unless a single failure would then stop producers.
+pub fn default_min_in_sync(replicas: usize) -> usize {
+    if replicas >= 3 { 2 } else { 1 }
+}
+
 /// The replicas and the leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionImage {
@@ -83,13 +91,14 @@ pub struct PartitionImage {
 impl PartitionImage {
     /// Whether at least this many replicas are in sync. If the partition has fewer, all of them are enough: Kafka counts the
     /// same way (`Partition.effectiveMinIsr`).
-    pub fn has_in_sync(&self, min: i32) -> bool {
+    pub fn has_in_sync(&self, min: Option<i32>) -> bool {
         self.isr.len() >= self.needs_in_sync(min)
     }
 
     /// Replicas that are being added do not count: the partition must stay available while they are copied.
-    fn needs_in_sync(&self, min: i32) -> usize {
-        usize::try_from(min).unwrap_or(1).min(self.original().len())
+    fn needs_in_sync(&self, min: Option<i32>) -> usize {
+        let replicas = self.original().len();
+        min.map_or(default_min_in_sync(replicas), |min| usize::try_from(min).unwrap_or(1)).min(replicas)
     }
 
     /// Whether this replica may be elected: it is in the ISR or the ELR.
@@ -146,6 +155,11 @@ impl TopicImage {
     pub fn min_in_sync(&self, partition: &PartitionImage) -> usize {
         partition.needs_in_sync(self.config.min_insync_replicas)
     }
+
+    /// Whether the loss of one broker makes the partition unavailable for `acks=all`, even if all its replicas are in sync.
+    pub fn is_at_risk(&self, partition: &PartitionImage) -> bool {
+        partition.original().len() <= self.min_in_sync(partition)
+    }
 }
 
 /// The settings of one resource, by name.
@@ -157,6 +171,9 @@ pub struct MetadataImage {
     pub(super) offset: u64,
     pub(super) cluster_id: Arc<str>,
     pub(super) feature_level: u16,
+    /// See [`MetadataRecord::SafeDefaults`].
+    pub(super) expected_brokers: Option<u16>,
+    pub(super) wanted_replicas: RedBlackTreeMapSync<TopicId, u16>,
     pub(super) brokers: Arc<BTreeMap<BrokerId, Arc<BrokerRegistration>>>,
     pub(super) retired_disks: Arc<BTreeSet<DiskUuid>>,
     pub(super) disk_generations: Arc<BTreeMap<DiskUuid, u32>>,
@@ -185,6 +202,8 @@ impl MetadataImage {
             offset: 0,
             cluster_id: Arc::from(""),
             feature_level: 0,
+            expected_brokers: None,
+            wanted_replicas: RedBlackTreeMapSync::new_sync(),
             brokers: Arc::default(),
             retired_disks: Arc::default(),
             disk_generations: Arc::default(),
@@ -211,6 +230,26 @@ impl MetadataImage {
 
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
+    }
+
+    /// Whether the cluster was founded with [`MetadataRecord::SafeDefaults`].
+    pub fn has_safe_defaults(&self) -> bool {
+        self.expected_brokers.is_some()
+    }
+
+    /// The size that the cluster was meant to have when it was founded; 1 if that is unknown.
+    pub fn expected_brokers(&self) -> u16 {
+        self.expected_brokers.unwrap_or(1)
+    }
+
+    /// See [`MetadataRecord::WantedReplicas`].
+    pub fn wanted_replicas(&self) -> &RedBlackTreeMapSync<TopicId, u16> {
+        &self.wanted_replicas
+    }
+
+    /// The brokers that may get replicas, whether they run or not.
+    pub fn uncordoned(&self) -> impl Iterator<Item = &BrokerRegistration> {
+        self.brokers.values().filter(|b| !self.is_cordoned(b.broker_id)).map(|b| &**b)
     }
 
     /// The finalized feature level; 0 before the cluster is bootstrapped.
@@ -364,6 +403,9 @@ impl MetadataImage {
         if self.feature_level > 0 {
             records.push(MetadataRecord::FeatureLevel { level: self.feature_level });
         }
+        records.extend(
+            self.expected_brokers.map(|expected_brokers| MetadataRecord::SafeDefaults { expected_brokers }),
+        );
         let retired = self.retired_disks.iter();
         records.extend(retired.map(|&disk_uuid| MetadataRecord::RetireDisk { disk_uuid }));
         let generations = self.disk_generations.iter();
@@ -436,6 +478,9 @@ impl MetadataImage {
             records.push(MetadataRecord::Topic { name: topic.name.to_string(), topic_id: topic.id });
             if topic.kafka_placement {
                 records.push(MetadataRecord::KafkaPlacement { topic_id: topic.id });
+            }
+            if let Some(count) = self.wanted_replicas.get(&topic.id) {
+                records.push(MetadataRecord::WantedReplicas { topic_id: topic.id, count: Some(*count) });
             }
         }
         // Before the partitions: `min.insync.replicas` determines who is eligible to lead them.

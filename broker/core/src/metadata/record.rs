@@ -16,7 +16,7 @@ use crate::security::users::{Credential, ScramMechanism};
 use crate::wal::profile::WalProfile;
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 5;
+pub const FEATURE_LEVEL: u16 = 6;
 
 /// From this feature level on, [`MetadataRecord::KafkaPlacement`] may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -42,6 +42,10 @@ pub const SECURITY_LEVEL: u16 = 4;
 /// From this feature level on, the metadata records unclean elections and how often each disk was started, and brokers give
 /// away work that they cannot do.
 pub const INTEGRITY_LEVEL: u16 = 5;
+
+/// From this feature level on, [`MetadataRecord::SafeDefaults`] and [`MetadataRecord::WantedReplicas`] may occur, and
+/// `unclean.leader.election.enable` has an effect.
+pub const SAFE_DEFAULTS_LEVEL: u16 = 6;
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -168,6 +172,9 @@ pub enum MetadataRecord {
     Cluster { cluster_id: String },
     /// The finalized feature level.
     FeatureLevel { level: u16 },
+    /// Written when a cluster is founded: where nothing is set, topics get up to three replicas, and two of three must be in sync.
+    /// `expected_brokers` is the size that the cluster was meant to have then.
+    SafeDefaults { expected_brokers: u16 },
     /// The first record of a batch: the term of the controller that decided on it. If the batch is written in another term,
     /// others may have changed what it was decided on, and every broker skips it.
     DecidedIn { term: u64 },
@@ -227,6 +234,8 @@ pub enum MetadataRecord {
     /// Group and transactional ids belong to the same partitions of this internal topic as in Kafka. Without
     /// this record, those with a negative hash belong to others: see [`crate::coordinator::partition_of_id`].
     KafkaPlacement { topic_id: TopicId },
+    /// The topic has too few replicas for lack of brokers, and gets up to `count` as brokers join. `None` ends that.
+    WantedReplicas { topic_id: TopicId, count: Option<u16> },
     /// Removes the topic with its partitions and its configuration.
     RemoveTopic { topic_id: TopicId },
     /// A new partition, with the topic's next partition number.
@@ -301,9 +310,10 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 30] = [
+    pub const NAMES: [&'static str; 32] = [
         "Cluster",
         "FeatureLevel",
+        "SafeDefaults",
         "DecidedIn",
         "Part",
         "DiskGeneration",
@@ -322,6 +332,7 @@ impl MetadataRecord {
         "RetireDisk",
         "Topic",
         "KafkaPlacement",
+        "WantedReplicas",
         "RemoveTopic",
         "Partition",
         "PartitionChange",

@@ -52,7 +52,7 @@ pub enum Step {
 /// Why a replica cannot follow its leader. It keeps its records until an administrator decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FollowError {
-    /// Invariant 7. This only happens after data loss or an unclean election.
+    /// Invariant 7. This only happens after data loss, or an unclean election that is not recorded.
     #[error("the leader's log ends at offset {end}, but everything below {high_watermark} was committed")]
     LostRecords { end: Offset, high_watermark: Offset },
     /// The high watermark here is only a lower bound of what was committed.
@@ -156,12 +156,12 @@ impl Follower {
     /// Checks that the records from `end` on, which the leader lacks, were never committed.
     fn check_cut(&self, end: Offset, log: &PartitionLog) -> Result<(), FollowError> {
         let (high_watermark, last) = (log.high_watermark(), log.log_end() - 1);
+        if end <= last && log.leader_epochs().epoch_for(end) < self.unclean_epoch {
+            return Err(FollowError::UncleanElection { end, last });
+        }
         if end < high_watermark {
             return Err(FollowError::LostRecords { end, high_watermark });
         }
-        match end <= last && log.leader_epochs().epoch_for(end) < self.unclean_epoch {
-            true => Err(FollowError::UncleanElection { end, last }),
-            false => Ok(()),
-        }
+        Ok(())
     }
 }

@@ -3,8 +3,9 @@
 use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::Client;
+use chronik_client::{Client, Resource};
 use chronik_core::controller::FEATURE_NAME;
+use chronik_core::metadata::config::UNCLEAN_ELECTION;
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use clap::Args;
 
@@ -74,6 +75,7 @@ pub async fn set_voter(
 }
 
 pub async fn upgrade(client: &mut Client, dry_run: bool, out: &mut impl Write) -> Result<()> {
+    let unclean = with_unclean_elections(client).await?;
     let raised = client.upgrade_feature(FEATURE_NAME, FEATURE_LEVEL.cast_signed(), dry_run).await;
     raised.with_context(|| {
         format!("all brokers must be running a version with feature level {FEATURE_LEVEL}")
@@ -85,5 +87,28 @@ pub async fn upgrade(client: &mut Client, dry_run: bool, out: &mut impl Write) -
             "The cluster has feature level {FEATURE_LEVEL}. Older versions cannot run it any more."
         )?,
     }
+    if !unclean.is_empty() {
+        writeln!(
+            out,
+            "At this level, {UNCLEAN_ELECTION}=true has an effect. These topics may lose acknowledged records to stay available: {}",
+            unclean.join(", ")
+        )?;
+    }
     Ok(())
+}
+
+/// The topics that allow unclean elections, by a setting of their own or of the brokers.
+async fn with_unclean_elections(client: &mut Client) -> Result<Vec<String>> {
+    let mut found = Vec::new();
+    for topic in client.cluster(None).await?.topics {
+        let resource = Resource::Topic(topic.name.clone());
+        let settings = client.config_details(&resource, &[UNCLEAN_ELECTION.to_owned()]).await?;
+        if settings
+            .iter()
+            .any(|it| it.entry.value.as_deref().is_some_and(|it| it.eq_ignore_ascii_case("true")))
+        {
+            found.push(topic.name);
+        }
+    }
+    Ok(found)
 }

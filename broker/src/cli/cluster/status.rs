@@ -1,6 +1,6 @@
 //! `chronik cluster status`: shows the state of a cluster at one look.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::time::Duration;
 
@@ -40,6 +40,8 @@ struct Status {
     offline: Vec<(String, i32)>,
     under_replicated: Vec<(String, i32)>,
     below_min_isr: Vec<(String, i32)>,
+    /// Topics with a partition that has only one replica.
+    unreplicated: BTreeSet<String>,
 }
 
 impl Status {
@@ -56,6 +58,7 @@ impl Status {
             offline: Vec::new(),
             under_replicated: Vec::new(),
             below_min_isr: Vec::new(),
+            unreplicated: BTreeSet::new(),
         };
         for topic in &topics {
             status.add(topic, min_isr(client, topic).await?);
@@ -75,6 +78,9 @@ impl Status {
             }
             if partition.isr.len() < min_isr.min(partition.replicas.len()) {
                 self.below_min_isr.push(name());
+            }
+            if partition.replicas.len() == 1 {
+                self.unreplicated.insert(topic.name.clone());
             }
         }
     }
@@ -151,6 +157,34 @@ impl Status {
         problems
     }
 
+    /// Only an admin server names those that need all their replicas in sync: asking for each topic's settings would be slow.
+    fn topics_at_risk(&self) -> Vec<String> {
+        let named = self.details.iter().flat_map(|cluster| &cluster.topics_at_risk);
+        named.chain(&self.unreplicated).cloned().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// What would not survive the loss of one broker, even if all of them run.
+    fn risks(&self) -> Vec<String> {
+        if self.members.brokers.len() == 1 {
+            return vec!["there is only one broker".to_owned()];
+        }
+        let mut risks = Vec::new();
+        let topics = self.topics_at_risk();
+        if !topics.is_empty() {
+            risks.push(format!(
+                "too few replicas for the loss of a broker: {}. See `chronik cluster replicate`, and min.insync.replicas",
+                first_few(&topics)
+            ));
+        }
+        if self.quorum.as_ref().is_ok_and(|it| it.replicas.iter().filter(|replica| replica.votes).count() < 3)
+        {
+            risks.push(
+                "fewer than three brokers vote: without one of them, there is no controller".to_owned(),
+            );
+        }
+        risks
+    }
+
     fn json(&self) -> Value {
         let names = |partitions: &[(String, i32)]| {
             let name = |(topic, partition): &(String, i32)| json!({ "topic": topic, "partition": partition });
@@ -160,11 +194,13 @@ impl Status {
             "cluster": self.members.cluster_id,
             "controller": self.controller(),
             "problems": self.problems(),
+            "risks": self.risks(),
             "nodes": self.nodes().json(),
             "partitions": self.partitions,
             "offline": names(&self.offline),
             "under_replicated": names(&self.under_replicated),
             "below_min_isr": names(&self.below_min_isr),
+            "topics_at_risk": self.topics_at_risk(),
         })
     }
 
@@ -187,11 +223,16 @@ impl Status {
         writeln!(out, "Partitions  {}{}", self.partitions, if all_well { ", all in sync" } else { "" })?;
         for (state, partitions) in unwell {
             if !partitions.is_empty() {
-                writeln!(out, "            {} {state}: {}", partitions.len(), first_few(partitions))?;
+                let names =
+                    Vec::from_iter(partitions.iter().map(|(topic, index)| format!("{topic}-{index}")));
+                writeln!(out, "            {} {state}: {}", partitions.len(), first_few(&names))?;
             }
         }
         if let Some(moving @ 1..) = self.details.as_ref().map(|cluster| cluster.partitions.reassigning) {
             writeln!(out, "            {moving} moving: see `chronik cluster reassignments`")?;
+        }
+        for (at, risk) in self.risks().iter().enumerate() {
+            writeln!(out, "{:12}{risk}", if at == 0 { "At risk" } else { "" })?;
         }
         for (at, problem) in self.problems().iter().enumerate() {
             writeln!(out, "{:12}{problem}", if at == 0 { "Problems" } else { "" })?;
@@ -225,10 +266,9 @@ async fn min_isr(client: &mut Client, topic: &Topic) -> Result<usize, ClientErro
 }
 
 /// `a-0, a-1 and 7 more`
-fn first_few(partitions: &[(String, i32)]) -> String {
-    let named = partitions.iter().take(NAMED_MAX).map(|(topic, partition)| format!("{topic}-{partition}"));
-    let named = named.collect::<Vec<_>>().join(", ");
-    match partitions.len().saturating_sub(NAMED_MAX) {
+fn first_few(names: &[String]) -> String {
+    let named = names[..names.len().min(NAMED_MAX)].join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
         0 => named,
         more => format!("{named} and {more} more"),
     }
@@ -274,6 +314,7 @@ mod tests {
             offline: Vec::new(),
             under_replicated: Vec::new(),
             below_min_isr: Vec::new(),
+            unreplicated: BTreeSet::new(),
         };
         let mut partitions = vec![partition(0, Some(1), &[1, 2, 3]), partition(1, None, &[3])];
         partitions.extend((2..10).map(|index| partition(index, Some(2), &[1, 2])));
@@ -295,6 +336,7 @@ Partitions  10
             1 offline: t-1
             9 under-replicated: t-1, t-2, t-3, t-4, t-5 and 4 more
             1 below min.insync.replicas: t-1
+At risk     fewer than three brokers vote: without one of them, there is no controller
 Problems    broker 3 has stopped, or cannot be reached
 
 NODE  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
@@ -314,6 +356,15 @@ NODE  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
         let node = json!({ "node": 3, "address": "host:9093", "rack": "b", "state": "fenced", "leads": 0,
             "quorum": "observer", "lag": null });
         assert_eq!(status["nodes"][2], node);
+    }
+
+    #[test]
+    fn a_topic_with_one_replica_is_named_although_it_is_in_sync() {
+        let mut status = status();
+        let partitions = vec![Partition { replicas: vec![1], ..partition(0, Some(1), &[1]) }];
+        status
+            .add(&Topic { name: "alone".to_owned(), id: uuid::Uuid::nil(), internal: false, partitions }, 0);
+        assert!(status.risks()[0].starts_with("too few replicas for the loss of a broker: alone."));
     }
 
     #[test]

@@ -2,12 +2,13 @@
 
 use super::client_metrics::SUBSCRIPTION_SETTINGS;
 use super::groups::GROUP_SETTINGS;
+use super::resolve::{MIN_IN_SYNC, min_in_sync};
 use super::table::{BROKER_SETTINGS, Fallback, TOPIC_SETTINGS, Update, broker_setting};
 use super::{
     ConfigKind, ConfigSource, FixedSetting, LocalConfig, broker_values, topic_fallbacks, wal_profiles,
 };
 use crate::ids::BrokerId;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::image::{MetadataImage, default_min_in_sync};
 use crate::metadata::record::ConfigResource;
 
 /// A value of a setting, in effect or as a fallback.
@@ -70,9 +71,26 @@ pub fn describe_topic(image: &MetadataImage, topic: &str) -> Vec<ConfigEntry> {
             // As in Kafka, only brokers' settings count as synonyms of a default.
             described.synonyms.retain(|synonym| synonym.source != ConfigSource::Default);
         }
+        if s.name == MIN_IN_SYNC {
+            describe_min_in_sync(image, topic, &mut described);
+        }
         Some(described)
     });
     described.collect()
+}
+
+/// Where nothing is set, the value depends on the topic's replicas. In a cluster, one broker's configuration file does not count.
+fn describe_min_in_sync(image: &MetadataImage, topic: &str, described: &mut ConfigEntry) {
+    let own = image.config(&ConfigResource::Topic(topic.to_string()));
+    let is_alone = image.disk_generations().is_empty();
+    if min_in_sync(image, own).is_none()
+        && (described.source == ConfigSource::Default || !is_alone)
+        && let Some(first) = image.topic(topic).and_then(|topic| topic.partitions.first())
+    {
+        let value = default_min_in_sync(first.original().len()).to_string();
+        described.synonyms = vec![synonym(MIN_IN_SYNC, &value, ConfigSource::Default)];
+        (described.value, described.source) = (Some(value), ConfigSource::Default);
+    }
 }
 
 /// The settings of a consumer group, whether it exists or not, sorted by name.

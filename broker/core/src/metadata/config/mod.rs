@@ -26,8 +26,9 @@ pub use describe::{
     describe_subscription, describe_topic,
 };
 pub use resolve::{
-    MIN_IN_SYNC, Resolver, StoredCompression, ThrottledPartitions, TimestampType, TopicConfig, broker_value,
-    broker_value_of, broker_values, min_in_sync, topic_fallbacks,
+    DEFAULT_FACTOR, MIN_IN_SYNC, Resolver, StoredCompression, ThrottledPartitions, TimestampType,
+    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_value_of, broker_values, min_in_sync,
+    topic_fallbacks,
 };
 pub use table::{BROKER_SETTINGS, BrokerSetting, Check, TOPIC_SETTINGS, TopicSetting, Update};
 

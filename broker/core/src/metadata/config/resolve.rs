@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::table::{BrokerSetting, Fallback, TOPIC_SETTINGS, TopicSetting, broker_setting};
 use super::{ConfigSource, LocalConfig};
 use crate::ids::BrokerId;
-use crate::metadata::image::{ConfigMap, MetadataImage};
+use crate::metadata::image::{ConfigMap, MetadataImage, default_min_in_sync};
 use crate::metadata::record::ConfigResource;
 use crate::record_batch::Compression;
 use crate::wal::profile::{DEFAULT_PROFILE, WalProfile};
@@ -32,7 +32,10 @@ pub struct TopicConfig {
     pub timestamp_type: TimestampType,
     pub timestamp_before_max_ms: i64,
     pub timestamp_after_max_ms: i64,
-    pub min_insync_replicas: i32,
+    /// `None`: it depends on the number of replicas.
+    pub min_insync_replicas: Option<i32>,
+    /// A replica that is not in sync may be elected if no other one runs.
+    pub unclean_election: bool,
     pub segment_bytes: i32,
     pub segment_ms: i64,
     pub cleanup: Cleanup,
@@ -130,7 +133,27 @@ pub fn broker_values<'a>(
     ]
     .into_iter()
     .filter_map(|(value, source)| Some((value?.as_str(), source)))
-    .chain([(setting.default, ConfigSource::Default)])
+    .chain([(default_of(image, setting), ConfigSource::Default)])
+}
+
+/// With safe defaults, those for replicas depend on the number of brokers.
+fn default_of(image: &MetadataImage, setting: &BrokerSetting) -> &'static str {
+    let brokers = || image.uncordoned().count();
+    match setting.name {
+        _ if !image.has_safe_defaults() => setting.default,
+        DEFAULT_FACTOR => replicas_text(brokers()),
+        MIN_IN_SYNC => replicas_text(default_min_in_sync(brokers())),
+        _ => setting.default,
+    }
+}
+
+/// A number of replicas, from one to [`DEFAULT_REPLICAS`](crate::metadata::image::DEFAULT_REPLICAS).
+fn replicas_text(count: usize) -> &'static str {
+    match count {
+        0 | 1 => "1",
+        2 => "2",
+        _ => "3",
+    }
 }
 
 /// The value of a broker setting in effect on the broker that holds the image, and its source.
@@ -146,15 +169,22 @@ pub fn broker_value_of<'a>(image: &'a MetadataImage, name: &str) -> &'a str {
     broker_setting(name).map_or("", |setting| broker_value(image, setting).0)
 }
 
+/// How many replicas a topic gets that is created without a number.
+pub const DEFAULT_FACTOR: &str = "default.replication.factor";
+
+/// Whether a replica that is not in sync may be elected.
+pub const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
+
 /// How many replicas must be in sync to commit records.
 pub const MIN_IN_SYNC: &str = "min.insync.replicas";
 
 /// [`MIN_IN_SYNC`] for a topic with these settings. Controller and leaders decide by it who has all committed records, so
-/// it must be the same on all brokers: what is set for a single one does not count.
-pub fn min_in_sync(image: &MetadataImage, own: Option<&ConfigMap>) -> i32 {
+/// it must be the same on all brokers: what is set for a single one does not count. `None` if it depends on the number of
+/// replicas.
+pub fn min_in_sync(image: &MetadataImage, own: Option<&ConfigMap>) -> Option<i32> {
     let value = own.and_then(|own| own.get(MIN_IN_SYNC));
     let value = value.or_else(|| image.config(&ConfigResource::BrokerDefault)?.get(MIN_IN_SYNC));
-    value.and_then(|value| value.parse().ok()).unwrap_or(1)
+    value.and_then(|value| value.parse().ok()).or((!image.has_safe_defaults()).then_some(1))
 }
 
 /// The values of a topic setting for topics without one of their own: the one in effect first, each with the name under
@@ -223,6 +253,7 @@ impl<'a> Resolver<'a> {
             timestamp_before_max_ms: long("message.timestamp.before.max.ms"),
             timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
             min_insync_replicas: min_in_sync(self.image, own),
+            unclean_election: text(UNCLEAN_ELECTION).trim().eq_ignore_ascii_case("true"),
             segment_bytes: int("segment.bytes"),
             segment_ms: long("segment.ms"),
             cleanup: Cleanup {

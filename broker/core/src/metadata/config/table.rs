@@ -384,7 +384,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("min.insync.replicas"),
         check: REPLICAS,
-        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all.",
+        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If it is not set: 2 with three or more replicas, otherwise 1; always 1 in clusters founded below feature level 6.",
     },
     TopicSetting {
         name: "preallocate",
@@ -461,7 +461,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
         kind: ConfigKind::Boolean,
         fallback: Fallback::Broker("unclean.leader.election.enable"),
         check: Check::Bool,
-        doc: "Whether a replica that is not in sync may become leader and lose records. Without effect: only a replica that has all committed records becomes leader.",
+        doc: "Whether a replica that is not in sync becomes leader when no other one runs. Acknowledged records may be lost then. From feature level 6 on.",
     },
 ];
 
@@ -569,7 +569,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 82] = [
         default: "1",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of topics that are created without one.",
+        doc: "The replication factor of topics that are created without one. If it is not set: 3, or as many as there are brokers; 1 in clusters founded below feature level 6.",
     },
     BrokerSetting {
         name: "follower.replication.throttled.rate",
@@ -969,7 +969,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 82] = [
         default: "1",
         update: Update::Dynamic,
         check: REPLICAS,
-        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all.",
+        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If it is not set: 2 with three or more replicas, otherwise 1; always 1 in clusters founded below feature level 6.",
     },
     BrokerSetting {
         name: "num.partitions",
@@ -1025,7 +1025,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 82] = [
         default: "3",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of the internal topic __consumer_offsets. Used only when the topic is created. If it is not set, fewer brokers are enough.",
+        doc: "The replication factor of the internal topic __consumer_offsets. Used only when the topic is created. If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
     },
     BrokerSetting {
         name: "offsets.topic.segment.bytes",
@@ -1097,7 +1097,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 82] = [
         default: "3",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of the internal topic __transaction_state. Used only when the topic is created. If it is not set, fewer brokers are enough.",
+        doc: "The replication factor of the internal topic __transaction_state. Used only when the topic is created. If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
     },
     BrokerSetting {
         name: "transaction.state.log.segment.bytes",
@@ -1121,7 +1121,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 82] = [
         default: "false",
         update: Update::Dynamic,
         check: Check::Bool,
-        doc: "Whether a replica that is not in sync may become leader and lose records. Without effect: only a replica that has all committed records becomes leader.",
+        doc: "Whether a replica that is not in sync becomes leader when no other one runs. Acknowledged records may be lost then. From feature level 6 on.",
     },
 ];
 

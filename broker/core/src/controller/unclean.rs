@@ -1,0 +1,150 @@
+//! Leaders that may lack committed records: by `unclean.leader.election.enable`, and for partitions that an administrator gives up.
+
+use kafka_protocol::error::ResponseError;
+
+use super::isr::{decide_each, reject};
+use super::maintenance::layout;
+use super::replicas::{Located, PART, is_active, partition_change, unclean_election};
+use super::{ControllerError, IsrResults};
+use crate::ids::{BrokerId, TopicIdPartition};
+use crate::metadata::image::NO_LEADER;
+use crate::metadata::record::SAFE_DEFAULTS_LEVEL;
+use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage};
+
+/// The records that make `leader` the only replica in sync, whatever it has. `p` may have new replicas.
+pub(super) fn elect_uncleanly(
+    image: &MetadataImage,
+    (topic, number, current): Located<'_>,
+    p: PartitionImage,
+    leader: BrokerId,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let unclean = unclean_election(image, (topic, number, current)).filter(|_| !current.is_candidate(leader));
+    let next = PartitionImage { leader, isr: vec![leader], elr: Vec::new(), ..p };
+    Ok(unclean.into_iter().chain(partition_change(topic, number, current, next, false)?).collect())
+}
+
+/// Elects a replica that `may_lead` for those of these partitions that have no leader, and whose topics allow it. To be called when no
+/// clean election is possible.
+pub(super) fn elect_where_enabled<'a>(
+    image: &MetadataImage,
+    partitions: impl Iterator<Item = Located<'a>>,
+    may_lead: impl Fn(BrokerId) -> bool,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let mut records = Vec::new();
+    if image.feature_level() < SAFE_DEFAULTS_LEVEL {
+        return Ok(records);
+    }
+    let offline = partitions.filter(|(topic, _, p)| p.leader == NO_LEADER && topic.config.unclean_election);
+    let elected =
+        offline.filter_map(|at| Some((at, at.2.replicas.iter().copied().find(|id| may_lead(*id))?)));
+    for (located, leader) in elected.take(PART / 2) {
+        records.extend(elect_uncleanly(image, located, located.2.clone(), leader)?);
+    }
+    Ok(records)
+}
+
+/// Gives up the records that only stopped brokers have. Each of these partitions continues with a replica that runs, or else empty,
+/// on another broker. Returns one result per partition.
+pub fn give_up(image: &MetadataImage, partitions: &[TopicIdPartition]) -> (Vec<MetadataRecord>, IsrResults) {
+    let mut layout = layout(image).expecting([]);
+    decide_each(
+        partitions,
+        |id| *id,
+        |id| {
+            let topic = image.topic_by_id(id.topic_id);
+            let Some((topic, p)) = topic.and_then(|topic| Some((&**topic, topic.partition(id.partition)?)))
+            else {
+                return reject(ResponseError::UnknownTopicOrPartition, "The partition does not exist.");
+            };
+            if p.leader != NO_LEADER {
+                return reject(ResponseError::ElectionNotNeeded, format!("Broker {} leads it.", p.leader));
+            }
+            let located = (topic, id.partition, p);
+            let running = p.replicas.iter().copied().filter(|id| is_active(image, *id));
+            // A replica that is only being added has less than one that has fallen behind.
+            if let Some(leader) = running.min_by_key(|id| (!p.is_candidate(*id), !p.original().contains(id)))
+            {
+                return elect_uncleanly(image, located, p.clone(), leader);
+            }
+            let replaced = p.target().first().and_then(|lost| layout.replace(&topic.name, p.target(), *lost));
+            let Some((leader, replicas)) = replaced.and_then(|replicas| Some((*replicas.first()?, replicas)))
+            else {
+                let why = "No other broker can take it: add or uncordon one.";
+                return reject(ResponseError::EligibleLeadersNotAvailable, why);
+            };
+            elect_uncleanly(
+                image,
+                located,
+                PartitionImage { replicas, reassignment: None, ..p.clone() },
+                leader,
+            )
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{
+        apply, brokers, founded_at, in_sync, partition, registration, replicated, settled, shown, stopped,
+        with_setting,
+    };
+    use super::super::{Registration, register_broker};
+    use super::*;
+    use crate::ids::{DiskUuid, Uuid};
+    use crate::metadata::ConfigResource;
+    use crate::metadata::config::UNCLEAN_ELECTION;
+
+    /// Only broker 1 has all records, and has stopped.
+    fn offline(cluster: &MetadataImage, replicas: &[i32]) -> MetadataImage {
+        settled(&stopped(&in_sync(&replicated(cluster, "t", replicas, 1), &[1]), 1))
+    }
+
+    fn given_up(image: &MetadataImage) -> Result<MetadataImage, ResponseError> {
+        let id = TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 };
+        let (records, mut results) = give_up(image, &[id]);
+        results.remove(0).map(|()| apply(image, &records)).map_err(|e| e.code)
+    }
+
+    #[test]
+    fn the_setting_of_a_topic_or_of_the_brokers_elects_a_replica_that_is_behind() {
+        let image = offline(&brokers(2), &[1, 2]);
+        assert_eq!(partition(&image).leader, NO_LEADER);
+        for resource in [ConfigResource::Topic("t".to_string()), ConfigResource::BrokerDefault] {
+            let after = settled(&with_setting(&image, resource, UNCLEAN_ELECTION, "true"));
+            assert_eq!(shown(&after), "on 12, in sync 2, led by 2");
+            assert_eq!(partition(&after).unclean_epoch, Some(partition(&after).leader_epoch));
+        }
+    }
+
+    #[test]
+    fn the_setting_has_no_effect_before_the_upgrade() {
+        let image = offline(&founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None), (2, None)]), &[1, 2]);
+        let image = settled(&with_setting(&image, ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true"));
+        assert_eq!(partition(&image).leader, NO_LEADER);
+        let raised = settled(&apply(&image, &[MetadataRecord::FeatureLevel { level: SAFE_DEFAULTS_LEVEL }]));
+        assert_eq!(partition(&raised).leader, BrokerId(2));
+    }
+
+    #[test]
+    fn a_partition_that_is_given_up_lets_its_broker_start_with_a_new_disk() {
+        let image = offline(&brokers(2), &[1]);
+        let disk_uuid = DiskUuid(Uuid::from_u128(77));
+        let new_disk = Registration {
+            disk_uuid,
+            wal_disk_uuid: disk_uuid,
+            incarnation: Uuid::from_u128(78),
+            ..registration(1)
+        };
+        register_broker(&image, &new_disk).unwrap_err();
+        let after = given_up(&image).unwrap();
+        assert_eq!(shown(&after), "on 2, in sync 2, led by 2");
+        register_broker(&after, &new_disk).unwrap();
+        assert_eq!(given_up(&after), Err(ResponseError::ElectionNotNeeded));
+    }
+
+    #[test]
+    fn a_partition_that_is_given_up_keeps_what_a_running_replica_has() {
+        assert_eq!(shown(&given_up(&offline(&brokers(3), &[1, 3])).unwrap()), "on 13, in sync 3, led by 3");
+        assert_eq!(given_up(&offline(&brokers(1), &[1])), Err(ResponseError::EligibleLeadersNotAvailable));
+    }
+}

@@ -1,0 +1,87 @@
+//! `chronik cluster give-up`: continues partitions whose records are lost with their brokers.
+
+use std::io::Write;
+
+use anyhow::{Result, ensure};
+use chronik_client::{Client, Partition};
+use clap::{ArgGroup, Args};
+use hyper::Method;
+
+use super::admin::AdminOptions;
+use crate::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
+use crate::cli::{Table, find_topic};
+
+/// The partitions in one request, whose body has a limit.
+const PARTITIONS_MAX: usize = 200;
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("which").args(["broker", "topic"]).required(true).multiple(true))]
+pub struct GiveUpArgs {
+    /// The offline partitions that have a replica on this broker
+    #[arg(long, value_name = "ID")]
+    broker: Option<i32>,
+    /// The offline partitions of this topic
+    #[arg(long, short)]
+    topic: Option<String>,
+    /// Only this partition of the topic
+    #[arg(long, short, requires = "topic")]
+    partition: Option<i32>,
+    /// Do it; otherwise, the partitions are only listed
+    #[arg(long)]
+    accept_loss: bool,
+    #[command(flatten)]
+    admin: AdminOptions,
+}
+
+impl GiveUpArgs {
+    fn selects(&self, partition: &Partition) -> bool {
+        partition.leader.is_none()
+            && self.partition.is_none_or(|index| index == partition.index)
+            && self.broker.is_none_or(|id| partition.replicas.contains(&id))
+    }
+}
+
+pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -> Result<()> {
+    let cluster = client.cluster(None).await?;
+    let topics = match &args.topic {
+        Some(name) => vec![find_topic(client, name).await?],
+        None => cluster.topics,
+    };
+    let all = topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (&topic.name, p)));
+    let offline: Vec<(&String, &Partition)> = all.filter(|(_, p)| args.selects(p)).collect();
+    ensure!(!offline.is_empty(), "no such partition is offline, so there is nothing to give up");
+    let rows = offline.iter().map(|(topic, p)| {
+        let lost = match p.replicas.iter().any(|id| cluster.brokers.contains_key(id)) {
+            true => "what the running replica lacks",
+            false => "all records; offsets begin at 0 again",
+        };
+        [topic.as_str().into(), p.index.into(), p.replicas.as_slice().into(), lost.into()]
+    });
+    Table::new(["TOPIC", "PARTITION", "REPLICAS", "LOSES"], rows).print(out)?;
+    if !args.accept_loss {
+        return Ok(writeln!(
+            out,
+            "\nNothing was changed. If the disks cannot come back, add --accept-loss."
+        )?);
+    }
+    let server = args.admin.connect(client).await?;
+    let mut refused = 0;
+    writeln!(out)?;
+    for some in offline.chunks(PARTITIONS_MAX) {
+        let name = |(topic, p): &(&String, &Partition)| PartitionName {
+            topic: (*topic).clone(),
+            partition: p.index,
+        };
+        let request = GiveUpRequest { partitions: some.iter().map(name).collect() };
+        let body = serde_json::to_vec(&request)?;
+        let response: GiveUpResponse = server.call(Method::POST, "/v1/partitions/give-up", body).await?;
+        for (name, why) in request.partitions.iter().zip(response.errors) {
+            if let Some(why) = why {
+                refused += 1;
+                writeln!(out, "{}-{} is not given up: {why}", name.topic, name.partition)?;
+            }
+        }
+    }
+    ensure!(refused == 0, "{refused} of {} partitions are not given up", offline.len());
+    Ok(writeln!(out, "They have a leader again.")?)
+}

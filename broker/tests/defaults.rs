@@ -1,0 +1,88 @@
+//! What a cluster does where nothing is set, and with partitions whose records are lost.
+
+use anyhow::{Context, Result, ensure};
+use chronik_client::Move;
+
+use crate::common::cluster::{Cluster, eventually};
+use crate::logs::{now_ms, produce, read, topic};
+
+async fn append(cluster: &Cluster, name: &str, value: &str) -> Result<i64> {
+    let record = [(now_ms(), &b"k"[..], Some(value.as_bytes()))];
+    eventually(async || produce(&mut cluster.client().await?, name, &record).await).await
+}
+
+/// Waits until all partitions of the topic have exactly these replicas in sync.
+async fn in_sync(cluster: &Cluster, name: &str, expected: &[i32]) -> Result<()> {
+    eventually(async || {
+        for mut found in cluster.client().await?.topic(name).await?.partitions {
+            found.isr.sort_unstable();
+            ensure!(found.isr == expected, "{name}: {found:?}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Creates a topic on these brokers.
+async fn create(cluster: &Cluster, name: &str, replicas: &[i32], settings: &[(&str, &str)]) -> Result<()> {
+    let mut client = cluster.client().await?;
+    topic(&mut client, name, settings).await?;
+    client.reassign(&[Move { topic: name.into(), partition: 0, replicas: Some(replicas.into()) }]).await?;
+    in_sync(cluster, name, replicas).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topics_of_the_first_start_survive_the_loss_of_the_first_broker() -> Result<()> {
+    let mut cluster = Cluster::new(1, "chronik.expected.brokers: 3\noffsets.topic.num.partitions: 2\n")?;
+    cluster.expect("topics create early", "early").await?;
+    append(&cluster, "early", "a").await?;
+    // Asking for a group creates its internal topic.
+    let _ = cluster.shell.output("groups describe g", b"");
+    cluster.expect("cluster status", "At risk     there is only one broker").await?;
+    cluster.start(2)?;
+    cluster.start(3)?;
+    cluster.voters(&[1, 2, 3]).await?;
+    for name in ["early", "__consumer_offsets"] {
+        in_sync(&cluster, name, &[1, 2, 3]).await?;
+    }
+    cluster.expect("cluster status --json", "\"risks\": []").await?;
+    cluster.kill(1);
+    append(&cluster, "early", "b").await?;
+    let records = read(&mut cluster.client().await?, "early", 0).await?;
+    ensure!(records.first().and_then(|record| record.value.as_deref()) == Some(&b"a"[..]));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_records_are_given_up_by_a_person_or_by_the_setting() -> Result<()> {
+    let mut cluster = Cluster::new(5, "")?;
+    cluster.voters(&[1, 2, 3, 4, 5]).await?;
+    create(&cluster, "alone", &[4], &[]).await?;
+    create(&cluster, "unclean", &[4, 5], &[("unclean.leader.election.enable", "true")]).await?;
+    cluster.expect("cluster status", "too few replicas for the loss of a broker: alone.").await?;
+    append(&cluster, "alone", "lost").await?;
+    append(&cluster, "unclean", "on both").await?;
+    cluster.kill(5);
+    in_sync(&cluster, "unclean", &[4]).await?;
+    append(&cluster, "unclean", "only on four").await?;
+    cluster.kill(4);
+    cluster.start(5)?;
+    in_sync(&cluster, "unclean", &[5]).await?;
+    append(&cluster, "unclean", "later").await?;
+
+    let listed = cluster.expect("cluster give-up --broker 4", "Nothing was changed").await?;
+    ensure!(listed.contains("alone") && !listed.contains("unclean"), "{listed}");
+    cluster.expect("cluster give-up --broker 4 --accept-loss", "They have a leader again").await?;
+    ensure!(append(&cluster, "alone", "new").await? == 0);
+
+    cluster.start(4)?;
+    in_sync(&cluster, "unclean", &[4, 5]).await?;
+    cluster.expect("cluster verify", "").await?;
+    let saved =
+        std::fs::read_dir(cluster.dir(4).join("data/set-aside"))?.next().context("nothing is set aside")?;
+    let file = std::fs::read_dir(saved?.path())?.next().context("no file")??;
+    let bytes = std::fs::read(file.path())?;
+    let has = |value: &str| bytes.windows(value.len()).any(|part| part == value.as_bytes());
+    ensure!(has("only on four") && !has("on both"), "{file:?}");
+    Ok(())
+}
