@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use crate::admin::{self, Access, Admin, Health};
 use crate::api::{self, Broker};
+use crate::audit::AuditLog;
 use crate::clock;
 use crate::config::Config;
 use crate::metrics::Metrics;
@@ -53,7 +54,11 @@ pub fn run(config: Config) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    let result = runtime.block_on(serve(config, descriptors));
+    let metrics = Arc::new(Metrics::new(api::names()));
+    let audit = AuditLog::open(&config.audit, config.broker_id, &metrics.audit)
+        .context("cannot open chronik.audit.log")?;
+    let result = runtime.block_on(serve(config, descriptors, metrics, audit.clone()));
+    audit.close();
     drop(fail_stop);
     // A task that still blocks must not keep the process from ending.
     runtime.shutdown_timeout(Duration::from_secs(1));
@@ -90,11 +95,10 @@ impl Signals {
     }
 }
 
-async fn serve(config: Config, descriptors: Shares) -> Result<()> {
+async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit: AuditLog) -> Result<()> {
     let (started, started_at) = (Instant::now(), SystemTime::now());
     let mut signals = Signals::new()?;
     let health = Arc::new(Health::new());
-    let metrics = Arc::new(Metrics::new(api::names()));
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
@@ -124,6 +128,7 @@ async fn serve(config: Config, descriptors: Shares) -> Result<()> {
         health: health.clone(),
         metrics: metrics.clone(),
         access,
+        audit: audit.clone(),
         tls: config.tls.admin.clone(),
         broker: Default::default(),
     });
@@ -138,7 +143,7 @@ async fn serve(config: Config, descriptors: Shares) -> Result<()> {
 
     let (failure, mut failed) = watch::channel(None);
     let opened = tokio::select! {
-        opened = open::open(config, descriptors.peers, &health, &metrics, failure, started_at) => opened?,
+        opened = open::open(config, descriptors.peers, &health, &metrics, audit, failure, started_at) => opened?,
         () = signals.any() => {
             // Nothing has been served yet, and the disk is in a consistent state at any time.
             tracing::info!("stopped during startup");

@@ -2,6 +2,7 @@
 
 mod acls;
 mod admin_port;
+mod audit;
 #[cfg(feature = "test-switches")]
 mod clocks;
 mod cluster;

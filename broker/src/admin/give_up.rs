@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use chronik_core::controller::{BrokerAnswer, BrokerRequest, require_level};
 use chronik_core::ids::TopicIdPartition;
 use chronik_core::metadata::record::SAFE_DEFAULTS_LEVEL;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::audit::Details;
 use super::maintenance::{ask, parse_body};
 use super::{Admin, Failure};
 
@@ -35,7 +36,10 @@ pub struct GiveUpResponse {
     pub errors: Vec<Option<String>>,
 }
 
-pub async fn give_up(State(admin): State<Arc<Admin>>, body: Bytes) -> Result<Json<GiveUpResponse>, Failure> {
+pub async fn give_up(
+    State(admin): State<Arc<Admin>>,
+    body: Bytes,
+) -> Result<(Extension<Details>, Json<GiveUpResponse>), Failure> {
     let broker = admin.started()?;
     let request: GiveUpRequest = parse_body(&body, "a list of partitions")?;
     let image = broker.metadata.image();
@@ -55,7 +59,7 @@ pub async fn give_up(State(admin): State<Arc<Admin>>, body: Bytes) -> Result<Jso
             name.partition
         );
     }
-    Ok(Json(GiveUpResponse {
-        errors: results.into_iter().map(|result| Some(result.err()?.message)).collect(),
-    }))
+    let errors: Vec<_> = results.into_iter().map(|result| Some(result.err()?.message)).collect();
+    let details = Details(serde_json::json!({ "partitions": request.partitions, "errors": errors }));
+    Ok((Extension(details), Json(GiveUpResponse { errors })))
 }

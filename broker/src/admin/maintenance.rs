@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::{Method, StatusCode, Uri};
+use axum::{Extension, Json};
 use chronik_core::controller::{
     BrokerAnswer, BrokerRequest, LeaseRequest, MaintenanceRequest, Operation, remaining, require_level,
 };
@@ -17,6 +17,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::audit::Details;
 use super::restart::{AffectedPartition, list};
 use super::{Admin, Failure};
 use crate::api::Broker;
@@ -114,11 +115,14 @@ pub async fn lease(State(admin): State<Arc<Admin>>) -> Result<Json<LeaseResponse
 pub async fn acquire_lease(
     State(admin): State<Arc<Admin>>,
     body: Bytes,
-) -> Result<Json<LeaseResponse>, Failure> {
+) -> Result<(Extension<Details>, Json<LeaseResponse>), Failure> {
     let LeaseHolder { cluster_uid, operation_id, ttl } = parse_body(&body, "a request for the lease")?;
     let request = LeaseRequest { cluster_uid, operation_id, ttl_ms: i64::from(ttl) * 1000 };
     match ask(capable(&admin)?, BrokerRequest::AcquireLease(request)).await? {
-        BrokerAnswer::Lease(lease) => Ok(LeaseResponse::of(Some(&lease))),
+        BrokerAnswer::Lease(lease) => {
+            let response = LeaseResponse::of(Some(&lease));
+            Ok((Extension(Details(serde_json::json!(response.0))), response))
+        }
         other => Err(Failure::new(StatusCode::BAD_GATEWAY, format!("an unexpected answer: {other:?}"))),
     }
 }

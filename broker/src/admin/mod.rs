@@ -4,6 +4,7 @@
 //! the reasons for a negative result. A client must not treat an error as permission, for example to restart a broker.
 
 mod access;
+mod audit;
 mod failure;
 mod give_up;
 mod health;
@@ -43,8 +44,11 @@ pub use restart::{AffectedPartition, DiskLossResponse, PostRestartResponse, PreR
 pub use views::{Cluster, Identity, PartitionCounts};
 
 use crate::api::Broker;
+use crate::audit::AuditLog;
 use crate::metrics::Metrics;
 
+/// The name of this port in logs.
+const LISTENER: &str = "ADMIN";
 /// How long `/readyz?wait` waits.
 const READY_WAIT: Duration = Duration::from_secs(1);
 /// The largest configuration that can be checked; usual ones have a few kilobytes.
@@ -57,6 +61,7 @@ pub struct Admin {
     pub health: Arc<Health>,
     pub metrics: Arc<Metrics>,
     pub access: Access,
+    pub audit: AuditLog,
     pub tls: Option<Arc<chronik_tls::Tls>>,
     /// Set once the broker has started; `/v1` responds with 503 until then.
     pub broker: OnceLock<Arc<Broker>>,
@@ -77,7 +82,9 @@ pub async fn serve(listener: TcpListener, admin: Arc<Admin>, stop: impl Future<O
         async move {
             let opened: Box<dyn chronik_client::Stream> = match &admin.tls {
                 None => Box::new(stream),
-                Some(tls) => crate::net::tls::accept(tls, stream, "ADMIN", &admin.metrics).await?,
+                Some(tls) => {
+                    crate::net::tls::accept(tls, stream, LISTENER, &admin.metrics, &admin.audit).await?
+                }
             };
             Some(opened)
         }
@@ -90,6 +97,7 @@ pub async fn serve(listener: TcpListener, admin: Arc<Admin>, stop: impl Future<O
 
 fn router(admin: Arc<Admin>) -> Router {
     let v1 = routes::v1().layer(middleware::from_fn_with_state(admin.clone(), check_access));
+    let v1 = v1.layer(middleware::from_fn_with_state(admin.clone(), audit::record));
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))

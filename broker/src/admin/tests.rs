@@ -10,6 +10,7 @@ async fn start(token_file: Option<std::path::PathBuf>) -> (SocketAddr, Arc<Admin
     let address = listener.local_addr().unwrap();
     let admin = Arc::new(Admin {
         tls: None,
+        audit: AuditLog::default(),
         health: Arc::new(Health::new()),
         metrics: Arc::new(Metrics::new([(0, "Produce")])),
         access: Access { token_file, bound_to_loopback: true, ..Access::default() },

@@ -15,6 +15,7 @@ use tokio::sync::{Mutex, Semaphore};
 use super::access::Denials;
 use super::fetch::FetchSessions;
 use super::quota::Throttler;
+use crate::audit::AuditLog;
 use crate::config::Config;
 use crate::group;
 use crate::metrics::Metrics;
@@ -50,6 +51,8 @@ pub struct Broker {
     pub metrics: Arc<Metrics>,
     pub fetch_sessions: FetchSessions,
     pub denials: Denials,
+    /// Turned off in a new broker.
+    pub audit: AuditLog,
     pub throttler: Throttler,
     pub groups: Arc<group::Coordinator>,
     pub txn: Arc<Transactions>,
@@ -92,6 +95,7 @@ impl Broker {
             metrics,
             fetch_sessions,
             denials,
+            audit: AuditLog::default(),
             throttler,
             groups,
             txn,

@@ -17,7 +17,7 @@ use kafka_protocol::messages::{ApiKey, BrokerId, MetadataRequest, MetadataRespon
 
 use super::access::{Access, Operation, Resource};
 use super::quota::Mutations;
-use super::{Api, Close, NOT_REQUESTED, Reply, Request, text};
+use super::{Api, Close, NOT_REQUESTED, Reply, Request, audit, text};
 
 pub const API: Api = Api { key: ApiKey::Metadata, min: 0, max: 13, serve: super::Serve::Call(serve) };
 
@@ -95,11 +95,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     }
     let broker = request.broker.clone();
     let conn = request.conn.clone();
+    let (log, actor) = (broker.audit.clone(), audit::actor(&conn, request.head.client_id.as_deref()));
     request.later(async move {
         let (metadata, names) = (broker.metadata.clone(), missing.clone());
         // The creation continues even if the request is cancelled.
-        let create =
-            tokio::spawn(async move { metadata.request(BrokerRequest::CreateMissingTopics { names }).await });
+        let create = tokio::spawn(async move {
+            let answer = metadata.request(BrokerRequest::CreateMissingTopics { names: names.clone() }).await;
+            audit::created_automatically(&log, &actor, &names, &answer);
+            answer
+        });
         let failed: Vec<(String, i16)> = match tokio::time::timeout(AUTO_CREATE_LIMIT, create).await {
             Ok(Ok(Ok(BrokerAnswer::NotCreated(topics)))) => {
                 topics.into_iter().map(|(name, why)| (name, why.code.code())).collect()

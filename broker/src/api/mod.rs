@@ -13,6 +13,7 @@ mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
 mod alter_user_scram_credentials;
 mod api_versions;
+mod audit;
 mod broker_logger;
 mod by_topic;
 #[cfg(test)]
@@ -270,11 +271,16 @@ pub async fn dispatch(request: Request) -> Result<Reply, Close> {
     if let Some(metrics) = broker.metrics.api(api_key) {
         metrics.requests.inc();
     }
-    match api.serve {
+    let audited = audit::Pending::of(&request, api.key);
+    let reply = match api.serve {
         Serve::Controller(serve) if broker.metadata.leads() || relay::is_local(&request) => serve(request),
         Serve::Controller(serve) => relay::send(request, serve),
         Serve::Call(serve) => serve(request),
         Serve::InOrder(serve) => serve(request).await,
+    };
+    match audited {
+        Some(pending) => reply.map(|reply| pending.watch(reply)),
+        None => reply,
     }
 }
 

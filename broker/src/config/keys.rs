@@ -10,6 +10,7 @@ use chronik_core::metadata::config::table::broker_setting;
 use chronik_core::metadata::config::{BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting};
 
 use super::{Config, EngineChoice, authorizer, kafka, listeners::HostPort};
+use crate::audit::Destination;
 use crate::peer::TlsMode;
 use crate::storage::wal::FlushMode;
 
@@ -584,6 +585,32 @@ static OWN: &[Key] = &[
         "false",
         Field::OneOf { names: &["true", "false"], set: |c, v| c.raw.admin_tls = v == "true" },
         "Whether the admin server uses HTTPS, also for health checks and metrics.",
+    ),
+    key(
+        "chronik.audit.log",
+        "none",
+        text("a file, stdout or none", |c, v| {
+            c.audit.destination = match v.to_lowercase().as_str() {
+                "" | "none" => Destination::None,
+                "stdout" => Destination::Stdout,
+                "true" | "false" | "stderr" => return Err("a file, stdout or none".to_string()),
+                _ => Destination::File(v.into()),
+            };
+            Ok(())
+        }),
+        "Where the audit log is written: a line of JSON for each authentication that fails, each denial and each change.",
+    ),
+    key(
+        "chronik.audit.file.bytes",
+        "67108864",
+        int(1 << 20, 1 << 40, |c, v| c.audit.file_bytes = v as u64),
+        "The size at which the file of the audit log is renamed and a new one is begun, in bytes.",
+    ),
+    key(
+        "chronik.audit.files",
+        "8",
+        int(2, 1000, |c, v| c.audit.files = v as u32),
+        "How many files of the audit log are kept, including the current one. The oldest is deleted.",
     ),
 ];
 

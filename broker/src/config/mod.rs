@@ -39,6 +39,7 @@ pub use tls::TlsPorts;
 use keys::optional;
 use values::{Values, has_placeholder, profile_key};
 
+use crate::audit::AuditConfig;
 use crate::peer::TlsMode;
 use crate::storage::wal::FlushMode;
 
@@ -112,6 +113,7 @@ pub struct Config {
     pub selects_by_rack: bool,
     pub admin_listen: Option<HostPort>,
     pub admin_token_file: Option<PathBuf>,
+    pub audit: AuditConfig,
     /// The directory whose files provide the advertised addresses and the rack ([`crate::placement`]). If it is set,
     /// `listeners` advertise the addresses they are bound to until those files have been read.
     pub placement_dir: Option<PathBuf>,

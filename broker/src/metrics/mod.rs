@@ -3,6 +3,7 @@
 //! Code on the hot path keeps handles of its metrics. A lookup by label happens only when a topic, a profile or a connection
 //! appears, never per request.
 
+mod audit;
 mod clients;
 mod groups;
 mod histogram;
@@ -26,6 +27,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+pub use audit::AuditMetrics;
 pub use clients::ClientMetrics;
 pub use groups::GroupMetrics;
 pub use histogram::Histogram;
@@ -56,6 +58,7 @@ pub struct Metrics {
     /// Record bytes sent to consumers.
     pub fetched_bytes: Counter,
     pub authorization_denials: Counter,
+    pub audit: AuditMetrics,
     pub topics: Gauge,
     pub partitions: Gauge,
     pub partitions_under_replicated: Gauge,
@@ -213,6 +216,7 @@ impl Metrics {
             fetch_session_evictions: Counter::default(),
             fetched_bytes: Counter::default(),
             authorization_denials: Counter::default(),
+            audit: AuditMetrics::register(&mut registry),
             topics: Gauge::default(),
             partitions: Gauge::default(),
             partitions_under_replicated: Gauge::default(),

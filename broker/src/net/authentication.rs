@@ -14,6 +14,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Encodable, HeaderVersion, StrBytes};
 
 use crate::api::{self, Broker, Close, ConnectionInfo, Frame, Reply, Request, RequestHead, RequestPermit};
+use crate::audit::{Actor, Event, Kind, Outcome};
 use crate::logging::LineLimit;
 use crate::sasl::{Exchange, Proved, Sasl};
 
@@ -34,6 +35,13 @@ static FAILURES: LineLimit = LineLimit::new();
 pub fn log_failure(broker: &Broker, conn: &ConnectionInfo, why: &str) {
     broker.metrics.network.authentication_failures.inc();
     let (from, listener) = (conn.peer.ip().to_canonical(), &conn.listener);
+    broker.audit.record(|| {
+        let uses_sasl = broker.config.authentication.sasl.contains_key(&**listener);
+        let principal = conn.authenticated.get().map(|user| format!("User:{user}"));
+        let actor = Actor { principal, ..Actor::at(from, listener) };
+        Event::new(Kind::Authentication, actor, if uses_sasl { "SASL" } else { "TLS" })
+            .ended(Outcome::Failed, why)
+    });
     if let Some(line) =
         FAILURES.admit(|| format!("authentication failed: {why} from={from} listener={listener:?}"))
     {

@@ -243,7 +243,7 @@ pub async fn serve(
     let accepted = tokio::select! {
         biased;
         () = activity.close_requested.notified() => None,
-        accepted = super::tls::accept(tls, stream, &conn.listener, &broker.metrics) => accepted,
+        accepted = super::tls::accept(tls, stream, &conn.listener, &broker.metrics, &broker.audit) => accepted,
     };
     let Some(stream) = accepted else { return };
     if let Err(why) = super::tls::identify(&stream, &broker, &conn) {

@@ -7,6 +7,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::api::{Broker, ConnectionInfo};
+use crate::audit::{Actor, AuditLog, Event, Kind, Outcome};
 use crate::logging::LineLimit;
 use crate::metrics::Metrics;
 
@@ -21,6 +22,7 @@ pub async fn accept(
     stream: TcpStream,
     listener: &str,
     metrics: &Metrics,
+    audit: &AuditLog,
 ) -> Option<Box<TlsStream>> {
     let from = stream.peer_addr().ok()?.ip().to_canonical();
     // Until the first byte, a connection needs no memory for TLS.
@@ -34,6 +36,9 @@ pub async fn accept(
         Err(_) => format!("no TLS handshake began within {FIRST_BYTE_LIMIT:?}"),
     };
     metrics.network.tls_failures.inc();
+    audit.record(|| {
+        Event::new(Kind::Authentication, Actor::at(from, listener), "TLS").ended(Outcome::Failed, &why)
+    });
     if let Some(line) =
         FAILURES.admit(|| format!("connection closed: {why} from={from} listener={listener:?}"))
     {

@@ -22,6 +22,7 @@ use super::restored;
 use super::wal_setup::WalSetup;
 use crate::admin::Health;
 use crate::api::{self, Broker};
+use crate::audit::AuditLog;
 use crate::clock;
 use crate::config::Config;
 use crate::control;
@@ -65,6 +66,7 @@ pub(super) async fn open(
     peer_connections: usize,
     health: &Health,
     metrics: &Arc<Metrics>,
+    audit: AuditLog,
     failure: watch::Sender<Option<String>>,
     started_at: SystemTime,
 ) -> Result<Open> {
@@ -258,7 +260,9 @@ pub(super) async fn open(
         let (config, metadata) = (config.clone(), metadata.clone());
         PlacementWatcher { dir, config, bound, peer_listener, broker_epoch, metadata, files }
     });
-    let broker = Arc::new(Broker::new(config, identity, metadata, logs.clone(), metrics.clone()));
+    let mut broker = Broker::new(config, identity, metadata, logs.clone(), metrics.clone());
+    broker.audit = audit;
+    let broker = Arc::new(broker);
     if let Some((peers, _)) = &peers {
         let _ = peers.services().broker.set(Arc::downgrade(&broker));
     }

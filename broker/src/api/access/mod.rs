@@ -15,8 +15,10 @@ pub(super) use chronik_core::security::acl::{Operation, Resource};
 use chronik_core::security::acl::{Standing, Subject};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
+use serde_json::json;
 
-use super::{Broker, Request};
+use super::{Broker, ConnectionInfo, Request, RequestHead, audit, name};
+use crate::audit::{Event, Kind, Outcome};
 pub use denials::Denials;
 
 /// The APIs for which Kafka asks for no right.
@@ -37,9 +39,26 @@ pub struct Access(Option<Box<Restricted>>);
 #[derive(Clone)]
 struct Restricted {
     subject: Subject,
-    api_key: i16,
+    conn: Arc<ConnectionInfo>,
+    head: RequestHead,
     image: Arc<MetadataImage>,
     broker: Arc<Broker>,
+}
+
+impl Restricted {
+    fn report_denial(&self, operation: Operation, resource: Resource<'_>, error: ResponseError) {
+        let Restricted { subject, conn, head, broker, .. } = self;
+        broker.metrics.authorization_denials.inc();
+        broker.denials.log(subject, head.api_key, operation, resource);
+        broker.audit.record(|| {
+            let actor = audit::actor(conn, head.client_id.as_deref());
+            let (resource_type, resource) = resource.type_and_name();
+            Event::new(Kind::Denial, actor, ApiKey::try_from(head.api_key).map_or("", name))
+                .on(&format!("{resource_type:?}"), resource)
+                .with(json!({ "operation": operation }))
+                .ended(Outcome::Failed, &chronik_client::error_name(error.code()))
+        });
+    }
 }
 
 /// How the client of a request is judged; `None` without an authorizer. For a relayed request the stricter of the two
@@ -56,7 +75,13 @@ impl Access {
             standing(request).and_then(|standing| Subject::new(conn.user(), conn.peer.ip(), standing));
         Access(subject.map(|subject| {
             let image = broker.metadata.image();
-            Box::new(Restricted { subject, api_key: head.api_key, image, broker: broker.clone() })
+            Box::new(Restricted {
+                subject,
+                conn: conn.clone(),
+                head: head.clone(),
+                image,
+                broker: broker.clone(),
+            })
         }))
     }
 
@@ -92,14 +117,14 @@ impl Access {
         let Some(denied) = self.0.as_ref().filter(|_| !self.allows(operation, resource)) else {
             return Ok(());
         };
-        denied.broker.metrics.authorization_denials.inc();
-        denied.broker.denials.log(&denied.subject, denied.api_key, operation, resource);
-        Err(match resource {
+        let error = match resource {
             Resource::Topic(_) => ResponseError::TopicAuthorizationFailed,
             Resource::Group(_) => ResponseError::GroupAuthorizationFailed,
             Resource::TransactionalId(_) => ResponseError::TransactionalIdAuthorizationFailed,
             Resource::Cluster => ResponseError::ClusterAuthorizationFailed,
-        })
+        };
+        denied.report_denial(operation, resource, error);
+        Err(error)
     }
 
     /// Like [`Access::check`], for responses with a message.

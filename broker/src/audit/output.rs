@@ -1,0 +1,77 @@
+//! Where the audit log goes: to standard output, or to a limited number of files.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// The settings `chronik.audit.*`.
+#[derive(Clone, Debug, Default)]
+pub struct AuditConfig {
+    pub destination: Destination,
+    pub file_bytes: u64,
+    /// Including the one that is written; at least 2.
+    pub files: u32,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Destination {
+    #[default]
+    None,
+    Stdout,
+    File(PathBuf),
+}
+
+/// Writes whole lines. After an error, it is called again with the same ones.
+pub(super) type Write = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
+
+/// `None` if the log is turned off.
+pub(super) fn open(config: &AuditConfig) -> io::Result<Option<Write>> {
+    let (file_bytes, files) = (config.file_bytes, config.files);
+    Ok(match config.destination.clone() {
+        Destination::None => None,
+        Destination::Stdout => Some(Box::new(|lines: &[u8]| io::stdout().write_all(lines))),
+        Destination::File(path) => {
+            let named =
+                |path: &Path, e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
+            open_file(&path).map_err(|e| named(&path, e))?;
+            Some(Box::new(move |lines: &[u8]| {
+                append(&path, file_bytes, files, lines).map_err(|e| named(&path, e))
+            }))
+        }
+    })
+}
+
+fn open_file(path: &Path) -> io::Result<File> {
+    if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other("this is not a regular file; for standard output, write stdout"));
+    }
+    path.parent().map(fs::create_dir_all).transpose()?;
+    OpenOptions::new().create(true).append(true).mode(0o640).open(path)
+}
+
+/// The file is opened each time, so that another program may move it away.
+fn append(path: &Path, file_bytes: u64, files: u32, lines: &[u8]) -> io::Result<()> {
+    let mut file = open_file(path)?;
+    let mut length = file.metadata()?.len();
+    if length > 0 && length + lines.len() as u64 > file_bytes {
+        rotate(path, files)?;
+        (file, length) = (open_file(path)?, 0);
+    }
+    // A full disk must not leave half a line.
+    file.write_all(lines).and_then(|()| file.sync_data()).inspect_err(|_| drop(file.set_len(length)))
+}
+
+/// Renames `FILE` to `FILE.1`, that to `FILE.2`, and so on.
+fn rotate(path: &Path, files: u32) -> io::Result<()> {
+    let numbered = |number: u32| match number {
+        0 => path.to_path_buf(),
+        _ => path.with_added_extension(number.to_string()),
+    };
+    // Only up to the first gap, so that an attempt that is repeated deletes nothing more.
+    let last = (1..files).find(|number| !numbered(*number).exists()).unwrap_or_else(|| {
+        tracing::info!("deleting the oldest file of the audit log, since chronik.audit.files is {files}");
+        files.saturating_sub(1)
+    });
+    (0..last).rev().try_for_each(|number| fs::rename(numbered(number), numbered(number + 1)))
+}
