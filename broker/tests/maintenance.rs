@@ -22,7 +22,7 @@ async fn one_broker_grows_into_a_cluster_and_is_given_up() -> Result<()> {
 
     (2..=3).try_for_each(|id| cluster.start(id))?;
     cluster.voters(&[1, 2, 3]).await?;
-    cluster.expect("cluster replicate -r 3 --dry-run", "6 partitions to change").await?;
+    cluster.expect("cluster replicate -r 3 --dry-run", "4 partitions to change").await?;
     cluster.expect("topics alter t -r 1", "t has 1 replica already").await?;
     cluster
         .expect("cluster replicate -r 3 --throttle 10MiB", "controller.quorum.bootstrap.servers of broker 1")

@@ -292,7 +292,7 @@ async fn every_call_responds_as_the_openapi_description_says() {
     let (address, _fixture) = with_broker().await;
     let (_, api) = call(address, "get", "/v1/openapi.json", "").await;
     let paths = api["paths"].as_object().unwrap();
-    assert_eq!(paths.len(), 11);
+    assert_eq!(paths.len(), 12);
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
@@ -300,8 +300,8 @@ async fn every_call_responds_as_the_openapi_description_says() {
                 "{}?lease={lease}",
                 path.replace("{id}", "1").replace("{topic}/{partition}", "none/0")
             );
-            let (status, body) =
-                call(address, method, &url, if method == "post" { HOLDER } else { "" }).await;
+            let request = if path.ends_with("give-up") { r#"{"partitions":[]}"# } else { HOLDER };
+            let (status, body) = call(address, method, &url, if method == "post" { request } else { "" }).await;
             if described[method].is_null() {
                 assert_eq!(status, 405, "{method} {path}");
                 continue;

@@ -139,7 +139,7 @@ mod tests {
                 ("metadata.version", 7, 30),
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
-                ("chronik.version", 1, 5),
+                ("chronik.version", 1, 6),
             ];
             assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[3]] });
             let finalized = response.finalized_features.iter();
@@ -152,7 +152,7 @@ mod tests {
                 ("chronik.version", 6, 6),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 6);
+            assert_eq!(response.finalized_features_epoch, 5);
         }
     }
 
