@@ -160,8 +160,6 @@ spec:
       nodeSelector:
         kubernetes.io/os: linux
   config:
-    default.replication.factor: 3
-    min.insync.replicas: 2
     # Maximum size of the write-ahead log. It must fit into walVolume.
     chronik.wal.size.bytes: "8589934592"
     chronik.tail.cache.bytes: "1073741824"

@@ -13,9 +13,6 @@ spec:
       antiAffinity: Preferred
       storage:
         size: 10Gi
-  config:
-    default.replication.factor: 3
-    min.insync.replicas: 2
   listeners:
     - name: internal
       port: 9092

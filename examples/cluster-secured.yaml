@@ -12,9 +12,6 @@ spec:
       antiAffinity: Preferred
       storage:
         size: 10Gi
-  config:
-    default.replication.factor: 3
-    min.insync.replicas: 2
   listeners:
     - name: passwords
       port: 9092

@@ -33,9 +33,6 @@ spec:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
-  config:
-    default.replication.factor: 3
-    min.insync.replicas: 2
   listeners:
     - name: internal
       port: 9092

@@ -12,6 +12,3 @@ spec:
       antiAffinity: Preferred
       storage:
         size: 10Gi
-  config:
-    default.replication.factor: 3
-    min.insync.replicas: 2

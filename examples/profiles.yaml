@@ -11,9 +11,6 @@ spec:
       antiAffinity: Preferred
       storage:
         size: 10Gi
-  config:
-    default.replication.factor: 3
-    min.insync.replicas: 2
   # The profile of topics that do not set one.
   defaultWalProfile: high
   walProfiles:

@@ -57,7 +57,7 @@ impl Outcome {
 
 /// The steps from the current to the wanted settings. Profiles are created before a setting refers to them, and removed
 /// only after nothing refers to them.
-pub fn steps(wanted: &Live, found: &[ConfigEntry]) -> Vec<Step> {
+pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> Vec<Step> {
     let set = found.iter().filter(|entry| entry.source == ConfigSource::ClusterDefault);
     let set: BTreeMap<&str, &str> =
         set.map(|entry| (entry.name.as_str(), entry.value.as_deref().unwrap_or_default())).collect();
@@ -90,7 +90,8 @@ pub fn steps(wanted: &Live, found: &[ConfigEntry]) -> Vec<Step> {
     let plain = set.keys().filter(|key| profile_field(key).is_none());
     for name in plain.filter(|key| !wanted.settings.contains_key(**key)) {
         match *name {
-            // A cluster always has this one, as in Kafka. It goes back to its default instead.
+            MIN_IN_SYNC if has_safe_defaults => step(true, vec![(name.to_string(), None)]),
+            // An older cluster always has this one, as in Kafka. It goes back to its default instead.
             MIN_IN_SYNC if differs(name, "1") => step(false, vec![(name.to_string(), Some("1".to_string()))]),
             MIN_IN_SYNC => (),
             _ => step(true, vec![(name.to_string(), None)]),
@@ -131,7 +132,7 @@ pub async fn apply(
         let mut kafka = Kafka::connect(&ctx.metrics, &address, Some(cluster_id), tls).await?;
         let found = kafka.settings(&Resource::ClusterDefault).await?;
         let (mut settings, mut removals, mut altered) = (Vec::new(), Vec::new(), Vec::new());
-        for step in steps(wanted, &found) {
+        for step in steps(wanted, &found, facts.view().is_some_and(|view| view.safe_defaults)) {
             match kafka.alter(&Resource::ClusterDefault, &step.changes).await {
                 Ok(()) => altered.extend(step.changes.iter().map(describe)),
                 Err(KafkaError::Refused(refusal)) if step.removes => removals.push(refusal.to_string()),
@@ -222,12 +223,16 @@ mod tests {
         super::tests::set(&pairs)
     }
 
+    fn steps(wanted: &Live, found: &[ConfigEntry]) -> Vec<Step> {
+        super::steps(wanted, found, false)
+    }
+
     fn bulk() -> WalProfile {
         WalProfile { policy: Some(Policy::Hybrid), max_delay_us: Some(5000), ..WalProfile::default() }
     }
 
     #[test]
-    fn min_in_sync_replicas_is_reset_and_never_removed() {
+    fn min_in_sync_replicas_is_removed_only_where_it_has_a_safe_default() {
         let changes = |value: &str| {
             let entry = ConfigEntry {
                 name: MIN_IN_SYNC.into(),
@@ -239,6 +244,8 @@ mod tests {
         };
         assert_eq!(changes("2"), ["min.insync.replicas=1"]);
         assert!(changes("1").is_empty());
+        let removal = super::steps(&Live::default(), &set(&[(MIN_IN_SYNC, "1")]), true);
+        assert_eq!(describe(&removal[0].changes[0]), "min.insync.replicas removed");
     }
 
     #[test]
@@ -265,7 +272,7 @@ mod tests {
             ]
         );
         assert_eq!(steps[0].changes.len(), 7, "all fields of a new profile are written");
-        assert_eq!(super::steps(&wanted, &after(&found, &steps)), []);
+        assert_eq!(self::steps(&wanted, &after(&found, &steps)), []);
     }
 
     #[test]

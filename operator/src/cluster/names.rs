@@ -32,6 +32,7 @@ pub const TEMPLATE_VERSION: &str = "chronik.io/template-version";
 pub const ADVERTISED: &str = "chronik.io/advertised-listeners";
 pub const RACK: &str = "chronik.io/rack";
 pub const BOOTSTRAP: &str = "chronik.io/bootstrap";
+pub const EXPECTED_BROKERS: &str = "chronik.io/expected-brokers";
 /// On the pod template of a secured cluster: its stage of TLS between brokers.
 pub const PEER_TLS: &str = "chronik.io/peer-tls";
 /// On pods: changed so that the kubelet updates their certificates.

@@ -16,7 +16,9 @@ use crate::crd::cluster::{Listener, Pool};
 
 use super::address;
 use super::facts::{Facts, PodFacts};
-use super::names::{self, ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, DISK_UUID, Names, PEER_PORT, RACK};
+use super::names::{
+    self, ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, DISK_UUID, EXPECTED_BROKERS, Names, PEER_PORT, RACK,
+};
 
 /// How many brokers a new one may ask to join. One that runs is enough.
 const SEEDS_MAX: usize = 7;
@@ -140,7 +142,11 @@ fn annotations(
     let label = cluster.spec.rack_label.as_deref().unwrap_or("topology.kubernetes.io/zone");
     let rack = node.labels().get(label).cloned().unwrap_or_default();
     let bootstrap = bootstrap(cluster, names, facts, pool, broker)?;
-    Ok(BTreeMap::from([(ADVERTISED, addresses.join(",")), (RACK, rack), (BOOTSTRAP, bootstrap)]))
+    // Only the founder needs it: topics that are created before the others have joined get their replicas afterwards.
+    let brokers = names::brokers(cluster).len();
+    let expected = (bootstrap == "allowed" && brokers > 1).then(|| (EXPECTED_BROKERS, brokers.to_string()));
+    let always = [(ADVERTISED, addresses.join(",")), (RACK, rack), (BOOTSTRAP, bootstrap)];
+    Ok(always.into_iter().chain(expected).collect())
 }
 
 /// What a broker does with an empty disk. One may found the cluster. The others wait until its disk is recorded, so that it

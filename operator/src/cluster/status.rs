@@ -110,6 +110,9 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     let (applied, why) = config_applied(input);
     set("ConfigApplied", applied, why);
     set("Paused", input.cluster.spec.paused, paused(input));
+    if let Some((is, why)) = redundant(input) {
+        set("Redundant", is, why);
+    }
     if let Some((as_wanted, why)) = wal_engine(input, &status.brokers, &status.conditions) {
         let generation = input.cluster.metadata.generation;
         conditions::set(&mut status.conditions, &input.now, generation, "WalEngine", as_wanted, why.0, why.1);
@@ -211,6 +214,32 @@ fn available(input: &Input<'_>) -> (bool, Why) {
         }
         (None, None) => (true, ("Available", "all brokers are ready and registered".to_string())),
     }
+}
+
+/// Whether everything would survive the loss of one broker. `None` keeps the condition as it is, since the brokers do not say.
+fn redundant(input: &Input<'_>) -> Option<(bool, Why)> {
+    let cluster = input.facts.view()?;
+    let topics = cluster.topics_at_risk.as_ref()?;
+    let why = if cluster.brokers.len() == 1 {
+        ("SingleBroker", "there is only one broker".to_string())
+    } else if !topics.is_empty() {
+        let topics = topics.join(", ");
+        (
+            "TopicsAtRisk",
+            format!("these topics have one replica, or no more than min.insync.replicas: {topics}"),
+        )
+    } else if cluster.brokers.iter().filter(|broker| broker.voter).count() < 3 {
+        (
+            "QuorumAtRisk",
+            "fewer than three brokers vote: without one of them, there is no controller".to_string(),
+        )
+    } else {
+        return Some((
+            true,
+            ("Redundant", "all topics and the quorum survive the loss of one broker".to_string()),
+        ));
+    };
+    Some((false, why))
 }
 
 /// The reason of the condition Progressing while only volumes grow.

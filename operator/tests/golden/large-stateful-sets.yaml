@@ -36,7 +36,7 @@
         annotations:
           chronik.io/config-hash: 558e047fb505813c
           chronik.io/spec-hash: a3f61e8b5051961f
-          chronik.io/template-version: '1'
+          chronik.io/template-version: '2'
           note: x
         labels:
           app.kubernetes.io/component: broker
@@ -178,6 +178,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/bootstrap']
               path: bootstrap
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/expected-brokers']
+              path: expected-brokers
           name: placement
     updateStrategy:
       type: OnDelete

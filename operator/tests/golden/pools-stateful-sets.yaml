@@ -36,7 +36,7 @@
         annotations:
           chronik.io/config-hash: be831afcc8a56aea
           chronik.io/spec-hash: 77a36c1ac3ad4006
-          chronik.io/template-version: '1'
+          chronik.io/template-version: '2'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -169,6 +169,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/bootstrap']
               path: bootstrap
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/expected-brokers']
+              path: expected-brokers
           name: placement
     updateStrategy:
       type: OnDelete
@@ -230,7 +233,7 @@
         annotations:
           chronik.io/config-hash: be831afcc8a56aea
           chronik.io/spec-hash: 4caa0b5dcd2b3954
-          chronik.io/template-version: '1'
+          chronik.io/template-version: '2'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -377,6 +380,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/bootstrap']
               path: bootstrap
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/expected-brokers']
+              path: expected-brokers
           name: placement
         - configMap:
             name: extra

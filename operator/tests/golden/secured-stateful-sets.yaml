@@ -37,7 +37,7 @@
           chronik.io/config-hash: 5784cc91521b23fd
           chronik.io/peer-tls: required
           chronik.io/spec-hash: da29f3d70bd9d384
-          chronik.io/template-version: '1'
+          chronik.io/template-version: '2'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -175,6 +175,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/bootstrap']
               path: bootstrap
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/expected-brokers']
+              path: expected-brokers
           name: placement
         - name: chronik-certificates
           secret:

@@ -36,7 +36,7 @@
         annotations:
           chronik.io/config-hash: ec30c3084b8335d1
           chronik.io/spec-hash: 53911365ffea29ec
-          chronik.io/template-version: '1'
+          chronik.io/template-version: '2'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -156,6 +156,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/bootstrap']
               path: bootstrap
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/expected-brokers']
+              path: expected-brokers
           name: placement
     updateStrategy:
       type: OnDelete

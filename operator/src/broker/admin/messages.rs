@@ -34,6 +34,11 @@ pub struct Cluster {
     pub metadata_offset: u64,
     pub brokers: Vec<ClusterBroker>,
     pub partitions: PartitionCounts,
+    /// The first topics that would not survive the loss of one broker. Older versions do not report them.
+    pub topics_at_risk: Option<Vec<String>>,
+    /// Whether `min.insync.replicas` can be left unset.
+    #[serde(default)]
+    pub safe_defaults: bool,
     /// Why the broker rejects all produce requests at the moment, if it does.
     #[serde(default)]
     pub produce_refused: Option<String>,

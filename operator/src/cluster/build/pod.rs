@@ -18,8 +18,9 @@ use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::certificates::brokers_secret;
 use crate::cluster::names::{
-    ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA, PEER_PORT,
-    PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL, has_peer_port,
+    ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA,
+    EXPECTED_BROKERS, PEER_PORT, PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL,
+    has_peer_port,
 };
 use crate::cluster::{settings, template};
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
@@ -234,7 +235,7 @@ fn field(path: &str) -> ObjectFieldSelector {
 /// `kubectl drain` refuses to delete pods with one.
 fn volumes(input: &Input<'_>) -> Vec<Volume> {
     let volume = |name: &str| Volume { name: name.to_string(), ..Volume::default() };
-    let placement = [ADVERTISED, RACK, BOOTSTRAP].map(|annotation| DownwardAPIVolumeFile {
+    let placement = [ADVERTISED, RACK, BOOTSTRAP, EXPECTED_BROKERS].map(|annotation| DownwardAPIVolumeFile {
         path: annotation.trim_start_matches("chronik.io/").to_string(),
         field_ref: Some(field(&format!("metadata.annotations['{annotation}']"))),
         ..DownwardAPIVolumeFile::default()

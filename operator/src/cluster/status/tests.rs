@@ -466,6 +466,24 @@ fn what_keeps_producers_from_writing_is_reported() {
 }
 
 #[test]
+fn what_would_not_survive_the_loss_of_a_broker_is_named() {
+    let mut scenario = healthy();
+    let mut redundant = |brokers: usize, topics: &[&str]| {
+        let cluster = scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap();
+        cluster.brokers[0].voter = true;
+        cluster.brokers = vec![cluster.brokers[0].clone(); brokers];
+        cluster.topics_at_risk = Some(topics.iter().map(ToString::to_string).collect());
+        let status = scenario.status();
+        let (is, reason, message) = condition(&status, "Redundant");
+        format!("{is} {reason}: {message}")
+    };
+    assert!(redundant(1, &["a"]).starts_with("False SingleBroker"));
+    assert!(redundant(2, &[]).starts_with("False QuorumAtRisk"));
+    assert!(redundant(3, &["a", "b"]).ends_with("min.insync.replicas: a, b"));
+    assert!(redundant(3, &[]).starts_with("True"));
+}
+
+#[test]
 fn a_claim_that_is_marked_for_deletion_or_does_not_grow_is_reported() {
     let mut scenario = healthy();
     let mut claim = json!({"metadata": {"name": "data-demo-main-0"},
