@@ -85,6 +85,8 @@ spec:
                 x-kubernetes-validations:
                 - message: the WAL profile must be set by walProfile
                   rule: '!(''chronik.wal.profile'' in self)'
+                - message: the protection against deletion must be set by deletionProtection
+                  rule: '!(''chronik.deletion.protection'' in self)'
                 - message: the name of a setting must have at most 128 characters
                   rule: self.all(k, k.size() <= 128)
               deletionPolicy:
@@ -96,6 +98,12 @@ spec:
                 - Retain
                 - Delete
                 type: string
+              deletionProtection:
+                description: |-
+                  If true, the brokers refuse to delete the topic, whoever asks; with `deletionPolicy: Delete`, the deletion of this object
+                  then waits. Only false ends the protection: if the field is not set, the operator leaves it as it is.
+                nullable: true
+                type: boolean
               minInSyncReplicas:
                 description: |-
                   Number of replicas that must be in sync for writes with `acks=all`: the setting `min.insync.replicas`. It is raised only

@@ -138,7 +138,8 @@ networkPolicy:
   metricsFrom: {}
 
 # -- Topics, by name. The name also becomes part of the ChronikTopic's name. Fields are those of its `spec`:
-# `topicName`, `partitions`, `replicas`, `minInSyncReplicas`, `walProfile`, `config`, `deletionPolicy`, `adoptionPolicy`.
+# `topicName`, `partitions`, `replicas`, `minInSyncReplicas`, `walProfile`, `config`, `deletionPolicy`, `deletionProtection`,
+# `adoptionPolicy`.
 topics: {}
 
 # -- Users, by name. The ChronikUser and its Secret are named `CLUSTER-NAME`. Fields are those of its `spec`: `userName`,

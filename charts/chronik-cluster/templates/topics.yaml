@@ -31,6 +31,9 @@ spec:
   {{- with $topic.deletionPolicy }}
   deletionPolicy: {{ . }}
   {{- end }}
+  {{- if kindIs "bool" $topic.deletionProtection }}
+  deletionProtection: {{ $topic.deletionProtection }}
+  {{- end }}
   {{- with $topic.adoptionPolicy }}
   adoptionPolicy: {{ . }}
   {{- end }}

@@ -75,12 +75,17 @@ pub struct ChronikTopicSpec {
     #[serde(default, deserialize_with = "settings::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<settings::Schema>", extend("maxProperties" = 64))]
     #[x_kube(validation = Rule::new("!('chronik.wal.profile' in self)").message("the WAL profile must be set by walProfile"))]
+    #[x_kube(validation = Rule::new("!('chronik.deletion.protection' in self)").message("the protection against deletion must be set by deletionProtection"))]
     #[x_kube(validation = Rule::new("self.all(k, k.size() <= 128)").message("the name of a setting must have at most 128 characters"))]
     pub config: Option<BTreeMap<String, String>>,
     /// What happens to the Kafka topic when this object is deleted: Retain keeps it, Delete deletes it with its
     /// records.
     #[serde(default)]
     pub deletion_policy: TopicDeletionPolicy,
+    /// If true, the brokers refuse to delete the topic, whoever asks; with `deletionPolicy: Delete`, the deletion of this object
+    /// then waits. Only false ends the protection: if the field is not set, the operator leaves it as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deletion_protection: Option<bool>,
     /// What to do if the Kafka topic already exists. Never: leave it alone. IfEqual: manage it if it matches this spec.
     /// Always: manage it, and change it to match this spec.
     #[serde(default)]

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use chronik_client::{Refusal, ResponseError};
-use chronik_core::metadata::config::MIN_IN_SYNC;
+use chronik_core::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
 
 use super::facts::{
-    Difference, Facts, PROFILE_SETTING, TopicFacts, differences, topic_name, wanted_settings, wants_finalizer,
+    Difference, Facts, PROFILE_SETTING, TopicFacts, differences, is_protected, topic_name, wanted_settings,
+    wants_finalizer,
 };
 use super::replicas;
 use crate::broker::kafka::Topic;
@@ -219,11 +220,13 @@ fn update_topic(
         let due = differences.iter().filter(|d| Some(*d) != held).cloned();
         let (profile, others): (Vec<_>, Vec<_>) = due.partition(|d| d.setting == PROFILE_SETTING);
         let (minimum, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|d| d.setting == MIN_IN_SYNC);
+        let (protection, others): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|d| d.setting == DELETION_PROTECTION);
         // Replicas go only once a lower minimum is in effect.
         let factor = replicas::next_factor(object, topic).filter(|_| minimum.is_empty());
-        // In separate requests, so that a rejected setting blocks neither profile nor replicas. An unknown profile is not sent.
+        // In separate requests, so that a rejected setting blocks none of these fields. An unknown profile is not sent.
         let profile = if unknown_profile.is_some() { Vec::new() } else { profile };
-        for changed in [profile, minimum, others] {
+        for changed in [protection, profile, minimum, others] {
             if !changed.is_empty() {
                 changes.push(Action::Alter { changes: changed, drift: drifted });
             }
@@ -315,11 +318,20 @@ fn decide_deletion(object: &ChronikTopic, facts: &Facts) -> Decision {
         TopicFacts::Found(_) if cluster.paused => {
             wait(Reason::ClusterPaused, &format!("the cluster {} is paused", object.spec.cluster_ref.name))
         }
-        TopicFacts::Found(topic) => Decision {
-            actions: vec![Action::Delete { id: topic.id.clone() }],
-            verdict: Verdict::new(Reason::Applying, format!("the topic {name} is being deleted")),
-            observed: None,
-        },
+        TopicFacts::Found(topic) if object.spec.deletion_protection.unwrap_or(is_protected(topic)) => wait(
+            Reason::DeletionProtected,
+            "it is protected against deletion. To delete it with its records, set deletionProtection to false",
+        ),
+        TopicFacts::Found(topic) => {
+            let (setting, found) = (DELETION_PROTECTION.to_string(), Some("true".to_string()));
+            let changes = vec![Difference { setting, found, wanted: None }];
+            let unprotect = is_protected(topic).then_some(Action::Alter { changes, drift: false });
+            Decision {
+                actions: unprotect.into_iter().chain([Action::Delete { id: topic.id.clone() }]).collect(),
+                verdict: Verdict::new(Reason::Applying, format!("the topic {name} is being deleted")),
+                observed: None,
+            }
+        }
         TopicFacts::Unknown => wait(Reason::ClusterNotReady, "the brokers were not queried"),
         TopicFacts::Unreachable(why) => wait(Reason::BrokerUnreachable, why),
         TopicFacts::Refused(why) => wait(Reason::Refused, why),
@@ -360,7 +372,10 @@ pub fn rejected(object: &ChronikTopic, action: &Action, refusal: &Refusal) -> Ve
                 "This is retried. Unless some are just starting, add brokers to the cluster {cluster}, or set a lower spec.replicas"
             ),
         ),
-        (Some(ResponseError::UnsupportedVersion), Action::Resize { .. }) => (
+        (
+            Some(ResponseError::UnsupportedVersion),
+            Action::Resize { .. } | Action::Create { .. } | Action::Alter { .. },
+        ) => (
             Reason::FeatureLevelTooLow,
             format!("The brokers' version is set by spec.image of the cluster {cluster}"),
         ),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::metadata::config::MIN_IN_SYNC;
+use chronik_core::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
 use kube::ResourceExt;
 
 use crate::broker::kafka::Topic;
@@ -61,7 +61,15 @@ pub fn wanted_settings(object: &ChronikTopic) -> BTreeMap<String, String> {
     if let Some(count) = object.spec.min_in_sync_replicas {
         settings.insert(MIN_IN_SYNC.to_string(), count.to_string());
     }
+    if object.spec.deletion_protection == Some(true) {
+        settings.insert(DELETION_PROTECTION.to_string(), "true".to_string());
+    }
     settings
+}
+
+/// Whether the brokers refuse to delete the topic.
+pub fn is_protected(topic: &Topic) -> bool {
+    topic.setting(DELETION_PROTECTION) == Some("true")
 }
 
 /// A setting that differs from the spec. `None`: not set on the topic itself.
@@ -79,13 +87,19 @@ impl std::fmt::Display for Difference {
     }
 }
 
-/// The settings that differ, by name. Without `config`, only the WAL profile and `minInSyncReplicas` are compared.
+/// The settings that differ, by name. Without `config`, only those that have a field are compared.
 pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
     let own = topic.own_settings();
     let wanted = wanted_settings(object);
     let names: BTreeSet<&String> = own.keys().chain(wanted.keys()).collect();
-    let managed =
-        |name: &str| name == PROFILE_SETTING || wanted.contains_key(name) || object.spec.config.is_some();
+    let managed = |name: &str| match name {
+        PROFILE_SETTING => true,
+        // A `config` that is silent about the protection must not end it.
+        DELETION_PROTECTION => {
+            object.spec.deletion_protection.is_some_and(|wanted| wanted != is_protected(topic))
+        }
+        _ => wanted.contains_key(name) || object.spec.config.is_some(),
+    };
     let differ = |name: &&String| managed(name) && !same_value(own.get(*name), wanted.get(*name));
     let difference = |name: &String| Difference {
         setting: name.clone(),

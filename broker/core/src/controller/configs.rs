@@ -9,10 +9,10 @@ use crate::ids::BrokerId;
 use crate::metadata::config::client_metrics::{self, SubscriptionError};
 use crate::metadata::config::wal_profiles::{self, ProfileEdits};
 use crate::metadata::config::{
-    CORDONED, ConfigError, ConfigKind, MIN_IN_SYNC, Update, broker_value, broker_value_of, check_cordoned,
-    groups, table, topic_fallbacks,
+    CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, MIN_IN_SYNC, Update, broker_value,
+    broker_value_of, check_cordoned, groups, table, topic_fallbacks,
 };
-use crate::metadata::record::{CLIENT_METRICS_LEVEL, MAINTENANCE_LEVEL};
+use crate::metadata::record::{CLIENT_METRICS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 
 /// The operations of IncrementalAlterConfigs, with Kafka's numbers.
@@ -157,10 +157,11 @@ pub(super) fn new_topic_settings(
         settings.insert(name, value.as_ref().ok_or_else(null)?);
     }
     let checked = |(name, value): (&String, &String)| {
+        check_topic_level(image, name)?;
         let value = check_topic(image, name, value).map_err(|e| reject(e.to_string()))?;
         Ok((name.clone(), value))
     };
-    let settings = settings.into_iter().map(checked).collect::<Result<BTreeMap<_, _>, _>>()?;
+    let settings = settings.into_iter().map(checked).collect::<Result<BTreeMap<_, _>, ControllerError>>()?;
     if TOPIC_LAGS.iter().any(|name| settings.contains_key(*name)) {
         check_lags(TOPIC_LAGS, |name| value_for_topic(image, Some(&settings), name))
             .map_err(|e| reject(e.to_string()))?;
@@ -185,6 +186,14 @@ fn value_for_topic(image: &MetadataImage, own: Option<&BTreeMap<String, String>>
     let default =
         || broker_value_of(image, if name == TOPIC_LAGS[0] { BROKER_LAGS[0] } else { BROKER_LAGS[1] });
     own.unwrap_or_else(default).parse().unwrap_or_default()
+}
+
+/// A controller of an older version would delete a protected topic.
+fn check_topic_level(image: &MetadataImage, name: &str) -> Result<(), ControllerError> {
+    match name {
+        DELETION_PROTECTION => require_level(image, SAFE_DEFAULTS_LEVEL, "Protection against deletion"),
+        _ => Ok(()),
+    }
 }
 
 fn check_topic(image: &MetadataImage, name: &str, value: &str) -> Result<String, ConfigError> {
@@ -215,7 +224,7 @@ pub fn incremental_alter_configs(
 pub type Replacement = Vec<(String, Option<String>)>;
 
 /// AlterConfigs: settings that are missing in the request are removed. WAL profiles are definitions, not values, and
-/// stay.
+/// stay. So does the protection against deletion, which a tool that does not know of it must not end.
 pub fn alter_configs(
     image: &MetadataImage,
     requests: &[(ConfigResource, Replacement)],
@@ -232,7 +241,7 @@ pub fn alter_configs(
             }
         }
         let set = image.config(resource).into_iter().flatten().map(|(name, _)| name.as_str());
-        for name in set {
+        for name in set.filter(|name| *name != DELETION_PROTECTION) {
             edits.entry(name).or_insert(None);
         }
         Ok(edits)
@@ -397,7 +406,10 @@ fn check(
     value: &str,
 ) -> Result<String, Refusal> {
     match resource {
-        ConfigResource::Topic(_) => return Ok(check_topic(image, name, value)?),
+        ConfigResource::Topic(_) => {
+            check_topic_level(image, name)?;
+            return Ok(check_topic(image, name, value)?);
+        }
         ConfigResource::Group(_) => return Ok(groups::check(name, value)?),
         ConfigResource::ClientMetrics(_) => return Ok(client_metrics::check(name, value)?),
         ConfigResource::Broker(_) | ConfigResource::BrokerDefault => {}

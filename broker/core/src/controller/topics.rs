@@ -9,7 +9,9 @@ use super::internal::internal_topic;
 use super::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
 use super::{ControllerError, after, configs};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
-use crate::metadata::config::{ConfigEntry, DEFAULT_FACTOR, broker_value_of, describe_topic};
+use crate::metadata::config::{
+    ConfigEntry, DEFAULT_FACTOR, DELETION_PROTECTION, broker_value_of, describe_topic,
+};
 use crate::metadata::image::{INTERNAL_TOPICS, NO_LEADER};
 use crate::metadata::record::KAFKA_PLACEMENT_LEVEL;
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord, TopicImage};
@@ -370,7 +372,8 @@ pub fn delete_topics_within(
             }
             (Some(found), _) => {
                 (name, id) = (Some(found.name.to_string()), Some(found.id));
-                admit(found.partitions.len())
+                check_unprotected(image, found)
+                    .and_then(|()| admit(found.partitions.len()))
                     .map(|()| records.push(MetadataRecord::RemoveTopic { topic_id: found.id }))
             }
             (None, TopicRef::Name(_)) => reject(
@@ -385,6 +388,17 @@ pub fn delete_topics_within(
     };
     let answers = topics.iter().filter(|topic| answered.insert(*topic)).map(answer).collect();
     (records, answers)
+}
+
+fn check_unprotected(image: &MetadataImage, topic: &TopicImage) -> Result<(), ControllerError> {
+    let own = image.config(&ConfigResource::Topic(topic.name.to_string()));
+    if own.and_then(|own| own.get(DELETION_PROTECTION)).is_none_or(|value| value != "true") {
+        return Ok(());
+    }
+    let why = format!(
+        "The topic is protected against deletion. To delete it, first set {DELETION_PROTECTION}=false on it."
+    );
+    Err(ControllerError::new(ResponseError::PolicyViolation, why))
 }
 
 /// Adds partitions to topics; for each topic either all of them or none.
@@ -613,6 +627,38 @@ mod tests {
         let (records, answers) = delete_topics(&image, &twice);
         let refused = |a: &DeletedTopic| a.result.as_ref().is_err_and(|e| e.code == InvalidRequest);
         assert!(records.is_empty() && answers.len() == 3 && answers.iter().all(refused), "{answers:?}");
+    }
+
+    #[test]
+    fn a_protected_topic_is_deleted_only_after_its_protection_has_ended() {
+        use crate::controller::alter_configs;
+        use crate::controller::testing::founded_at;
+        use crate::metadata::record::SAFE_DEFAULTS_LEVEL;
+        let setting = |value: &str| vec![(DELETION_PROTECTION.to_string(), Some(value.to_string()))];
+        let replaced = |image: &MetadataImage, configs| {
+            alter_configs(image, &[(ConfigResource::Topic("t".into()), configs)], false)
+        };
+        let protected = [NewTopic { configs: setting("True"), ..topic("t", 1) }];
+        let image = with_topics(&cluster(&[(1, None)]), &protected);
+        // AlterConfigs resets all other settings that it does not name.
+        let image = apply(&image, &replaced(&image, Vec::new()).0);
+        let id = TopicRef::Id(image.topic("t").unwrap().id);
+        for request in [TopicRef::Name("t".into()), id.clone()] {
+            let (records, mut answers) = delete_topics(&image, &[request]);
+            let why = answers.remove(0).result.unwrap_err();
+            assert!(records.is_empty() && why.message.contains("chronik.deletion.protection=false"));
+            assert_eq!(why.code, ResponseError::PolicyViolation);
+        }
+        let image = apply(&image, &replaced(&image, setting("false")).0);
+        assert_eq!(apply(&image, &delete_topics(&image, &[id]).0).topic_count(), 0);
+
+        let old = founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None)]);
+        let created = create_topics(&old, &protected, false, &mut ids(1)).1.remove(0).1.map(drop);
+        let altered = replaced(&with_topics(&old, &[topic("t", 1)]), setting("true")).1.remove(0).1;
+        assert_eq!(
+            [created, altered].map(|result| result.unwrap_err().code),
+            [ResponseError::UnsupportedVersion; 2]
+        );
     }
 
     #[test]

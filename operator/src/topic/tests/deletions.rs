@@ -1,5 +1,7 @@
 //! Decisions for objects that are being deleted: when the topic is deleted, when it is kept, and when to wait.
 
+use chronik_core::metadata::config::DELETION_PROTECTION;
+
 use super::*;
 use crate::dependent::ParentDeletion;
 
@@ -83,4 +85,44 @@ fn no_topic_of_a_paused_cluster_is_deleted() {
     assert_eq!((decision.actions.len(), decision.verdict.reason), (0, Reason::ClusterPaused));
     let absent = Facts { cluster: paused, ..facts(TopicFacts::Missing) };
     assert!(topic_kept(&deleted_object(), &absent).is_some());
+}
+
+#[test]
+fn the_deletion_of_a_protected_topic_waits_and_says_what_to_do() {
+    let protected = || topic("t-1", 3, &[(DELETION_PROTECTION, "true")]);
+    // Protected by the field, by another client, or by a field that the brokers have not accepted yet.
+    for (field, found) in [(Some(true), protected()), (None, protected()), (Some(true), topic("t-1", 3, &[]))]
+    {
+        let mut simulation = Simulation::new(deleted_object(), facts_with(found));
+        simulation.object.spec.deletion_protection = field;
+        let verdict = simulation.reconcile().verdict;
+        assert_eq!((verdict.reason, simulation.released), (Reason::DeletionProtected, false));
+        assert!(
+            verdict.message.contains("deletionProtection to false") && verdict.message.contains("to Retain")
+        );
+        for parent in [ParentDeletion::Namespace, ParentDeletion::Crd] {
+            let facts = Facts { parent_deletion: Some(parent), ..simulation.facts.clone() };
+            assert!(topic_kept(&simulation.object, &facts).is_some());
+        }
+        simulation.object.spec.deletion_protection = Some(false);
+        simulation.reconcile();
+        assert!(simulation.released && matches!(simulation.facts.topic, TopicFacts::Missing));
+    }
+}
+
+#[test]
+fn only_the_field_ends_the_protection() {
+    let object = managing(object(|spec| spec.config = Some(map(&[]))), "t-1");
+    let mut simulation = Simulation::new(object, facts(own_topic()));
+    for (field, expected) in
+        [(None, None), (Some(true), Some("true")), (None, Some("true")), (Some(false), None)]
+    {
+        simulation.object.spec.deletion_protection = field;
+        assert_eq!(simulation.reconcile().verdict.reason, Reason::Synced);
+        assert_eq!(
+            simulation.facts.topic.topic().unwrap().setting(DELETION_PROTECTION),
+            expected,
+            "{field:?}"
+        );
+    }
 }

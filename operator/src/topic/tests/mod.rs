@@ -202,6 +202,7 @@ impl Simulation {
             Action::Delete { id } => {
                 let TopicFacts::Found(found) = found else { panic!("deletes a missing topic") };
                 assert_eq!(&found.id, id);
+                assert!(!super::facts::is_protected(&found), "deletes a protected topic");
                 assert_eq!(owned_id(&self.object), Some(id), "deletes a topic that it does not manage");
                 assert!(is_being_deleted(&self.object));
                 assert_eq!(self.object.spec.deletion_policy, TopicDeletionPolicy::Delete);

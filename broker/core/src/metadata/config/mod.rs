@@ -30,7 +30,9 @@ pub use resolve::{
     TopicConfig, UNCLEAN_ELECTION, broker_value, broker_value_of, broker_values, min_in_sync,
     topic_fallbacks,
 };
-pub use table::{BROKER_SETTINGS, BrokerSetting, Check, TOPIC_SETTINGS, TopicSetting, Update};
+pub use table::{
+    BROKER_SETTINGS, BrokerSetting, Check, DELETION_PROTECTION, TOPIC_SETTINGS, TopicSetting, Update,
+};
 
 /// The type of a setting's value, by Kafka's numbers (DescribeConfigs `ConfigType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

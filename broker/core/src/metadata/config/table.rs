@@ -209,8 +209,18 @@ const ASSIGNORS: Check = Check::InOrder { words: &["uniform", "range"], must: No
 const MIGRATION_POLICY: Check = Check::OneOf(&["bidirectional", "upgrade", "downgrade", "disabled"]);
 const REBALANCE_PROTOCOLS: Check = Check::InOrder { words: &["classic", "consumer"], must: Some("classic") };
 
+/// While this topic setting is true, the topic cannot be deleted.
+pub const DELETION_PROTECTION: &str = "chronik.deletion.protection";
+
 /// Every supported topic setting, by name.
-pub const TOPIC_SETTINGS: [TopicSetting; 36] = [
+pub const TOPIC_SETTINGS: [TopicSetting; 37] = [
+    TopicSetting {
+        name: DELETION_PROTECTION,
+        kind: ConfigKind::Boolean,
+        fallback: Fallback::Default("false"),
+        check: Check::Bool,
+        doc: "Whether requests to delete this topic are refused. Retention, compaction and DeleteRecords still delete its records.",
+    },
     TopicSetting {
         name: "chronik.wal.profile",
         kind: ConfigKind::String,
