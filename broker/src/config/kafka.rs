@@ -23,7 +23,9 @@ pub(super) fn meaning(name: &str) -> Option<Meaning> {
     if let Some((_, meaning)) = TABLE.iter().find(|(names, _)| names.split_whitespace().any(|n| n == name)) {
         return Some(*meaning);
     }
-    if PLUGINS.iter().any(|prefix| name.starts_with(prefix)) {
+    if PLUGINS.iter().any(|prefix| name.starts_with(prefix))
+        || CLIENT_KEYS.split_whitespace().any(|key| key == name)
+    {
         return Some(NoEffect);
     }
     let (_, key) = of_listener(name)?;
@@ -83,6 +85,24 @@ const PLUGINS: [&str; 7] = [
     "rsm.config.",
     "strimzi.",
 ];
+
+/// Keys of producers, consumers and admin clients. Kafka's brokers ignore them, and so some images write them into their files.
+/// They are not in [`TABLE`], so that none is proposed for a mistyped key.
+const CLIENT_KEYS: &str = "
+    acks allow.auto.create.topics auto.commit.interval.ms auto.offset.reset batch.size bootstrap.controllers
+    bootstrap.resolve.timeout.ms bootstrap.servers buffer.memory buffer.memory.allocation.strategy check.crcs
+    client.dns.lookup client.id client.rack default.api.timeout.ms delivery.timeout.ms enable.auto.commit
+    enable.idempotence enable.metrics.push exclude.internal.topics fetch.max.wait.ms fetch.min.bytes group.id
+    group.instance.id group.protocol group.remote.assignor heartbeat.interval.ms interceptor.classes isolation.level
+    key.deserializer key.serializer linger.ms max.block.ms max.in.flight.requests.per.connection
+    max.partition.fetch.bytes max.poll.interval.ms max.poll.records max.request.size metadata.cluster.check.enable
+    metadata.max.age.ms metadata.max.idle.ms metadata.recovery.rebootstrap.trigger.ms metadata.recovery.strategy
+    partition.assignment.strategy partitioner.adaptive.partitioning.enable partitioner.availability.timeout.ms
+    partitioner.class partitioner.ignore.keys partitioner.rack.aware receive.buffer.bytes reconnect.backoff.max.ms
+    reconnect.backoff.ms retries retry.backoff.max.ms retry.backoff.ms sasl.mechanism security.protocol
+    send.buffer.bytes session.timeout.ms share.acknowledgement.mode share.acquire.mode transaction.timeout.ms
+    transactional.id value.deserializer value.serializer
+";
 
 const MAX: &str = "9223372036854775807";
 

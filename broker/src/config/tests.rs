@@ -134,6 +134,15 @@ fn a_broker_starts_with_the_file_of_kafka() {
     assert_eq!(properties(zookeeper).unwrap().broker_id, BrokerId(3), "the last one counts");
 }
 
+#[test]
+fn keys_of_clients_are_named_as_without_effect() {
+    let config =
+        properties("log.dirs=/tmp/k\nmax.partition.fetch.bytes=1048576\nmax.request.size=1\nacks=all\n")
+            .unwrap();
+    assert!(config.without_effect.keys().eq(["acks", "max.partition.fetch.bytes", "max.request.size"]));
+    assert!(properties("log.dirs=/tmp/k\nmax.partition.fetch.byte=1\n").is_err());
+}
+
 /// Every broker key of Kafka 4.3.1, with its default if it has one.
 const OF_KAFKA: &str = include_str!("kafka_broker_keys.txt");
 

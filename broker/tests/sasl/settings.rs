@@ -51,6 +51,18 @@ fn options_of_a_login_module_may_be_quoted() {
 }
 
 #[test]
+fn a_login_module_may_have_comments() {
+    let text = format!(
+        "/* a; */ {MODULE} // old=\"x\";\n a /**/ = \"/* b */ //\" /* c\n d */ url=http://e/f; // end"
+    );
+    let options = jaas::options(&text).unwrap();
+    assert!(options.values().eq(["/* b */ //", "http://e/f"]), "{options:?}");
+    for unfinished in ["/* a=b;", "// a=b;", "; /*"] {
+        assert!(jaas::options(&format!("{MODULE} {unfinished}")).is_err(), "{unfinished}");
+    }
+}
+
+#[test]
 fn the_first_rule_that_matches_names_the_user() {
     let rules = r"RULE:^CN=(.*?),OU=Apps.*$/$1/L, RULE:CN=(\w+),O=a\/(?<o>\w+)/$1_x\/${o}$10$7/U,RULE:O=(.*)/$1/,DEFAULT";
     let rules = MappingRules::parse(rules).unwrap();

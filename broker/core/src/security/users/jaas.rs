@@ -1,4 +1,4 @@
-//! The value of `sasl.jaas.config`: `MODULE required name="value" …;`.
+//! The value of `sasl.jaas.config`: `MODULE required name="value" …;`, with comments as in Java between its parts.
 
 use std::collections::BTreeMap;
 
@@ -22,17 +22,31 @@ pub fn options(text: &str) -> Result<BTreeMap<String, String>, &'static str> {
 fn parse(mut rest: &str) -> Option<(String, BTreeMap<String, String>)> {
     let (module, flag) = (word(&mut rest)?, word(&mut rest)?.to_lowercase());
     let mut options = BTreeMap::new();
-    while rest.trim() != ";" {
+    while !blanks_skipped(rest)?.starts_with(';') {
         let name = word(&mut rest)?;
-        rest = rest.trim_start().strip_prefix('=')?;
+        rest = blanks_skipped(rest)?.strip_prefix('=')?;
         options.insert(name, word(&mut rest)?);
     }
-    ["required", "requisite", "sufficient", "optional"].contains(&flag.as_str()).then_some((module, options))
+    let is_over = blanks_skipped(blanks_skipped(rest)?.strip_prefix(';')?)?.is_empty();
+    (is_over && ["required", "requisite", "sufficient", "optional"].contains(&flag.as_str()))
+        .then_some((module, options))
+}
+
+/// The text after white space and comments; `None` if a comment does not end.
+fn blanks_skipped(mut text: &str) -> Option<&str> {
+    loop {
+        text = text.trim_start();
+        text = match (text.strip_prefix("//"), text.strip_prefix("/*")) {
+            (Some(comment), _) => comment.split_once(['\n', '\r']).map_or("", |(_, after)| after),
+            (_, Some(comment)) => comment.split_once("*/")?.1,
+            _ => return Some(text),
+        };
+    }
 }
 
 /// Takes a word, or a text in quotes.
 fn word(rest: &mut &str) -> Option<String> {
-    let text = rest.trim_start();
+    let text = blanks_skipped(rest)?;
     let mut chars = text.chars();
     let Some(quote) = chars.next().filter(|c| matches!(c, '"' | '\'')) else {
         let (word, after) = text.split_at(text.find(|c: char| c.is_whitespace() || "=;\"'".contains(c))?);
