@@ -301,7 +301,8 @@ async fn every_call_responds_as_the_openapi_description_says() {
                 path.replace("{id}", "1").replace("{topic}/{partition}", "none/0")
             );
             let request = if path.ends_with("give-up") { r#"{"partitions":[]}"# } else { HOLDER };
-            let (status, body) = call(address, method, &url, if method == "post" { request } else { "" }).await;
+            let (status, body) =
+                call(address, method, &url, if method == "post" { request } else { "" }).await;
             if described[method].is_null() {
                 assert_eq!(status, 405, "{method} {path}");
                 continue;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::{Figures, install};
 use crate::stage::api::{items, text};
 use crate::stage::cluster::{Change, Cluster, LIMIT};
+use crate::stage::load::LoadSpec;
 use crate::stage::traffic::Traffic;
 use crate::stage::wait::until;
 use crate::stage::{Stage, kafka, nodes};
@@ -64,17 +65,26 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let cluster = Cluster { stage, namespace: NAMESPACE, name: "three" };
     let mut values = install::values();
     values["pool"] = json!({"replicas": 3});
-    values["config"] = json!({"default.replication.factor": 3, "min.insync.replicas": 2});
     install::install(cluster, &values, &[1, 2, 3], figures).await?;
     cluster.patch(json!({"onNodeLost": {"after": "2s"}})).await?;
     stage.ensure_nodes(&SPARE_NODES).await?;
 
+    // Nothing is set for this topic, and it must survive every step like the others.
+    let (bootstrap, topic) = (cluster.bootstrap("outside").await?, "auto-created".to_owned());
+    until("a topic created by its use", LIMIT, || kafka::auto_create_topic(&bootstrap, &topic)).await?;
+    let spec = LoadSpec { bootstrap, topic, rate: 50, acks: "all", idempotent: true };
+    let by_default = stage.start_external_load(&spec.topic, &spec).await?;
+
     let mut traffic = Traffic::start(cluster, 3).await?;
+    stage.wait_condition(NAMESPACE, cluster.name, "Redundant", "True", "Redundant", LIMIT).await?;
     for (kind, operator_dies) in steps(stage.full) {
         let name = format!("{}{}", kind.name(), if operator_dies { ", operator killed" } else { "" });
         traffic.step(&name, Step { stage, cluster, operator_dies }.run(kind)).await?;
     }
     traffic.finish(|line| figures.add(line)).await?;
+    let report = by_default.finish().await?;
+    ensure!(report.is_good(), "load on an auto-created topic: {report}");
+    figures.add(format!("load on an auto-created topic: {report}"));
     stage.delete_namespace(NAMESPACE).await
 }
 

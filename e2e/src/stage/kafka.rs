@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord, NewTopic, Resource};
+use chronik_client::{Acks, BatchBuilder, Client, ClientError, Connection, NewRecord, NewTopic, Resource};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{MetadataRequest, TopicName};
 
 use crate::client::retry;
 
@@ -37,6 +39,17 @@ pub fn median(times: &[Duration]) -> Duration {
     let mut times = times.to_vec();
     times.sort_unstable();
     times.get(times.len() / 2).copied().unwrap_or_default()
+}
+
+/// Has the brokers create a topic with their defaults, as for a producer that names an unknown one.
+pub async fn auto_create_topic(bootstrap: &str, name: &str) -> Result<()> {
+    let topic = MetadataRequestTopic::default().with_name(Some(TopicName(name.to_owned().into())));
+    let request =
+        MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(true);
+    let first = bootstrap.split(',').next().unwrap_or(bootstrap);
+    Connection::connect(first, TIMEOUT).await?.call(&request).await?;
+    connect(bootstrap).await?.topic(name).await?;
+    Ok(())
 }
 
 /// Creates a topic without the operator, as another client would.
