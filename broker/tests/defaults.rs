@@ -78,6 +78,7 @@ async fn lost_records_are_given_up_by_a_person_or_by_the_setting() -> Result<()>
     cluster.start(4)?;
     in_sync(&cluster, "unclean", &[4, 5]).await?;
     cluster.expect("cluster verify", "").await?;
+    ensure!(cluster.log(4).contains("removed from the log"), "it keeps what both replicas have");
     let saved =
         std::fs::read_dir(cluster.dir(4).join("data/set-aside"))?.next().context("nothing is set aside")?;
     let file = std::fs::read_dir(saved?.path())?.next().context("no file")??;

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use chronik_core::controller::{BrokerAnswer, BrokerRequest, require_level};
-use chronik_core::ids::TopicIdPartition;
+use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::metadata::record::SAFE_DEFAULTS_LEVEL;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,8 @@ use super::{Admin, Failure};
 pub struct GiveUpRequest {
     /// Partitions without a leader.
     pub partitions: Vec<PartitionName>,
+    /// The broker whose disk is lost. Partitions of which another one has all records are then refused.
+    pub broker: Option<i32>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -48,8 +50,9 @@ pub async fn give_up(
         Some(found) => Ok(TopicIdPartition { topic_id: found.id, partition: *partition }),
         None => Err(Failure::new(StatusCode::NOT_FOUND, format!("there is no topic {topic:?}"))),
     };
-    let ids = request.partitions.iter().map(find).collect::<Result<_, _>>()?;
-    let BrokerAnswer::Isrs(results) = ask(broker, BrokerRequest::GiveUp(ids)).await? else {
+    let partitions = request.partitions.iter().map(find).collect::<Result<_, _>>()?;
+    let lost = request.broker.map(BrokerId);
+    let BrokerAnswer::Isrs(results) = ask(broker, BrokerRequest::GiveUp { partitions, lost }).await? else {
         return Err(Failure::new(StatusCode::BAD_GATEWAY, "the controller gave an unexpected answer"));
     };
     for (name, _) in request.partitions.iter().zip(&results).filter(|(_, result)| result.is_ok()) {

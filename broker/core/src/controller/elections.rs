@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::ControllerError;
 use super::replicas::{is_active, is_in_service, partition_change, with_leader};
-use super::unclean::elect_uncleanly;
+use super::unclean::{best_replica, elect_uncleanly};
 use crate::metadata::image::{NO_LEADER, PartitionImage};
 use crate::metadata::{MetadataImage, MetadataRecord, TopicImage};
 
@@ -105,7 +105,7 @@ fn elect(
     if next.leader != NO_LEADER {
         return Ok(vec![partition_change(topic, number, partition, next, false)?.ok_or_else(not_needed)?]);
     }
-    let Some(leader) = partition.replicas.iter().copied().find(|id| is_active(image, *id)) else {
+    let Some(leader) = best_replica(partition, |id| is_active(image, id)) else {
         let why = "Eligible topic partition leaders are not available.";
         return Err(ControllerError::new(ResponseError::EligibleLeadersNotAvailable, why));
     };

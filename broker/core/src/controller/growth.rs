@@ -10,12 +10,12 @@ use super::maintenance::layout;
 use super::reassignments::moving_to;
 use super::replicas::{PART, is_in_service, partition_changes};
 use super::{ControllerError, NewTopic};
-use crate::ids::TopicId;
+use crate::ids::{BrokerId, TopicId};
 use crate::metadata::config::table::broker_setting;
 use crate::metadata::config::{ConfigSource, DEFAULT_FACTOR, broker_value};
 use crate::metadata::image::{DEFAULT_REPLICAS, INTERNAL_TOPICS, NO_LEADER};
 use crate::metadata::record::SAFE_DEFAULTS_LEVEL;
-use crate::metadata::{MetadataImage, MetadataRecord};
+use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage};
 
 /// The record for a new topic that has got `factor` replicas, if it should have more.
 pub(super) fn wanted_at_creation(
@@ -83,12 +83,17 @@ pub(super) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
         }
         let factor = count.min(hosts);
         let partitions = (0..).zip(&topic.partitions).map(|(number, p)| (&**topic, number, p));
-        let lacking = partitions.filter(|(_, _, p)| {
-            p.replicas.len() < factor && p.reassignment.is_none() && p.leader != NO_LEADER
+        let is_gone =
+            |p: &PartitionImage, id: BrokerId| image.broker(id).is_none() && !p.original().contains(&id);
+        let lacking = partitions.filter(|(_, _, p)| match p.reassignment {
+            None => p.replicas.len() < factor && p.leader != NO_LEADER,
+            // The move would wait for ever for a broker that was unregistered.
+            Some(_) => p.target().iter().any(|id| is_gone(p, *id)),
         });
         records.extend(partition_changes(lacking, PART.saturating_sub(records.len()), |(topic, _, p)| {
-            let target =
-                planned.get_or_insert_with(|| layout(image)).resize(&topic.name, &p.replicas, factor)?;
+            let kept: Vec<BrokerId> = p.target().iter().copied().filter(|id| !is_gone(p, *id)).collect();
+            let layout = planned.get_or_insert_with(|| layout(image));
+            let target = layout.resize(&topic.name, &kept, factor.max(kept.len()).max(p.original().len()))?;
             Some((moving_to(topic, p, target), false))
         })?);
     }
@@ -99,9 +104,9 @@ pub(super) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
 mod tests {
     use super::super::testing::{
         apply, brokers, founded_at, ids, in_sync, partition, reassigned, registered, registration, settled,
-        topic, with_setting, with_topics,
+        stopped, topic, with_setting, with_topics,
     };
-    use super::super::{create_internal_topic, raise_level};
+    use super::super::{create_internal_topic, raise_level, unregister_broker};
     use super::*;
     use crate::metadata::ConfigResource;
     use crate::metadata::config::{MIN_IN_SYNC, describe_topic};
@@ -154,6 +159,13 @@ mod tests {
         let image = joined(&settled(&in_sync(&image, &[1, 2, 3])), 4);
         assert_eq!((sizes(&image), image.wanted_replicas().size()), ((3, 2, "2".to_string()), 0));
         assert_eq!(sizes(&joined(&with_default_topic(&founded(1, 1)), 2)).0, 1, "one broker was expected");
+    }
+
+    #[test]
+    fn another_broker_takes_the_place_of_one_that_was_unregistered_before_it_had_the_records() {
+        let image = joined(&stopped(&joined(&with_default_topic(&founded(1, 3)), 2), 2), 3);
+        let image = settled(&apply(&image, &unregister_broker(&image, BrokerId(2)).unwrap().0));
+        assert_eq!(partition(&image).target(), [1, 3].map(BrokerId));
     }
 
     #[test]

@@ -45,7 +45,10 @@ pub enum BrokerRequest {
         replicas: Vec<Withdrawal>,
     },
     /// Continues partitions whose records are lost. From feature level 6 on.
-    GiveUp(Vec<TopicIdPartition>),
+    GiveUp {
+        partitions: Vec<TopicIdPartition>,
+        lost: Option<BrokerId>,
+    },
     /// Creates an internal topic unless it exists.
     CreateInternalTopic {
         name: String,
@@ -125,8 +128,8 @@ pub fn decide(
             let (records, results) = withdraw(image, *broker_id, *broker_epoch, replicas)?;
             Ok((records, BrokerAnswer::Isrs(results)))
         }
-        BrokerRequest::GiveUp(partitions) => {
-            let (records, results) = give_up(image, partitions);
+        BrokerRequest::GiveUp { partitions, lost } => {
+            let (records, results) = give_up(image, partitions, *lost);
             Ok((records, BrokerAnswer::Isrs(results)))
         }
         BrokerRequest::CreateInternalTopic { name } => {

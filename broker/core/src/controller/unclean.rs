@@ -3,6 +3,7 @@
 use kafka_protocol::error::ResponseError;
 
 use super::isr::{decide_each, reject};
+use super::layout::Layout;
 use super::maintenance::layout;
 use super::replicas::{Located, PART, is_active, partition_change, unclean_election};
 use super::{ControllerError, IsrResults};
@@ -10,6 +11,12 @@ use crate::ids::{BrokerId, TopicIdPartition};
 use crate::metadata::image::NO_LEADER;
 use crate::metadata::record::SAFE_DEFAULTS_LEVEL;
 use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage};
+
+/// The replica that probably lacks least, of those that `may_lead`. One that is only being added has less than one that fell behind.
+pub(super) fn best_replica(p: &PartitionImage, may_lead: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    let running = p.replicas.iter().copied().filter(|id| may_lead(*id));
+    running.min_by_key(|id| (!p.is_candidate(*id), !p.original().contains(id)))
+}
 
 /// The records that make `leader` the only replica in sync, whatever it has. `p` may have new replicas.
 pub(super) fn elect_uncleanly(
@@ -35,58 +42,62 @@ pub(super) fn elect_where_enabled<'a>(
         return Ok(records);
     }
     let offline = partitions.filter(|(topic, _, p)| p.leader == NO_LEADER && topic.config.unclean_election);
-    let elected =
-        offline.filter_map(|at| Some((at, at.2.replicas.iter().copied().find(|id| may_lead(*id))?)));
+    let elected = offline.filter_map(|located| Some((located, best_replica(located.2, &may_lead)?)));
     for (located, leader) in elected.take(PART / 2) {
         records.extend(elect_uncleanly(image, located, located.2.clone(), leader)?);
     }
     Ok(records)
 }
 
-/// Gives up the records that only stopped brokers have. Each of these partitions continues with a replica that runs, or else empty,
-/// on another broker. Returns one result per partition.
-pub fn give_up(image: &MetadataImage, partitions: &[TopicIdPartition]) -> (Vec<MetadataRecord>, IsrResults) {
+/// Gives up the records that only stopped brokers have, or only the broker `lost`. Each of these partitions continues with a replica that
+/// runs, or else empty, on another broker. Returns one result per partition.
+pub fn give_up(
+    image: &MetadataImage,
+    partitions: &[TopicIdPartition],
+    lost: Option<BrokerId>,
+) -> (Vec<MetadataRecord>, IsrResults) {
     let mut layout = layout(image).expecting([]);
-    decide_each(
-        partitions,
-        |id| *id,
-        |id| {
-            let topic = image.topic_by_id(id.topic_id);
-            let Some((topic, p)) = topic.and_then(|topic| Some((&**topic, topic.partition(id.partition)?)))
-            else {
-                return reject(ResponseError::UnknownTopicOrPartition, "The partition does not exist.");
-            };
-            if p.leader != NO_LEADER {
-                return reject(ResponseError::ElectionNotNeeded, format!("Broker {} leads it.", p.leader));
-            }
-            let located = (topic, id.partition, p);
-            let running = p.replicas.iter().copied().filter(|id| is_active(image, *id));
-            // A replica that is only being added has less than one that has fallen behind.
-            if let Some(leader) = running.min_by_key(|id| (!p.is_candidate(*id), !p.original().contains(id)))
-            {
-                return elect_uncleanly(image, located, p.clone(), leader);
-            }
-            let replaced = p.target().first().and_then(|lost| layout.replace(&topic.name, p.target(), *lost));
-            let Some((leader, replicas)) = replaced.and_then(|replicas| Some((*replicas.first()?, replicas)))
-            else {
-                let why = "No other broker can take it: add or uncordon one.";
-                return reject(ResponseError::EligibleLeadersNotAvailable, why);
-            };
-            elect_uncleanly(
-                image,
-                located,
-                PartitionImage { replicas, reassignment: None, ..p.clone() },
-                leader,
-            )
-        },
-    )
+    decide_each(partitions, |id| *id, |id| give_up_one(image, &mut layout, *id, lost))
+}
+
+fn give_up_one<'a>(
+    image: &'a MetadataImage,
+    layout: &mut Layout<'a>,
+    id: TopicIdPartition,
+    lost: Option<BrokerId>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let topic = image.topic_by_id(id.topic_id);
+    let Some((topic, p)) = topic.and_then(|topic| Some((&**topic, topic.partition(id.partition)?))) else {
+        return reject(ResponseError::UnknownTopicOrPartition, "The partition does not exist.");
+    };
+    if p.leader != NO_LEADER {
+        return reject(ResponseError::ElectionNotNeeded, format!("Broker {} leads it.", p.leader));
+    }
+    if let Some(other) = p.isr.iter().chain(&p.elr).find(|other| lost.is_some_and(|lost| lost != **other)) {
+        let why =
+            format!("Broker {other} has all its records. Start it, or give the partition up by its topic.");
+        return reject(ResponseError::ElectionNotNeeded, why);
+    }
+    let located = (topic, id.partition, p);
+    if let Some(leader) = best_replica(p, |id| is_active(image, id)) {
+        return elect_uncleanly(image, located, p.clone(), leader);
+    }
+    // A broker that loses its replica deletes it if it returns. The others keep their records.
+    let leaving = p.original().iter().copied().min_by_key(|id| (Some(*id) != lost, p.is_candidate(*id)));
+    let replicas = leaving.and_then(|leaving| layout.replace(&topic.name, p.original(), leaving));
+    let leader = replicas.iter().flatten().copied().find(|id| !p.original().contains(id));
+    let Some((replicas, leader)) = replicas.zip(leader) else {
+        let why = "No other broker can take it: add or uncordon one.";
+        return reject(ResponseError::EligibleLeadersNotAvailable, why);
+    };
+    elect_uncleanly(image, located, PartitionImage { replicas, reassignment: None, ..p.clone() }, leader)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::testing::{
-        apply, brokers, founded_at, in_sync, partition, registration, replicated, settled, shown, stopped,
-        with_setting,
+        apply, brokers, founded_at, in_sync, partition, reassigned, registration, replicated, settled, shown,
+        stopped, with_setting,
     };
     use super::super::{Registration, register_broker};
     use super::*;
@@ -100,8 +111,12 @@ mod tests {
     }
 
     fn given_up(image: &MetadataImage) -> Result<MetadataImage, ResponseError> {
+        given_up_for(image, None)
+    }
+
+    fn given_up_for(image: &MetadataImage, lost: Option<i32>) -> Result<MetadataImage, ResponseError> {
         let id = TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 };
-        let (records, mut results) = give_up(image, &[id]);
+        let (records, mut results) = give_up(image, &[id], lost.map(BrokerId));
         results.remove(0).map(|()| apply(image, &records)).map_err(|e| e.code)
     }
 
@@ -114,6 +129,22 @@ mod tests {
             assert_eq!(shown(&after), "on 12, in sync 2, led by 2");
             assert_eq!(partition(&after).unclean_epoch, Some(partition(&after).leader_epoch));
         }
+    }
+
+    #[test]
+    fn a_replica_that_has_fallen_behind_is_preferred_to_one_that_is_being_added() {
+        let image = reassigned(&offline(&brokers(3), &[1, 2]), &[3, 1]);
+        let image = settled(&with_setting(&image, ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true"));
+        assert_eq!(partition(&image).leader, BrokerId(2));
+    }
+
+    #[test]
+    fn giving_up_one_broker_costs_no_other_its_replica() {
+        let image = stopped(&in_sync(&replicated(&brokers(3), "t", &[1, 2], 1), &[1]), 2);
+        let image = stopped(&image, 1);
+        assert_eq!(given_up_for(&image, Some(2)), Err(ResponseError::ElectionNotNeeded), "broker 1 has all");
+        assert_eq!(shown(&given_up_for(&image, Some(1)).unwrap()), "on 32, in sync 3, led by 3");
+        assert_eq!(shown(&given_up(&image).unwrap()), "on 13, in sync 3, led by 3");
     }
 
     #[test]

@@ -263,6 +263,17 @@ impl PartitionLog {
         (self.incomplete, self.withdrawn_in, self.replacement) = (true, Some(self.epoch), None);
     }
 
+    /// Lets a follower remove the records from `offset` on, although they were committed before an unclean election. There must be no
+    /// markers among them: transactions that have ended cannot be opened again. Returns whether the log reaches back that far.
+    pub fn uncommit_from(&mut self, offset: Offset) -> bool {
+        let is_possible = offset >= self.log_start && self.leading().is_none();
+        if is_possible {
+            self.high_watermark = self.high_watermark.min(offset);
+            self.commit_limit = self.commit_limit.min(offset);
+        }
+        is_possible
+    }
+
     /// Whether the log was [withdrawn](Self::withdraw), and no later epoch than `epoch` has begun.
     pub fn is_withdrawn_in(&self, epoch: LeaderEpoch) -> bool {
         self.incomplete && self.withdrawn_in >= Some(epoch)

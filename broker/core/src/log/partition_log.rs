@@ -132,7 +132,7 @@ pub struct PartitionLog {
     pub(super) segment_end: Offset,
     pub(super) high_watermark: Offset,
     /// What the other replicas allow to commit; see [`PartitionLog::set_commit_limit`].
-    commit_limit: Offset,
+    pub(super) commit_limit: Offset,
     has_other_replicas: bool,
     pub(super) log_end: Offset,
     /// Ends at `durable_end`.

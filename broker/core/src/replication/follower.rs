@@ -33,6 +33,8 @@ pub struct Follower {
     /// Whether this replica is in the ISR or the ELR.
     is_candidate: bool,
     unclean_epoch: Option<LeaderEpoch>,
+    /// The records from this offset on are saved elsewhere, so they may be removed after an unclean election.
+    pub saved_from: Option<Offset>,
     /// [`Fetch::is_full`]
     pub is_full: bool,
 }
@@ -72,6 +74,7 @@ impl Follower {
             truncating_to: None,
             is_candidate: partition.is_candidate(id),
             unclean_epoch: partition.unclean_epoch,
+            saved_from: None,
             is_full: false,
         }
     }
@@ -156,7 +159,8 @@ impl Follower {
     /// Checks that the records from `end` on, which the leader lacks, were never committed.
     fn check_cut(&self, end: Offset, log: &PartitionLog) -> Result<(), FollowError> {
         let (high_watermark, last) = (log.high_watermark(), log.log_end() - 1);
-        if end <= last && log.leader_epochs().epoch_for(end) < self.unclean_epoch {
+        let is_saved = self.saved_from.is_some_and(|saved_from| saved_from <= end);
+        if end <= last && !is_saved && log.leader_epochs().epoch_for(end) < self.unclean_epoch {
             return Err(FollowError::UncleanElection { end, last });
         }
         if end < high_watermark {

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use anyhow::{Result, ensure};
 use chronik_client::{Client, Partition};
+use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use clap::{ArgGroup, Args};
 use hyper::Method;
 
@@ -13,6 +14,15 @@ use crate::cli::{Table, find_topic};
 
 /// The partitions in one request, whose body has a limit.
 const PARTITIONS_MAX: usize = 200;
+
+/// What else is lost with a partition of an internal topic.
+const INTERNAL: [(&str, &str); 2] = [
+    (OFFSETS_TOPIC, "Some consumer groups lose their committed offsets."),
+    (
+        TRANSACTIONS_TOPIC,
+        "Some open transactions will never end, and block read_committed. Use `kafka-transactions find-hanging` and `abort` afterwards.",
+    ),
+];
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("which").args(["broker", "topic"]).required(true).multiple(true))]
@@ -58,6 +68,10 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
         [topic.as_str().into(), p.index.into(), p.replicas.as_slice().into(), lost.into()]
     });
     Table::new(["TOPIC", "PARTITION", "REPLICAS", "LOSES"], rows).print(out)?;
+    for (_, consequence) in INTERNAL.iter().filter(|(name, _)| offline.iter().any(|(topic, _)| topic == name))
+    {
+        writeln!(out, "\n{consequence}")?;
+    }
     if !args.accept_loss {
         return Ok(writeln!(
             out,
@@ -72,7 +86,7 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
             topic: (*topic).clone(),
             partition: p.index,
         };
-        let request = GiveUpRequest { partitions: some.iter().map(name).collect() };
+        let request = GiveUpRequest { partitions: some.iter().map(name).collect(), broker: args.broker };
         let body = serde_json::to_vec(&request)?;
         let response: GiveUpResponse = server.call(Method::POST, "/v1/partitions/give-up", body).await?;
         for (name, why) in request.partitions.iter().zip(response.errors) {

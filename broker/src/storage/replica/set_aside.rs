@@ -1,33 +1,46 @@
-//! With `unclean.leader.election.enable`, a replica that has records which its new leader lacks saves them in a file, and is copied
-//! anew without an administrator. Nothing reads or removes these files.
+//! With `unclean.leader.election.enable`, a replica that has records which its new leader lacks saves them in a file, and
+//! removes them without an administrator. Nothing reads or removes these files.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
-use chronik_core::ids::{LeaderEpoch, Offset};
+use chronik_core::ids::Offset;
 use chronik_core::log::Closed;
 use chronik_core::record_batch::{Batches, Crc};
 use tokio::task::spawn_blocking;
 
+use super::Role;
 use crate::storage::free_space;
 use crate::storage::partition::Partition;
 
 /// Below the data directory.
 const DIRECTORY: &str = "set-aside";
 const READ_BYTES: usize = 1 << 20;
+const FLUSH_POLL: Duration = Duration::from_millis(50);
 
 impl Partition {
-    /// Saves the records that the leader lacks, if this replica has found any, and has it copied anew. If they cannot be saved, it
+    /// Saves the records that the leader lacks, if this replica has found any, and lets it follow again. If they cannot be saved, it
     /// is fenced and keeps them.
     pub async fn set_aside(self: &Arc<Self>) {
         let Some((epoch, from)) = self.assignment().as_ref().and_then(|assignment| assignment.to_set_aside)
         else {
             return;
         };
-        let saved = self.save(epoch, from).await;
+        // The id tells topics of the same name apart.
+        let name = format!("{}-{}-epoch-{epoch}", self.name(), self.id.topic_id);
+        let path = self.disk.data_dir.join(DIRECTORY).join(name).join(format!("{from:020}.log"));
+        let saved = self.save(from, &path).await;
+        let (this, file, is_partial) = (self.clone(), path.clone(), saved.is_err());
+        let is_compacted = spawn_blocking(move || {
+            if is_partial {
+                let _ = fs::remove_file(file);
+            }
+            this.settings().topic.cleanup.compact || this.on_disk().cleaned_to > from
+        });
+        let is_compacted = is_compacted.await.unwrap_or(true);
         let mut assignment = self.assignment();
         // In another epoch, the logs are compared again.
         let Some(assignment) = assignment.as_mut().filter(|now| now.image.leader_epoch == epoch) else {
@@ -35,13 +48,19 @@ impl Partition {
         };
         assignment.to_set_aside = None;
         match saved {
-            Ok(file) => {
+            Ok(has_markers) => {
+                let log = &mut self.state().log;
+                // Compaction may have removed earlier values in favour of these records.
+                let is_cut = !has_markers && !is_compacted && log.uncommit_from(from);
+                if !is_cut {
+                    log.withdraw();
+                }
                 tracing::warn!(
                     partition = self.name(),
-                    "after an unclean election, the leader lacks the records from offset {from} on. They are saved in {}, and this replica is copied anew",
-                    file.display()
+                    "after an unclean election, the leader lacks the records from offset {from} on. They are saved in {}, and {}",
+                    path.display(),
+                    if is_cut { "removed from the log" } else { "this replica is copied anew" }
                 );
-                self.state().log.withdraw();
             }
             Err(e) => {
                 let why = format!(
@@ -55,29 +74,36 @@ impl Partition {
             }
         }
         self.take_role(assignment);
+        if let Role::Follower { follower, .. } = &mut assignment.role {
+            follower.saved_from = Some(from).filter(|_| !is_partial);
+        }
     }
 
-    /// Writes the batches from `from` on into a file of Kafka's format, and returns its path.
-    async fn save(self: &Arc<Self>, epoch: LeaderEpoch, from: Offset) -> io::Result<PathBuf> {
+    /// Writes the batches from `from` on into a file of Kafka's format. Returns whether there are transaction markers among them.
+    async fn save(self: &Arc<Self>, from: Offset, path: &Path) -> io::Result<bool> {
         let (mut next, end) = {
             let log = &self.state().log;
-            (from.max(log.log_start()), log.durable_end())
+            (from.max(log.log_start()), log.log_end())
         };
-        // The id tells topics of the same name apart.
-        let name = format!("{}-{}-epoch-{epoch}", self.name(), self.id.topic_id);
-        let path = self.disk.data_dir.join(DIRECTORY).join(name).join(format!("{next:020}.log"));
-        let mut file = spawn_blocking({
-            let path = path.clone();
-            move || create(&path)
+        while !self.has_flushed(end) {
+            tokio::time::sleep(FLUSH_POLL).await;
+        }
+        let (created, path) = (path.to_owned(), path.to_owned());
+        let mut file = spawn_blocking(move || {
+            created.parent().map(fs::create_dir_all).transpose()?;
+            File::create(created)
         })
         .await??;
+        let mut has_markers = false;
         while next < end {
             let read =
                 self.clone().read_pieces(next, end, READ_BYTES, true).await.map_err(io::Error::other)?;
-            let batches = Bytes::from(read.pieces.concat());
+            let batches = read.pieces.concat();
             // Without a batch, compaction has removed the rest.
-            let last = Batches::new(&batches, Crc::Skip).map_while(Result::ok).last();
-            next = last.map_or(end, |(header, _)| header.next_offset());
+            next = end;
+            for (header, _) in Batches::new(&batches, Crc::Skip).map_while(Result::ok) {
+                (next, has_markers) = (header.next_offset(), has_markers || header.is_control());
+            }
             let this = self.clone();
             file = spawn_blocking(move || match this.disk.space.admits(batches.len() as u64) {
                 true => file.write_all(&batches).map(|()| file),
@@ -87,14 +113,9 @@ impl Partition {
         }
         spawn_blocking(move || {
             file.sync_all()?;
-            path.ancestors().skip(1).take(3).try_for_each(|dir| File::open(dir)?.sync_all())?;
-            Ok(path)
+            path.ancestors().skip(1).take(3).try_for_each(|dir| File::open(dir)?.sync_all())
         })
-        .await?
+        .await??;
+        Ok(has_markers)
     }
-}
-
-fn create(path: &Path) -> io::Result<File> {
-    path.parent().map(fs::create_dir_all).transpose()?;
-    File::create(path)
 }
