@@ -2,7 +2,7 @@
 //! other. They join, sync, send heartbeats and leave as usual, but none of them is the leader: the coordinator
 //! assigns their partitions as well.
 //!
-//! A member joins to reach the group's epoch, which is its generation. If it must revoke partitions first, it gets
+//! A member joins to reach the epoch of the target assignment, which is its generation. If it must revoke partitions first, it gets
 //! errors that make it rejoin until it has.
 
 use std::borrow::Cow;
@@ -23,9 +23,9 @@ use super::super::context::{Context, own};
 use super::super::embedded::{self, Subscription};
 use super::super::record::{ClassicValue, ConsumerMemberValue, ConsumerRecord, MemberState};
 use super::super::timers::Timer;
-use super::super::{Caller, Group, Groups, MigrationPolicy};
+use super::super::{Caller, Group, Groups, MigrationPolicy, configs};
 use super::update::{GroupUpdate, MemberUpdate, TargetMode, commit_update};
-use super::{ConsumerGroup, Member, Refusal, leave, migrate};
+use super::{ConsumerGroup, Member, Refusal, STATIC_LEAVE_EPOCH, leave, migrate};
 use crate::ids::TopicIdPartition;
 
 type Result<T> = std::result::Result<T, ResponseError>;
@@ -185,7 +185,9 @@ impl ConsumerGroup {
             return Err(ResponseError::InconsistentGroupProtocol);
         }
         // A member that must revoke partitions has already joined, and rejoins once it has revoked them.
-        if self.epoch > member.current.epoch && member.current.state != MemberState::UnrevokedPartitions {
+        if self.assignment_epoch > member.current.epoch
+            && member.current.state != MemberState::UnrevokedPartitions
+        {
             self.expect_join(ctx, id, member);
             return Err(ResponseError::RebalanceInProgress);
         }
@@ -202,13 +204,15 @@ impl ConsumerGroup {
     /// Handles a Heartbeat.
     ///
     /// # Errors
-    /// When the member must rejoin, because the group has a newer epoch, because it must revoke partitions, or because the partitions that it waits for are free.
+    /// When the member must rejoin, because there is a newer target assignment, because it must revoke partitions, or
+    /// because the partitions that it waits for are free.
     pub fn classic_heartbeat(&self, ctx: &mut Context<'_>, request: &HeartbeatRequest) -> Result<()> {
         let id = &request.member_id;
         let (member, _) =
             self.classic_member(id, request.group_instance_id.as_ref(), request.generation_id)?;
         self.renew_session(ctx, &own(id), member);
-        let is_behind = member.current.epoch < self.epoch
+        let is_behind = member.current.epoch < self.assignment_epoch
+            || self.needs_join_to_assign(ctx)
             || match member.current.state {
                 MemberState::UnrevokedPartitions => true,
                 MemberState::UnreleasedPartitions => !self.waits_for_others(id, member),
@@ -219,6 +223,19 @@ impl ConsumerGroup {
             return Err(ResponseError::RebalanceInProgress);
         }
         Ok(())
+    }
+
+    /// Whether a target assignment is due that only a JoinGroup would compute, because no member of the consumer protocol
+    /// sends heartbeats.
+    fn needs_join_to_assign(&self, ctx: &Context<'_>) -> bool {
+        let cannot_assign =
+            |member: &Member| member.metadata.classic.is_some() || member.current.epoch == STATIC_LEAVE_EPOCH;
+        self.epoch > self.assignment_epoch
+            && self.is_assignment_due(
+                ctx.now_ms,
+                configs::assignment_interval_ms(ctx.image, ctx.config, &self.id),
+            )
+            && self.members.values().all(cannot_assign)
     }
 
     /// Whether another member still owns partitions of this member's target.

@@ -138,6 +138,47 @@ fn requests_of_classic_members_are_validated() {
 }
 
 #[test]
+fn a_classic_member_rejoins_only_when_there_is_a_new_assignment() {
+    let mut fixture = Fixture::with_topics(&[("t", PARTITIONS)]);
+    let mut consumers = [Client::new("a")];
+    let mut classic = [ClassicClient::new("t", PARTITIONS)];
+    consumers[0].act(&mut fixture);
+    settle(&mut fixture, &mut classic, &mut consumers);
+    let (id, generation) = (classic[0].id.clone(), classic[0].generation);
+    let codes = |fixture: &mut Fixture| {
+        let ticket = fixture.sync(&id, generation, &[]);
+        [fixture.synced(ticket).error_code, fixture.heartbeat(&id, generation)]
+    };
+    Client::new("b").act(&mut fixture);
+    fixture.advance(1_000);
+    let mut leaving = Client::new("c");
+    leaving.act(&mut fixture);
+    assert_eq!(codes(&mut fixture), [Error::RebalanceInProgress.code(); 2]);
+
+    // Within the assignment interval, the group gets a new epoch and keeps its assignment.
+    leaving.leave(&mut fixture);
+    let generation = fixture.join_now(classic[0].join()).generation_id;
+    assert_eq!(fixture.epochs(), ("Assigning".to_string(), generation + 1, generation));
+    let ticket = fixture.sync(&id, generation, &[]);
+    assert_eq!([fixture.synced(ticket).error_code, fixture.heartbeat(&id, generation)], [0, 0]);
+}
+
+#[test]
+fn classic_members_that_are_left_alone_get_all_partitions() {
+    let config =
+        GroupConfig { consumer_migration_policy: MigrationPolicy::Upgrade, ..GroupConfig::default() };
+    let mut fixture = Fixture::with(config);
+    fixture.set_topics(&[("t", PARTITIONS)]);
+    let mut consumers = [Client::new("a")];
+    let mut classic = [ClassicClient::new("t", PARTITIONS)];
+    consumers[0].act(&mut fixture);
+    settle(&mut fixture, &mut classic, &mut consumers);
+    consumers[0].leave(&mut fixture);
+    settle(&mut fixture, &mut classic, &mut []);
+    assert_eq!(fixture.epochs().0, "Stable");
+}
+
+#[test]
 fn a_classic_member_that_does_not_rejoin_in_time_is_removed() {
     let mut fixture = fixture();
     let mut classic = classic_group(&mut fixture);
