@@ -73,7 +73,14 @@ async fn only_the_leader_serves_a_partition() {
             .with_partitions(vec![p]);
         let request = OffsetForLeaderEpochRequest::default().with_topics(vec![topic]);
         assert_eq!(broker.call(4, &request).await.topics[0].partitions[0].error_code, expected);
+    }
+}
 
+#[tokio::test]
+async fn followers_describe_their_producers() {
+    let [first, second, third] = cluster().await;
+    first.lead_with("t", 1, &[2, 1]).await;
+    for (broker, expected) in [(&first, 0), (&second, 0), (&third, NOT_LEADER)] {
         let topic = describe_producers_request::TopicRequest::default()
             .with_name(name("t"))
             .with_partition_indexes(vec![1]);

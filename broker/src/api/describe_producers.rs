@@ -1,5 +1,5 @@
 //! DescribeProducers (61): returns the known producers of a partition, and the start of their transactions
-//! (KIP-664).
+//! (KIP-664). Followers answer too, so that replicas can be compared.
 
 use chronik_core::controller::check_topic_name;
 use chronik_core::log::ActiveProducer;
@@ -54,7 +54,7 @@ fn find<'a>(access: &Access, image: &'a MetadataImage, topic: &str) -> Result<&'
 
 fn producers(broker: &Broker, topic: &TopicImage, partition: i32) -> Result<Vec<ActiveProducer>, Failure> {
     // As in Kafka, errors of the partition have no message.
-    let log = broker.led_partition(topic, partition).and_then(|led| led.reader());
+    let log = broker.local_replica(topic, partition).and_then(|replica| replica.reader());
     Ok(log.map_err(|e| (e, None))?.producers())
 }
 

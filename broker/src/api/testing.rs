@@ -147,6 +147,12 @@ impl Fixture {
 
     /// Makes another broker the leader of a partition.
     pub async fn lead(&self, topic: &str, partition: i32, leader: i32) {
+        self.lead_with(topic, partition, &[leader]).await;
+    }
+
+    /// Gives a partition these replicas, all in sync. The first one leads.
+    pub async fn lead_with(&self, topic: &str, partition: i32, replicas: &[i32]) {
+        let replicas: Vec<BrokerId> = replicas.iter().copied().map(BrokerId).collect();
         let store = &self.broker.metadata;
         let change = store.change(|image| {
             let topic = image.topic(topic).unwrap();
@@ -154,11 +160,11 @@ impl Fixture {
             let change = MetadataRecord::PartitionChange {
                 topic_id: topic.id,
                 partition,
-                replicas: Some(vec![BrokerId(leader)]),
+                replicas: Some(replicas.clone()),
                 reassignment: None,
-                isr: Some(vec![BrokerId(leader)]),
+                isr: Some(replicas.clone()),
                 elr: None,
-                leader: Some(BrokerId(leader)),
+                leader: Some(replicas[0]),
                 leader_epoch: LeaderEpoch(p.leader_epoch.0 + 1),
                 partition_epoch: PartitionEpoch(p.partition_epoch.0 + 1),
             };
