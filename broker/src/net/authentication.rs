@@ -9,7 +9,8 @@ use bytes::Bytes;
 use chronik_core::wire::guard;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
-    ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+    ApiKey, ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+    SaslHandshakeResponse,
 };
 use kafka_protocol::protocol::{Encodable, HeaderVersion, StrBytes};
 
@@ -151,6 +152,11 @@ impl<'a> Session<'a> {
             (Ok(ApiKey::ApiVersions), State::New { api_versions }) if *api_versions < API_VERSIONS_MAX => {
                 *api_versions += 1;
                 Ok(api::dispatch(request).await?)
+            }
+            (Ok(ApiKey::ApiVersions), State::Exchanging { .. }) if is_served => {
+                let why = "a request ApiVersions after SaslHandshake".to_owned();
+                let response = |code| ApiVersionsResponse::default().with_error_code(code);
+                respond(request, Some((ResponseError::IllegalSaslState, why)), response)
             }
             (Ok(ApiKey::SaslHandshake), _) if is_served => self.handshake(request),
             (Ok(ApiKey::SaslAuthenticate), State::Exchanging { .. }) if is_served => {

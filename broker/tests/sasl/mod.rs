@@ -78,6 +78,9 @@ async fn all_versions_work_and_nothing_else_is_served_before() -> Result<()> {
         assert!(new()?.exchange(&header).is_err());
         logs(&cluster, &format!("a request {:?} before authentication", api.key)).await?;
     }
+    let mut late = new()?;
+    assert_eq!(late.handshake(1, "PLAIN")?, 0);
+    assert!(late.call(0, &ApiVersionsRequest::default())?.error_code == 34 && late.ends());
     let [mut half, mut kerberos, mut large, mut chatty] = [new()?, new()?, new()?, new()?];
     assert!(half.begin("SCRAM-SHA-256", "n,,n=alice,r=x")?.error_code == 0 && !half.is_served());
     assert!(kerberos.handshake(1, "GSSAPI")? == 33 && kerberos.ends());
