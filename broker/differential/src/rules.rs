@@ -97,12 +97,6 @@ pub const RULES: &[Rule] = &[
     ),
     allowed(
         "DescribeConfigs",
-        "Results[4,1].Configs[replica.alter.log.dirs.io.max.bytes.per.second]",
-        [ABSENT, "*"],
-        "Kafka has this setting, but lists it only where it is set",
-    ),
-    allowed(
-        "DescribeConfigs",
         "Results[4,1].Configs[log.*",
         ["*", "*"],
         "Chronik has other defaults, and other settings that can be changed at run time",

@@ -235,6 +235,7 @@ mod tests {
             // These are listed only where they are set.
             ("leader.replication.throttled.rate", "9"),
             ("follower.replication.throttled.rate", "9"),
+            ("replica.alter.log.dirs.io.max.bytes.per.second", "9"),
         ])
         .await;
         let request = ask(BROKER, "1", None).with_include_synonyms(true).with_include_documentation(true);

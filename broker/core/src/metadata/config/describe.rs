@@ -119,6 +119,13 @@ pub fn describe_subscription(image: &MetadataImage, name: &str) -> Vec<ConfigEnt
     described.collect()
 }
 
+/// The limits that `kafka-reassign-partitions` sets and removes.
+const THROTTLE_RATES: [&str; 3] = [
+    "follower.replication.throttled.rate",
+    "leader.replication.throttled.rate",
+    "replica.alter.log.dirs.io.max.bytes.per.second",
+];
+
 /// The settings of one broker, sorted by name. Only the broker itself knows its static settings: for another broker,
 /// this lists only its dynamic ones.
 pub fn describe_broker(image: &MetadataImage, broker: BrokerId) -> Vec<ConfigEntry> {
@@ -129,7 +136,7 @@ pub fn describe_broker(image: &MetadataImage, broker: BrokerId) -> Vec<ConfigEnt
         .iter()
         // As in Kafka. After it has removed a throttle, Cruise Control waits until it is no longer listed.
         .filter(|s| {
-            !s.name.ends_with(".throttled.rate") || super::broker_value(image, s).1 != ConfigSource::Default
+            !THROTTLE_RATES.contains(&s.name) || super::broker_value(image, s).1 != ConfigSource::Default
         })
         .filter_map(|s| {
             let synonyms = broker_values(image, s).map(|(v, source)| synonym(s.name, v, source)).collect();
@@ -186,6 +193,19 @@ mod tests {
 
     fn set(resource: ConfigResource, name: &str, value: &str) -> MetadataRecord {
         MetadataRecord::Config { resource, name: name.to_string(), value: Some(value.to_string()) }
+    }
+
+    #[test]
+    fn throttle_rates_are_listed_only_where_they_are_set() {
+        let local = Arc::new(LocalConfig::new(BrokerId(1), BTreeMap::new()).unwrap());
+        for name in ["leader.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second"] {
+            let is_listed = |records: &[MetadataRecord]| {
+                let image = MetadataImage::from_records(local.clone(), 1, records).unwrap();
+                describe_broker(&image, BrokerId(1)).iter().any(|entry| entry.name == name)
+            };
+            assert!(!is_listed(&[]), "{name}");
+            assert!(is_listed(&[set(ConfigResource::Broker(BrokerId(1)), name, "9")]), "{name}");
+        }
     }
 
     #[test]
