@@ -34,8 +34,6 @@ use crate::storage::logs::LogManager;
 use open::{Open, admin_listener};
 use wal_setup::WalSetup;
 
-/// Kafka's `producer.id.expiration.check.interval.ms`.
-const PRODUCER_EXPIRATION_CHECK: Duration = Duration::from_secs(600);
 /// How long other brokers may take to become leaders when this one stops.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(5);
 /// Clients get the shutdown timeout divided by this to finish their requests.
@@ -247,17 +245,17 @@ async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit
     Ok(())
 }
 
-/// Removes the state of inactive idempotent producers, as often as Kafka does. Runs until dropped.
+/// Removes the state of inactive idempotent producers. Runs until dropped.
 async fn expire_producers(logs: Arc<LogManager>, broker: Arc<Broker>) {
-    let expiration_ms = || -> u32 {
-        let image = broker.metadata.image();
-        broker_value_of(&image, "producer.id.expiration.ms").parse().unwrap_or(u32::MAX)
-    };
+    let setting_ms =
+        |name: &str| -> u32 { broker_value_of(&broker.metadata.image(), name).parse().unwrap_or(u32::MAX) };
+    let expiration_ms = || setting_ms("producer.id.expiration.ms");
+    let interval = Duration::from_millis(setting_ms("producer.id.expiration.check.interval.ms").into());
     loop {
         // Not at once: recovery knows producers only by the timestamps of their records, which may be old. Those that are
         // still active write again until the first check.
         let expiration = Duration::from_millis(u64::from(expiration_ms()));
-        tokio::time::sleep(PRODUCER_EXPIRATION_CHECK.min(expiration.max(Duration::from_secs(1)))).await;
+        tokio::time::sleep(interval.min(expiration.max(Duration::from_secs(1)))).await;
         logs.expire_producers(&clock::now(), i64::from(expiration_ms()));
     }
 }

@@ -5,8 +5,9 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use chronik_client::{Client, ConfigSource, Position, Resource};
+use chronik_client::{Acks, BatchBuilder, Client, ConfigSource, NewRecord, Position, Resource};
 
+use crate::common::cluster::eventually;
 use crate::common::{Broker, TIMEOUT};
 use crate::logs::{client, now_ms, produce, read, segment_files, start, topic};
 
@@ -112,4 +113,24 @@ async fn log_levels_take_effect_at_once_but_do_not_survive_a_restart() -> Result
     let broker = start(dir.path(), "")?;
     ensure!(level(&mut client(&broker).await?, LOGGER).await?.as_deref() == Some("INFO"));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_producers_are_removed_at_the_check_interval() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = start(dir.path(), "producer.id.expiration.check.interval.ms: 20")?;
+    let mut c = client(&broker).await?;
+    topic(&mut c, "t", &[]).await?;
+    let mut batch = BatchBuilder::new().producer(c.init_producer_id().await?, 0);
+    batch.push(NewRecord { timestamp: now_ms(), key: None, value: None, headers: &[] });
+    let batch = batch.build();
+    for _ in 0..2 {
+        assert_eq!(c.produce("t", 0, Acks::All, batch.clone()).await?, Some(0));
+    }
+    alter(&mut c, &Resource::ClusterDefault, "producer.id.expiration.ms", Some("1")).await?;
+    eventually(async || {
+        ensure!(c.produce("t", 0, Acks::All, batch.clone()).await? != Some(0), "it is still a duplicate");
+        Ok(())
+    })
+    .await
 }

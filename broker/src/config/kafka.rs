@@ -318,7 +318,7 @@ const TABLE: &[(&str, Meaning)] = &[
         offsets.load.buffer.size offsets.topic.compression.codec
         password.encoder.cipher.algorithm password.encoder.iterations password.encoder.key.length
         password.encoder.keyfactory.algorithm password.encoder.old.secret password.encoder.secret
-        principal.builder.class producer.id.expiration.check.interval.ms
+        principal.builder.class
         producer.purgatory.purge.interval.requests queued.max.request.bytes queued.max.requests
         replica.fetch.backoff.ms replica.fetch.max.bytes
         replica.fetch.min.bytes replica.fetch.response.max.bytes replica.fetch.wait.max.ms

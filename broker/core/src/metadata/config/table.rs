@@ -476,7 +476,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 37] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 82] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 83] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -1044,6 +1044,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 82] = [
         update: Update::ReadOnly,
         check: SEGMENT_BYTES,
         doc: "The segment.bytes of the internal topic __consumer_offsets, in bytes. Used only when the topic is created.",
+    },
+    BrokerSetting {
+        name: "producer.id.expiration.check.interval.ms",
+        kind: ConfigKind::Int,
+        default: "600000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The interval at which the broker checks for idle producers, in milliseconds. It checks more often if producer.id.expiration.ms is shorter.",
     },
     BrokerSetting {
         name: "producer.id.expiration.ms",
