@@ -157,7 +157,7 @@ pub const RULES: &[Rule] = &[
         "ApiVersions",
         "*Features[*]",
         ["*", ABSENT],
-        "features of Kafka that Chronik does not have: replicas, share groups and Streams groups",
+        "features of Kafka that Chronik does not have: KRaft, share groups and Streams groups",
     ),
     allowed(
         "*",

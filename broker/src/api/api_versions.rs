@@ -22,6 +22,8 @@ const GROUP_VERSION: Feature = ("group.version", 0, 1);
 /// Level 2 gives each transaction its own epoch, if the client supports it (KIP-890). Clients that do not
 /// know features use the older protocol.
 const TRANSACTION_VERSION: Feature = ("transaction.version", 0, 2);
+/// Level 1 keeps replicas eligible to lead after they have left the ISR (KIP-966).
+const ELR_VERSION: Feature = ("eligible.leader.replicas.version", 0, 1);
 /// Clients below this version cannot decode a minimum level of 0. Their responses contain these features only
 /// as finalized ones.
 pub(super) const LEVEL_0_FROM: i16 = 4;
@@ -77,7 +79,13 @@ pub(super) fn with_features(
             .with_max_version_level(level)
     };
     let features = |own: u16| {
-        [METADATA_VERSION, GROUP_VERSION, TRANSACTION_VERSION, (FEATURE_NAME, 1, own.cast_signed())]
+        [
+            METADATA_VERSION,
+            GROUP_VERSION,
+            TRANSACTION_VERSION,
+            ELR_VERSION,
+            (FEATURE_NAME, 1, own.cast_signed()),
+        ]
     };
     let known = |(_, min, _): &Feature| *min > 0 || version >= LEVEL_0_FROM;
     response
@@ -139,9 +147,10 @@ mod tests {
                 ("metadata.version", 7, 30),
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
+                ("eligible.leader.replicas.version", 0, 1),
                 ("chronik.version", 1, 6),
             ];
-            assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[3]] });
+            assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[4]] });
             let finalized = response.finalized_features.iter();
             let finalized: Vec<_> =
                 finalized.map(|f| (f.name.as_str(), f.min_version_level, f.max_version_level)).collect();
@@ -149,6 +158,7 @@ mod tests {
                 ("metadata.version", 30, 30),
                 ("group.version", 1, 1),
                 ("transaction.version", 2, 2),
+                ("eligible.leader.replicas.version", 1, 1),
                 ("chronik.version", 6, 6),
             ];
             assert_eq!(finalized, levels);

@@ -140,6 +140,8 @@ mod tests {
     #[tokio::test]
     async fn the_current_level_is_accepted_in_every_version() {
         let fixture = Fixture::new().await;
+        let response = fixture.call(2, &ask("eligible.leader.replicas.version", 1, 1)).await;
+        assert_eq!(response.error_code, 0);
         for version in 0..=2 {
             let response: UpdateFeaturesResponse =
                 fixture.call(version, &ask("transaction.version", 2, 1)).await;

@@ -93,6 +93,7 @@ fn features() -> Vec<Case> {
         sample("UpdateFeatures", update("nobody.knows", 1, 1)),
         case("UpdateFeatures", "the current level", update("transaction.version", 2, 1)),
         case("UpdateFeatures", "Kafka's version", update("metadata.version", 30, 1)),
+        case("UpdateFeatures", "eligible leaders", update("eligible.leader.replicas.version", 1, 1)),
         case("UpdateFeatures", "above the highest level", update("transaction.version", 9, 1)),
         case("UpdateFeatures", "a downgrade marked as an upgrade", update("transaction.version", 1, 1)),
         case("UpdateFeatures", "an upgrade marked as a downgrade", update("transaction.version", 9, 2)),
