@@ -153,7 +153,8 @@ fn partition(
         .with_replica_nodes(wire_ids(&p.replicas))
         .with_isr_nodes(wire_ids(&p.isr))
         .with_eligible_leader_replicas(Some(wire_ids(&p.elr)))
-        .with_last_known_elr(Some(Vec::new()))
+        // Despite its name, Kafka has the last leader in this field.
+        .with_last_known_elr(Some(wire_ids(p.last_leader.as_slice())))
         .with_offline_replicas(offline.collect())
 }
 

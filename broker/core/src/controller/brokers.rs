@@ -336,6 +336,21 @@ mod tests {
     }
 
     #[test]
+    fn the_last_leader_is_known_while_there_is_none() {
+        use super::super::testing::{founded_at, partition, settled};
+        use crate::metadata::record::SAFE_DEFAULTS_LEVEL;
+
+        for (level, known) in [(SAFE_DEFAULTS_LEVEL, Some(BrokerId(1))), (SAFE_DEFAULTS_LEVEL - 1, None)] {
+            let image = with_topics(&founded_at(level, &[(1, None)]), &[topic("t", 1)]);
+            let epoch = image.broker(BrokerId(1)).unwrap().broker_epoch;
+            let fenced = settled(&apply(&image, &fence_broker(&image, BrokerId(1), epoch, &[]).unwrap().0));
+            assert_eq!(partition(&fenced).last_leader, known);
+            let unfenced = apply(&fenced, &unfence_broker(&fenced, BrokerId(1), epoch).unwrap().0);
+            assert_eq!(partition(&unfenced).last_leader, None);
+        }
+    }
+
+    #[test]
     fn a_broker_that_was_fenced_last_leads_again() {
         let image = with_topics(&cluster(&[(1, None)]), &[topic("t", 1)]);
         let epoch = image.broker(BrokerId(1)).unwrap().broker_epoch;

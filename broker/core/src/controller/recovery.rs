@@ -151,7 +151,7 @@ fn carry_over(
         | MetadataRecord::DisruptionLease { .. }
         | MetadataRecord::Voters { .. } => return None,
         // Leaders are chosen by what the logs contain, so a restored disk is as good as any other.
-        MetadataRecord::DiskStart { .. } => return None,
+        MetadataRecord::DiskStart { .. } | MetadataRecord::LastLeader { .. } => return None,
         // The handshake then refuses any process from before.
         MetadataRecord::RegisterBroker { broker_epoch, .. } | MetadataRecord::LogDir { broker_epoch, .. } => {
             *broker_epoch = BrokerEpoch(i64::try_from(offset).unwrap_or(i64::MAX));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::config::{self, MIN_IN_SYNC, TopicConfig};
 use super::image::{
-    BrokerRegistration, ConfigMap, INTERNAL_TOPICS, MetadataImage, PartitionImage, TopicImage,
+    BrokerRegistration, ConfigMap, INTERNAL_TOPICS, MetadataImage, NO_LEADER, PartitionImage, TopicImage,
 };
-use super::record::{ConfigResource, FEATURE_LEVEL, MetadataError, MetadataRecord};
+use super::record::{ConfigResource, FEATURE_LEVEL, MetadataError, MetadataRecord, SAFE_DEFAULTS_LEVEL};
 use crate::ids::{BrokerId, TopicId, TopicIdPartition};
 use crate::wal::profile;
 
@@ -114,6 +114,8 @@ impl<'a> MetadataDelta<'a> {
 
     /// Applies a record. Effective configurations are resolved by [`MetadataDelta::finish`].
     pub fn replay(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
+        // Older versions could not read it in a snapshot.
+        let keeps_last_leader = self.next.feature_level >= SAFE_DEFAULTS_LEVEL;
         match record {
             MetadataRecord::Cluster { cluster_id } => {
                 if !self.next.cluster_id.is_empty() && *self.next.cluster_id != **cluster_id {
@@ -262,6 +264,7 @@ impl<'a> MetadataDelta<'a> {
                     isr: isr.clone(),
                     elr: elr.clone(),
                     leader: *leader,
+                    last_leader: None,
                     leader_epoch: *leader_epoch,
                     partition_epoch: *partition_epoch,
                     unclean_epoch: None,
@@ -313,20 +316,19 @@ impl<'a> MetadataDelta<'a> {
                 }
                 set(&mut p.isr, isr);
                 set(&mut p.elr, elr);
-                p.leader = leader.unwrap_or(p.leader);
+                if let Some(leader) = leader.filter(|leader| *leader != p.leader) {
+                    p.last_leader = (keeps_last_leader && leader == NO_LEADER).then_some(p.leader);
+                    p.leader = leader;
+                }
                 p.leader_epoch = *leader_epoch;
                 p.partition_epoch = *partition_epoch;
                 Ok(())
             })?,
             MetadataRecord::UncleanElection { topic_id, partition, leader_epoch } => {
-                self.edit_topic(*topic_id, |topic| {
-                    let at = usize::try_from(*partition).ok();
-                    let Some(p) = at.and_then(|at| topic.partitions.get_mut(at)) else {
-                        return inconsistent(format!("{} has no partition {partition}", topic.name));
-                    };
-                    p.unclean_epoch = Some(*leader_epoch);
-                    Ok(())
-                })?;
+                self.edit_partition(*topic_id, *partition, |p| p.unclean_epoch = Some(*leader_epoch))?;
+            }
+            MetadataRecord::LastLeader { topic_id, partition, broker_id } => {
+                self.edit_partition(*topic_id, *partition, |p| p.last_leader = Some(*broker_id))?;
             }
             MetadataRecord::Config { resource, name, value } => {
                 self.set_config(resource, name, value.as_deref())?;
@@ -444,6 +446,22 @@ impl<'a> MetadataDelta<'a> {
         // The topic is copied on the first edit only, so adding a thousand partitions copies it once.
         self.topics_touched.insert(id);
         edit(Arc::make_mut(topic))
+    }
+
+    fn edit_partition(
+        &mut self,
+        topic_id: TopicId,
+        partition: i32,
+        edit: impl FnOnce(&mut PartitionImage),
+    ) -> Result<(), MetadataError> {
+        self.edit_topic(topic_id, |topic| {
+            let at = usize::try_from(partition).ok();
+            let Some(p) = at.and_then(|at| topic.partitions.get_mut(at)) else {
+                return inconsistent(format!("{} has no partition {partition}", topic.name));
+            };
+            edit(p);
+            Ok(())
+        })
     }
 
     fn set_config(

@@ -82,6 +82,8 @@ pub struct PartitionImage {
     pub elr: Vec<BrokerId>,
     /// [`NO_LEADER`] if no replica can lead.
     pub leader: BrokerId,
+    /// While there is no leader: the [last one](MetadataRecord::LastLeader).
+    pub last_leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     /// The epoch of the last [unclean election](MetadataRecord::UncleanElection).
@@ -507,6 +509,9 @@ impl MetadataImage {
                     leader_epoch: p.leader_epoch,
                     partition_epoch: p.partition_epoch,
                 });
+                if let Some(broker_id) = p.last_leader {
+                    records.push(MetadataRecord::LastLeader { topic_id, partition, broker_id });
+                }
                 if let Some(leader_epoch) = p.unclean_epoch {
                     records.push(MetadataRecord::UncleanElection { topic_id, partition, leader_epoch });
                 }

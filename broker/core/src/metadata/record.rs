@@ -277,6 +277,8 @@ pub enum MetadataRecord {
     },
     /// The leaders from this epoch on may lack records that were committed before it.
     UncleanElection { topic_id: TopicId, partition: i32, leader_epoch: LeaderEpoch },
+    /// The broker that led a partition before it had no leader. Only in snapshots, from [`SAFE_DEFAULTS_LEVEL`] on.
+    LastLeader { topic_id: TopicId, partition: i32, broker_id: BrokerId },
     /// A dynamic setting; `None` removes it.
     Config { resource: ConfigResource, name: String, value: Option<String> },
     /// A user-defined WAL profile; `None` removes it.
@@ -310,7 +312,7 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 32] = [
+    pub const NAMES: [&'static str; 33] = [
         "Cluster",
         "FeatureLevel",
         "SafeDefaults",
@@ -337,6 +339,7 @@ impl MetadataRecord {
         "Partition",
         "PartitionChange",
         "UncleanElection",
+        "LastLeader",
         "Config",
         "WalProfile",
         "ProducerIds",

@@ -25,6 +25,7 @@ fn image(leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage
         leader: BrokerId(1),
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch: PartitionEpoch(partition_epoch),
+        last_leader: None,
         unclean_epoch: None,
     }
 }

@@ -58,6 +58,7 @@ fn follow(partition: &Partition) -> PartitionImage {
         leader: LEADER,
         leader_epoch: LeaderEpoch(partition.state().log.epoch().0 + 1),
         partition_epoch: PartitionEpoch(9),
+        last_leader: None,
         unclean_epoch: None,
     };
     partition.decided(&Arc::new(Links::new(BrokerId(1))), &image, 1);
