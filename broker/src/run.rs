@@ -104,8 +104,10 @@ async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit
         let keys: Vec<&str> = config.without_effect.keys().map(String::as_str).collect();
         tracing::info!("settings of Kafka that have no effect here: {}", keys.join(", "));
     }
-    for (listener, tls) in config.tls.all() {
-        tokio::spawn(certificates::watch(listener.to_string(), tls.clone(), metrics.clone()));
+    for (listener, tls) in config.tls.fixed() {
+        let reloaded = tls.clone();
+        let reload = move || reloaded.reload();
+        tokio::spawn(certificates::watch(listener.to_string(), tls.clone(), metrics.clone(), reload));
     }
     for mechanism in config.authentication.sasl.values().flat_map(|sasl| &sasl.mechanisms) {
         if let Verifier::OAuth(oauth) = &mechanism.verifier {
@@ -162,6 +164,7 @@ async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit
     let _ = admin.broker.set(broker.clone());
     let probes = disk_probe::DiskProbe::start_all(&broker.config)?;
 
+    certificates::watch_listeners(&broker).await;
     let connections = Connections::new(broker.clone(), descriptors.clients);
     descriptors.warn_if_short(&broker.metadata.image());
     let mut accepting = tokio::task::JoinSet::new();

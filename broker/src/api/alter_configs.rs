@@ -14,7 +14,7 @@ use kafka_protocol::messages::{AlterConfigsRequest, AlterConfigsResponse, ApiKey
 use kafka_protocol::protocol::StrBytes;
 
 use super::access::{Access, Operation, Resource};
-use super::{Api, Broker, Close, Reply, Request, text};
+use super::{Api, Broker, Close, Reply, Request, listener_tls, text};
 
 pub const API: Api =
     Api { key: ApiKey::AlterConfigs, min: 0, max: 2, serve: super::Serve::Controller(serve) };
@@ -23,18 +23,22 @@ pub const API: Api =
 pub(super) const CHANGE_MS: i32 = 30_000;
 
 /// The resources of a request that alters settings, with the number of times each is listed.
-pub(super) struct Names<'a>(BTreeMap<(i8, &'a str), usize>);
+pub(super) struct Names<'a> {
+    times: BTreeMap<(i8, &'a str), usize>,
+    /// The result of [`listener_tls::check`].
+    tls: Result<(), ControllerError>,
+}
 
 impl<'a> Names<'a> {
-    pub fn of(resources: impl Iterator<Item = (i8, &'a str)>) -> Names<'a> {
+    pub fn of(resources: impl Iterator<Item = (i8, &'a str)>, tls: Result<(), ControllerError>) -> Names<'a> {
         let mut times = BTreeMap::new();
         resources.for_each(|resource| *times.entry(resource).or_default() += 1);
-        Names(times)
+        Names { times, tls }
     }
 
     /// Rejects a resource that is listed more than once.
     pub fn check_unique(&self, resource_type: i8, name: &str) -> Result<(), ControllerError> {
-        if self.0.get(&(resource_type, name)).is_some_and(|times| *times > 1) {
+        if self.times.get(&(resource_type, name)).is_some_and(|times| *times > 1) {
             let why = "Each resource must appear at most once.";
             return Err(ControllerError::new(ResponseError::InvalidRequest, why));
         }
@@ -63,6 +67,7 @@ impl<'a> Names<'a> {
                     "Unexpected broker id, expected {this_broker}, but received {id}"
                 ));
             }
+            ConfigResource::Broker(_) => self.tls.clone()?,
             _ => {}
         }
         Ok(resource)
@@ -116,11 +121,13 @@ pub(super) fn outcome(broker: &Broker, api: ApiKey, result: Result<(), Controlle
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
+    let tls = listener_tls::check(&request);
     let (body, access) = request.open::<AlterConfigsRequest>()?;
     let broker = request.broker.clone();
     let this_broker = request.addressee();
     request.later(async move {
-        let names = Names::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)));
+        let tls = tls.await;
+        let names = Names::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)), tls);
         let parsed: Vec<_> = body.resources.iter().map(|r| parse(&access, r, &names, this_broker)).collect();
         let changes: Vec<NewSettings> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;

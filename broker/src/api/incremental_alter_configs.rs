@@ -12,17 +12,19 @@ use kafka_protocol::protocol::Decodable;
 
 use super::access::{Access, Operation, Resource};
 use super::alter_configs::{CHANGE_MS, Names, outcome, outcomes};
-use super::{Api, Close, Reply, Request, broker_logger};
+use super::{Api, Close, Reply, Request, broker_logger, listener_tls};
 
 pub const API: Api =
     Api { key: ApiKey::IncrementalAlterConfigs, min: 0, max: 1, serve: super::Serve::Controller(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
+    let tls = listener_tls::check(&request);
     let (body, access) = request.open::<IncrementalAlterConfigsRequest>()?;
     let broker = request.broker.clone();
     let this_broker = request.addressee();
     request.later(async move {
-        let names = Names::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)));
+        let tls = tls.await;
+        let names = Names::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)), tls);
         let stored = body.resources.iter().filter(|r| r.resource_type != BROKER_LOGGER);
         let parsed: Vec<_> = stored.map(|r| parse(&access, r, &names, this_broker)).collect();
         let changes: Vec<(ConfigResource, Vec<ConfigOp>)> = parsed.iter().flatten().cloned().collect();

@@ -55,6 +55,7 @@ mod list_groups;
 mod list_offsets;
 mod list_partition_reassignments;
 mod list_transactions;
+mod listener_tls;
 mod metadata;
 mod newest;
 mod offset_commit;

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::access::standing;
 use super::{
     Broker, Close, ConnectionInfo, Frame, Reply, Request, RequestHead, RequestPermit, Serve, acls, find,
-    incremental_alter_configs, is_served,
+    incremental_alter_configs, is_served, listener_tls,
 };
 use crate::peer::{Blob, PeerError, PeerRequest, PeerResponse};
 use crate::quorum::MetadataStore;
@@ -96,8 +96,12 @@ pub fn send(request: Request, serve: fn(Request) -> Result<Reply, Close>) -> Res
         body: Blob(request.body.clone()),
     };
     let metadata = request.broker.metadata.clone();
+    let tls = listener_tls::check(&request);
     let work = tokio::spawn(async move {
-        if let Some(frame) = ask_controller(&metadata, relayed).await {
+        // Keys that this broker cannot use are refused here, by `serve`.
+        if tls.await.is_ok()
+            && let Some(frame) = ask_controller(&metadata, relayed).await
+        {
             if let Some(metrics) = request.broker.metrics.api(request.head.api_key) {
                 metrics.time.observe_since(request.received);
             }

@@ -34,7 +34,7 @@ pub use authentication::Authentication;
 pub use check::check_file;
 pub use keys::{KEYS, Key, find, listing};
 pub use listeners::{HostPort, Listener, PeerListener};
-pub use tls::TlsPorts;
+pub use tls::{TlsPorts, altered_tls};
 
 use keys::optional;
 use values::{Values, has_placeholder, profile_key};

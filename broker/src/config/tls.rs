@@ -1,6 +1,7 @@
 //! Which ports use TLS, and with which certificates.
 //!
 //! The `ssl.*` keys are not in the table of keys: they may contain a private key, and so are in no response and no message.
+//! Those that were altered at run time are in the metadata (`api/listener_tls`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,13 +26,21 @@ pub struct TlsPorts {
 }
 
 impl TlsPorts {
-    /// All of them, with their names.
-    pub fn all(&self) -> impl Iterator<Item = (&str, &Arc<Tls>)> {
-        let clients = self.clients.iter().map(|(name, tls)| (name.as_str(), tls));
-        clients
-            .chain(self.peer.iter().map(|peer| (PEER_LISTENER, &peer.tls)))
-            .chain(self.admin.iter().map(|tls| (ADMIN, tls)))
+    /// Those that are not for Kafka's clients, with their names. They are needed before the metadata is known, so their
+    /// keys cannot be altered.
+    pub fn fixed(&self) -> impl Iterator<Item = (&str, &Arc<Tls>)> {
+        let peer = self.peer.iter().map(|peer| (PEER_LISTENER, &peer.tls));
+        peer.chain(self.admin.iter().map(|tls| (ADMIN, tls)))
     }
+}
+
+/// The keys of a listener among the dynamic settings of a broker.
+pub fn altered_tls(dynamic: &BTreeMap<String, String>, listener: &str) -> Settings {
+    Settings::new(dynamic, &prefix_of(listener))
+}
+
+fn prefix_of(listener: &str) -> String {
+    format!("listener.name.{}.", listener.to_lowercase())
 }
 
 /// Whether this is a key for TLS, of all listeners or of one.
@@ -50,7 +59,7 @@ pub(super) fn load(config: &Config, values: &mut Values, errors: &mut Vec<Config
     let mut unused: BTreeSet<&str> = values.tls.keys().map(String::as_str).collect();
     let has_two_admins = config.raw.admin_tls && config.listeners.iter().any(|l| l.name == ADMIN);
     let mut load = |listener: &str, role: Role| {
-        let prefix = format!("listener.name.{}.", listener.to_lowercase());
+        let prefix = prefix_of(listener);
         let mut all = values.tls.clone();
         // As in Kafka (KIP-684), a listener with SASL asks for certificates only by a key of its own.
         if config.protocol_of(listener) == SecurityProtocol::SaslSsl {

@@ -1,16 +1,39 @@
-//! Puts renewed certificates to use.
+//! Puts renewed certificates and altered keys to use.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chronik_core::metadata::ConfigResource;
 use chronik_tls::Tls;
 
+use crate::api::Broker;
+use crate::config::altered_tls;
 use crate::metrics::Metrics;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Watches the listeners for clients. Returns when they use the keys that are in the metadata now.
+pub async fn watch_listeners(broker: &Arc<Broker>) {
+    for (listener, tls) in &broker.config.tls.clients {
+        let (name, of_listener, of) = (listener.clone(), tls.clone(), broker.clone());
+        let reload = move || {
+            let image = of.metadata.image();
+            let dynamic = image.config(&ConfigResource::Broker(of.config.broker_id));
+            of_listener.reload_with(&dynamic.map(|all| altered_tls(all, &name)).unwrap_or_default())
+        };
+        // If this fails, it fails again in a second, and is logged then.
+        let _ = tokio::task::spawn_blocking(reload.clone()).await;
+        tokio::spawn(watch(listener.clone(), tls.clone(), broker.metrics.clone(), reload));
+    }
+}
+
 /// Reads the files of one listener again and again. Runs until dropped.
-pub async fn watch(listener: String, tls: Arc<Tls>, metrics: Arc<Metrics>) {
+pub async fn watch(
+    listener: String,
+    tls: Arc<Tls>,
+    metrics: Arc<Metrics>,
+    reload: impl Fn() -> anyhow::Result<bool> + Clone + Send + 'static,
+) {
     let gauge = metrics.tls_expiry(&listener);
     let (mut reloaded, mut logged): (Result<bool, String>, Option<String>) = (Ok(true), None);
     loop {
@@ -31,8 +54,7 @@ pub async fn watch(listener: String, tls: Arc<Tls>, metrics: Arc<Metrics>) {
         }
         logged = problem;
         tokio::time::sleep(INTERVAL).await;
-        let tls = tls.clone();
-        let Ok(result) = tokio::task::spawn_blocking(move || tls.reload()).await else { return };
+        let Ok(result) = tokio::task::spawn_blocking(reload.clone()).await else { return };
         reloaded = result.map_err(|e| format!("{e:#}"));
     }
 }

@@ -108,6 +108,42 @@ async fn a_renewed_certificate_is_used_and_no_connection_is_dropped() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_keys_of_a_listener_are_checked_by_their_broker_and_altered() -> Result<()> {
+    const KEY: &str = "listener.name.internal.ssl.keystore.location";
+    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let mut cluster = start(&old, "")?;
+    // It is not the controller.
+    cluster.start(2)?;
+    let server = format!("127.0.0.1:{}", cluster.running[&2].kafka);
+    let both = [&old.trust, &new.trust].map(|file| std::fs::read_to_string(file).unwrap()).concat();
+    let both = format!("security.protocol=SSL\nssl.truststore.location={}", new.file("both.pem", &both));
+    let both = new.file("both.properties", &both);
+    let alter = async |id: i32, name: &str, value: Option<String>| {
+        let mut client = connect(&server, &both).await?;
+        anyhow::Ok(client.alter_configs(&Resource::Broker(id), &[(name.to_owned(), value)]).await?)
+    };
+    let expired = new.file("stale", &new.issue("stale", 2020).concat());
+    for (id, name, value, words) in [
+        (1, KEY, expired.clone(), "has expired"),
+        (2, KEY, expired, "has expired"),
+        (2, "listener.name.peer.ssl.keystore.location", new.keystore("peer"), "no listener for clients"),
+    ] {
+        let why = format!("{:#}", alter(id, name, Some(value)).await.unwrap_err());
+        assert!(why.contains(words), "{why}");
+    }
+
+    alter(2, KEY, Some(new.keystore("altered"))).await?;
+    eventually(async || connect(&server, &new.client("")).await).await?;
+    connect(&cluster.shell.server, &old.client("")).await?;
+    cluster.kill(2);
+    cluster.start(2)?;
+    connect(&server, &new.client("")).await?;
+    alter(2, KEY, None).await?;
+    eventually(async || connect(&server, &old.client("")).await).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_admin_server_uses_https_and_the_key_stays_secret() -> Result<()> {
     let (ca, dir) = (Authority::new("ca"), tempfile::tempdir()?);
     let [certificate, key] = ca.issue("broker", 2200);

@@ -71,12 +71,29 @@ impl Tls {
     /// # Errors
     /// If they cannot be used, for example while only one of them is replaced. The previous ones stay in use.
     pub fn reload(&self) -> Result<bool> {
-        let sources = Sources::read(&self.settings)?;
+        self.reload_with(&Settings::default())
+    }
+
+    /// Like [`Tls::reload`], with the `altered` keys in place of those that it was created with.
+    ///
+    /// # Errors
+    /// As [`Tls::reload`].
+    pub fn reload_with(&self, altered: &Settings) -> Result<bool> {
+        let settings = self.settings.with(altered);
+        let sources = Sources::read(&settings)?;
         if sources == self.loaded.load().sources {
             return Ok(false);
         }
-        self.loaded.store(Arc::new(Loaded::new(&self.settings, self.role, sources)?));
+        self.loaded.store(Arc::new(Loaded::new(&settings, self.role, sources)?));
         Ok(true)
+    }
+
+    /// Checks that the `altered` keys could be used, and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Tls::new`].
+    pub fn check(&self, altered: &Settings) -> Result<()> {
+        Tls::new(self.settings.with(altered), self.role).map(drop)
     }
 
     /// Subject, issuer and end of the own certificate.

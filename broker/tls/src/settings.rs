@@ -55,6 +55,15 @@ impl Settings {
         Settings(groups.collect())
     }
 
+    /// These settings, with each group of keys replaced of which `altered` has one.
+    pub(crate) fn with(&self, altered: &Settings) -> Settings {
+        let groups = KEYS.iter().flat_map(|group| {
+            let from = if group.iter().any(|key| altered.0.contains_key(key)) { altered } else { self };
+            group.iter().filter_map(|key| Some((*key, from.0.get(key)?.clone())))
+        });
+        Settings(groups.collect())
+    }
+
     /// The full names of the keys that are in use.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.values().map(|(name, _)| name.as_str())

@@ -7,6 +7,7 @@ use kafka_protocol::error::ResponseError;
 use super::{ControllerError, after, require_level};
 use crate::ids::BrokerId;
 use crate::metadata::config::client_metrics::{self, SubscriptionError};
+use crate::metadata::config::tls::TlsKey;
 use crate::metadata::config::wal_profiles::{self, ProfileEdits};
 use crate::metadata::config::{
     CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, MIN_IN_SYNC, Update, broker_value,
@@ -418,6 +419,17 @@ fn check(
     if image.local().fixed(name).is_some() {
         return Err(read_only().into());
     }
+    if let Some(key) = TlsKey::parse(name) {
+        // Only the broker itself can read its files. It has checked the value.
+        key.kind.ok_or_else(read_only)?;
+        if key.listener.is_none() || *resource == ConfigResource::BrokerDefault {
+            return Err(invalid_request(format!(
+                "{name} can only be altered for one listener of one broker, with the prefix listener.name.NAME. and a broker id"
+            )));
+        }
+        require_level(image, SAFE_DEFAULTS_LEVEL, "Altering keys for TLS")?;
+        return Ok(value.to_string());
+    }
     let setting = table::known_broker_setting(name)?;
     if setting.update == Update::ReadOnly {
         return Err(read_only().into());
@@ -604,6 +616,28 @@ mod tests {
         assert!(config_resource(4, "x").is_err() && config_resource(8, "1").is_err());
         assert!(config_resource(16, "").is_err());
         assert!(config_resource(32, "").is_err());
+    }
+
+    #[test]
+    fn keys_for_tls_are_altered_for_one_listener_of_one_broker() {
+        let (broker, password) = (ConfigResource::Broker(BrokerId(1)), "listener.name.out.ssl.key.password");
+        let old = founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None)]);
+        for (image, resource, name, words) in [
+            (&image(), &broker, "ssl.key.password", "one listener of one broker"),
+            (&image(), &ConfigResource::BrokerDefault, password, "one listener of one broker"),
+            (&image(), &broker, "listener.name.out.ssl.client.auth", "Cannot update these configs"),
+            (&old, &broker, password, "chronik cluster upgrade"),
+        ] {
+            let request = [(resource.clone(), vec![set(name, "hush")])];
+            let (records, mut results) = incremental_alter_configs(image, &request, false);
+            let why = results.remove(0).1.unwrap_err().message;
+            assert!(records.is_empty() && why.contains(words) && !why.contains("hush"), "{why}");
+        }
+        let (records, _) =
+            incremental_alter_configs(&image(), &[(broker, vec![set(password, "hush")])], false);
+        let described = crate::metadata::config::describe_broker(&apply(&image(), &records), BrokerId(1));
+        let entry = described.iter().find(|entry| entry.name == password).unwrap();
+        assert!(entry.sensitive && !format!("{described:?}").contains("hush"));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use super::client_metrics::SUBSCRIPTION_SETTINGS;
 use super::groups::GROUP_SETTINGS;
 use super::resolve::{MIN_IN_SYNC, min_in_sync};
 use super::table::{BROKER_SETTINGS, Fallback, TOPIC_SETTINGS, Update, broker_setting};
+use super::tls::TlsKey;
 use super::{
     ConfigKind, ConfigSource, FixedSetting, LocalConfig, broker_values, topic_fallbacks, wal_profiles,
 };
@@ -144,9 +145,23 @@ pub fn describe_broker(image: &MetadataImage, broker: BrokerId) -> Vec<ConfigEnt
         })
         .collect();
     entries.extend(wal_profiles::describe(image, false));
+    entries.extend(describe_tls(image, broker));
     entries.extend(image.local().fixed.iter().map(|s| describe_fixed(image.local(), s)));
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     entries
+}
+
+/// Only the keys that have been altered.
+fn describe_tls(image: &MetadataImage, broker: BrokerId) -> impl Iterator<Item = ConfigEntry> {
+    image.config(&ConfigResource::Broker(broker)).into_iter().flatten().filter_map(|(name, value)| {
+        let kind = TlsKey::parse(name)?.kind?;
+        // A key may have been pasted in the place of its file.
+        let sensitive = kind == ConfigKind::Password || value.contains("-----");
+        let value = (!sensitive).then(|| value.clone());
+        let set = ConfigSynonym { name: name.clone(), value, source: ConfigSource::DynamicBroker };
+        let doc = "Replaces this key for TLS of the broker's configuration file, for one listener.";
+        Some(ConfigEntry { sensitive, ..entry(name, kind, false, vec![set], doc)? })
+    })
 }
 
 /// Settings without a value are included, as in Kafka.
