@@ -88,6 +88,12 @@ pub const RULES: &[Rule] = &[
         [ABSENT, "*"],
         "Kafka has this setting, but does not list it",
     ),
+    allowed(
+        "DescribeConfigs",
+        "Results[4,1].Configs[producer.id.expiration.check.interval.ms]",
+        [ABSENT, "*"],
+        "Kafka has this setting, but does not list it",
+    ),
     allowed("ApiVersions", "*Features[chronik.version]", [ABSENT, "*"], "Chronik's own feature level"),
     allowed(
         "ApiVersions",
