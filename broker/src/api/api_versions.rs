@@ -162,7 +162,7 @@ mod tests {
                 ("chronik.version", 6, 6),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 5);
+            assert_eq!(response.finalized_features_epoch, 6);
         }
     }
 
