@@ -13,6 +13,10 @@ use crate::dependent::{ClusterFacts, ParentDeletion};
 /// The topic setting that selects the WAL profile.
 pub const PROFILE_SETTING: &str = "chronik.wal.profile";
 
+/// `kafka-reassign-partitions` and Cruise Control set these for the time of a move, and remove them afterwards.
+const THROTTLES: [&str; 2] =
+    ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+
 /// Set on objects with `deletionPolicy: Delete`, so that the operator can delete the topic first.
 pub const FINALIZER: &str = "chronik.io/topic";
 
@@ -88,6 +92,7 @@ impl std::fmt::Display for Difference {
 }
 
 /// The settings that differ, by name. Without `config`, only those that have a field are compared.
+/// Throttles are only compared if `config` has them.
 pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
     let own = topic.own_settings();
     let wanted = wanted_settings(object);
@@ -98,7 +103,7 @@ pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
         DELETION_PROTECTION => {
             object.spec.deletion_protection.is_some_and(|wanted| wanted != is_protected(topic))
         }
-        _ => wanted.contains_key(name) || object.spec.config.is_some(),
+        _ => wanted.contains_key(name) || (object.spec.config.is_some() && !THROTTLES.contains(&name)),
     };
     let differ = |name: &&String| managed(name) && !same_value(own.get(*name), wanted.get(*name));
     let difference = |name: &String| Difference {

@@ -52,6 +52,19 @@ fn a_missing_topic_is_created_according_to_the_spec() {
 }
 
 #[test]
+fn the_throttles_of_a_reassignment_are_left_alone() {
+    const LEADER: &str = "leader.replication.throttled.replicas";
+    let throttles = [(LEADER, "0:1"), ("follower.replication.throttled.replicas", "0:2")];
+    let facts = facts_with(topic("t-1", 3, &throttles));
+    let with = |config| managing(object(|spec| spec.config = Some(map(config))), "t-1");
+    assert_eq!(actions(&with(&[]), &facts), []);
+    assert_eq!(reason(&with(&[]), &facts), Reason::Synced);
+    let declared = actions(&with(&[(LEADER, "*")]), &facts);
+    let [Action::Alter { changes, .. }] = &declared[..] else { panic!("{declared:?}") };
+    assert_eq!(changes, &[difference(LEADER, Some("0:1"), Some("*"))]);
+}
+
+#[test]
 fn a_topic_that_vanished_is_created_again() {
     let object = managing(object(|_| ()), "t-1");
     let decision = decide(&object, &facts(TopicFacts::Missing));
