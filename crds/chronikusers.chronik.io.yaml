@@ -213,6 +213,37 @@ spec:
                     nullable: true
                     type: number
                 type: object
+              secretMetadata:
+                description: Labels and annotations of that Secret.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 4096
+                      type: string
+                    description: Extra annotations. Changes also reach existing objects, without a restart.
+                    maxProperties: 32
+                    type: object
+                    x-kubernetes-validations:
+                    - message: a key must look like team or example.com/team, with at most 63 characters after the slash
+                      rule: self.all(k, k.size() <= 253 && k.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$'))
+                    - message: keys that begin with chronik.io/ are reserved for the operator
+                      rule: self.all(k, !k.startsWith('chronik.io/'))
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      type: string
+                      x-kubernetes-validations:
+                      - message: a label's value consists of letters, digits and - _ . and has a letter or digit at both ends
+                        rule: self.matches(r'^([A-Za-z0-9]([-\w.]*[A-Za-z0-9])?)?$')
+                    description: Extra labels. Changes also reach existing objects, without a restart.
+                    maxProperties: 32
+                    type: object
+                    x-kubernetes-validations:
+                    - message: a key must look like team or example.com/team, with at most 63 characters after the slash
+                      rule: self.all(k, k.size() <= 253 && k.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$'))
+                    - message: keys that begin with chronik.io/ are reserved for the operator
+                      rule: self.all(k, !k.startsWith('chronik.io/'))
+                type: object
               userName:
                 description: |-
                   Name of the user. With a certificate of the operator, the brokers know it as `CN=NAME`. Default: the name of this object.
@@ -236,7 +267,11 @@ spec:
               rule: has(self.authentication) == has(oldSelf.authentication) && (!has(self.authentication) || (self.authentication.type == 'tls') == (oldSelf.authentication.type == 'tls'))
             - message: with authentication, userName must consist of letters, digits and - . _ @, and cannot be ANONYMOUS
               rule: '!has(self.authentication) || !has(self.userName) || (self.userName.matches(''^[-A-Za-z0-9._@]+$'') && self.userName != ''ANONYMOUS'')'
+            - message: 'secretMetadata needs authentication: without it, the user has no Secret'
+              rule: has(self.authentication) || !has(self.secretMetadata)
           status:
+            default:
+              observedGeneration: -1
             description: Observed state, as of the last reconciliation.
             nullable: true
             properties:
@@ -278,7 +313,7 @@ spec:
                   type: object
                 type: array
               observedGeneration:
-                description: The `metadata.generation` that this status refers to.
+                description: The `metadata.generation` that this status refers to; -1 until an operator has seen the object.
                 format: int64
                 nullable: true
                 type: integer

@@ -59,8 +59,11 @@ pool:
 storage:
   # -- StorageClass of the volumes. Default: the default StorageClass. Immutable once the volumes exist.
   storageClassName: ""
-  # -- Size of a broker's volume. Can be increased if the StorageClass allows volume expansion, never decreased.
+  # -- Size of a broker's volume. Can be increased if the StorageClass allows volume expansion. Can be lowered only if the
+  # volumes have not reached it.
   size: 10Gi
+  # -- `labels` and `annotations` of the PersistentVolumeClaims.
+  claimMetadata: {}
   walVolume:
     # -- Put the write-ahead log on a separate volume. Immutable.
     enabled: false
@@ -68,6 +71,8 @@ storage:
     storageClassName: ""
     # -- Size of the WAL volume.
     size: 2Gi
+    # -- `labels` and `annotations` of its PersistentVolumeClaims.
+    claimMetadata: {}
 
 # -- More pools, by name. Fields are those of the ChronikCluster's `spec.pools`; `firstBrokerId` and `storage.size` are
 # required. They inherit nothing from `pool` and `storage`.
@@ -79,6 +84,8 @@ rackLabel: ""
 logLevel: ""
 # -- Annotations for the brokers' ServiceAccount.
 serviceAccountAnnotations: {}
+# -- `labels` and `annotations` of all Secrets that the operator creates for the cluster.
+secretMetadata: {}
 
 io:
   # -- Use of io_uring: Auto (if the kernel and the container allow it), Required or Disabled.
@@ -143,7 +150,7 @@ networkPolicy:
 topics: {}
 
 # -- Users, by name. The ChronikUser and its Secret are named `CLUSTER-NAME`. Fields are those of its `spec`: `userName`,
-# `authentication`, `acls`, `quotas`.
+# `authentication`, `secretMetadata`, `acls`, `quotas`.
 users: {}
 
 test:

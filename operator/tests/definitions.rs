@@ -53,17 +53,32 @@ fn lists_have_size_limits_and_map_keys() {
     assert!(spec["config"]["maxProperties"].is_number() && spec["walProfiles"]["maxProperties"].is_number());
     let storage = &spec["pools"]["items"]["properties"]["storage"];
     assert_eq!(storage["type"], "object");
-    let rules = storage["x-kubernetes-validations"].to_string();
-    assert!(rules.contains("cannot shrink"), "{rules}");
     let whole = schema(0)["x-kubernetes-validations"].to_string();
-    assert!(whole.contains("storageClassName cannot change"), "{whole}");
+    assert!(whole.contains("storageClassName cannot change") && whole.contains("cannot shrink"), "{whole}");
     assert!(storage["properties"]["size"]["x-kubernetes-validations"][0]["rule"].is_string());
 }
 
-/// Every part of the schema has a type, and none preserves unknown fields.
+#[test]
+fn an_object_that_no_operator_has_seen_is_not_current() {
+    for kind in 0..3 {
+        assert_eq!(schema(kind)["properties"]["status"]["default"]["observedGeneration"], -1);
+    }
+}
+
+/// Every part of the schema has a type, and none preserves unknown fields. The exceptions are read whatever their value is, or
+/// list their shapes.
 #[test]
 fn every_schema_has_a_type() {
+    const UNTYPED: [&str; 4] = [
+        "spec.config.additionalProperties",
+        "spec.listeners.items.tls",
+        "spec.pools.items.resources.limits",
+        "spec.pools.items.resources.requests",
+    ];
     fn walk(path: &str, schema: &Value) {
+        if UNTYPED.contains(&path) {
+            return assert_eq!(schema["x-kubernetes-preserve-unknown-fields"], true, "{path}");
+        }
         let typed = schema["type"].is_string() || schema["x-kubernetes-int-or-string"] == true;
         assert!(typed, "{path} has no type: {schema}");
         assert!(schema.get("x-kubernetes-preserve-unknown-fields").is_none(), "{path} keeps unknown fields");

@@ -47,6 +47,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if and (kindIs "float64" $value) (eq $value (floor $value)) }}
 {{- $value = int64 $value }}
 {{- end }}
+{{- if kindIs "slice" $value }}
+{{- $value = join "," $value }}
+{{- end }}
 {{- $_ := set $settings $name (toString $value) }}
 {{- end }}
 {{- toYaml $settings }}
@@ -74,7 +77,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "chronik-cluster.hasTest" -}}
 {{- range .Values.listeners }}
 {{- if and $.Values.test.enabled (eq (int .port) (int (include "chronik-cluster.port" $))) }}
-{{- if or $.Values.test.userSecret (not (or (hasKey . "tls") .authentication $.Values.authorization)) }}true{{ end }}
+{{- if or $.Values.test.userSecret (not (or .tls (kindIs "map" .tls) .authentication $.Values.authorization)) }}true{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -33,12 +33,20 @@ spec:
         storageClassName: {{ . | quote }}
         {{- end }}
         size: {{ .Values.storage.size | quote }}
+        {{- with .Values.storage.claimMetadata }}
+        claimMetadata:
+          {{- toYaml . | nindent 10 }}
+        {{- end }}
         {{- if .Values.storage.walVolume.enabled }}
         walVolume:
           {{- with .Values.storage.walVolume.storageClassName }}
           storageClassName: {{ . | quote }}
           {{- end }}
           size: {{ .Values.storage.walVolume.size | quote }}
+          {{- with .Values.storage.walVolume.claimMetadata }}
+          claimMetadata:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
         {{- end }}
       {{- with .Values.pool.nodeSelector }}
       nodeSelector:
@@ -74,7 +82,7 @@ spec:
       {{- toYaml $pool | nindent 6 }}
     {{- end }}
     {{- end }}
-  {{- range $field, $value := pick .Values "rackLabel" "logLevel" "serviceAccountAnnotations" "onNodeLost" "authorization" "certificates" }}
+  {{- range $field, $value := pick .Values "rackLabel" "logLevel" "serviceAccountAnnotations" "secretMetadata" "onNodeLost" "authorization" "certificates" }}
   {{- if $value }}
   {{- dict $field $value | toYaml | nindent 2 }}
   {{- end }}

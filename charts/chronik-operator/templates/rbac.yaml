@@ -182,4 +182,7 @@ rules:
   - apiGroups: [chronik.io]
     resources: [chronikclusters, chroniktopics, chronikusers]
     verbs: [create, update, patch, delete, deletecollection]
+  - apiGroups: [chronik.io]
+    resources: [chronikclusters/scale]
+    verbs: [update, patch]
 {{- end }}

@@ -11,6 +11,7 @@ use crate::stage::{Stage, kafka, manifest};
 
 const NAMESPACE: &str = "e2e-mending";
 const CLUSTER: &str = "fine";
+const SYNC_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.ensure_operator().await?;
@@ -30,6 +31,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     test.missing_image().await?;
     test.pod_that_cannot_be_created().await?;
     test.scaled_stateful_set().await?;
+    test.size_that_cannot_be_applied().await?;
     test.bad_from_the_start().await?;
     test.the_late_cluster().await?;
     stage.delete_namespace(NAMESPACE).await
@@ -194,12 +196,47 @@ impl Test<'_> {
         Ok(())
     }
 
-    /// Without a running broker that could check the configuration, the new broker reports the error.
+    /// The class cannot expand volumes. Labels reach the existing claim all the same, and nothing restarts the broker.
+    async fn size_that_cannot_be_applied(&self) -> Result<()> {
+        let before = self.stage.pod_instance(NAMESPACE, CLUSTER).await?;
+        let claim = format!("data-{CLUSTER}-main-0");
+        let is_labelled = async |label: Value| {
+            let metadata = self.stage.api.get("pvc", NAMESPACE, &claim).await?["metadata"].take();
+            let is_protected = metadata["annotations"][SYNC_OPTIONS] == "Prune=false,Delete=false";
+            ensure!(is_protected && metadata["labels"]["backup"] == label, "{metadata}");
+            Ok(())
+        };
+        // As an earlier operator has left it.
+        self.stage
+            .kubectl(&["-n", NAMESPACE, "annotate", "pvc", &claim, &format!("{SYNC_OPTIONS}-")])
+            .await?;
+        let mut changed = self.good.clone();
+        changed["spec"]["pools"][0]["storage"]["size"] = json!("20Gi");
+        changed["spec"]["pools"][0]["storage"]["claimMetadata"] = json!({"labels": {"backup": "daily"}});
+        self.stage.apply(&changed).await?;
+        self.figures.add(format!("larger size: {}", self.reason("VolumeCannotGrow", &claim).await?));
+        until("the label on the claim", s(30), || is_labelled(json!("daily"))).await?;
+        changed["spec"]["pools"][0]["storage"]["size"] = json!("5Gi");
+        self.stage.apply_rejected(&changed, "a volume cannot shrink").await?;
+        self.stage.apply(&self.good).await?;
+        let degraded = condition(&self.stage.wait_ready(NAMESPACE, CLUSTER, s(60)).await?, "Degraded");
+        ensure!(degraded.status == "False", "Degraded is {degraded}");
+        until("the label removed", s(30), || is_labelled(Value::Null)).await?;
+        self.serves(&before).await
+    }
+
+    /// Without a running broker that could check the configuration, the new broker reports the error. Before that, no
+    /// volume is large enough for it.
     async fn bad_from_the_start(&self) -> Result<()> {
         let mut bad = manifest::cluster(NAMESPACE, "bad");
         bad["spec"]["config"] = json!({"num.partitions": "many"});
         self.stage.volume(2).await?;
-        self.stage.apply(&bad).await?;
+        let mut huge = bad.clone();
+        huge["spec"]["pools"][0]["storage"]["size"] = json!("10Ti");
+        self.stage.apply(&huge).await?;
+        until("the claim", s(30), || self.stage.api.get("pvc", NAMESPACE, "data-bad-main-0")).await?;
+        // The API server accepts it once the status says that there is no volume.
+        until("the size taken back", s(30), || self.stage.apply(&bad)).await?;
         let cluster = until("not ready, with the broker's error message", s(60), || async {
             let cluster = self.stage.api.get("chronikcluster", NAMESPACE, "bad").await?;
             let ready = condition(&cluster, "Ready");

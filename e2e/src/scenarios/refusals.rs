@@ -1,10 +1,11 @@
 //! Invalid manifests that the API server rejects, because of the schema or its CEL rules, with an error that gives the
-//! reason.
+//! reason; and YAML as people type it, which it accepts.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Figures;
+use crate::stage::wait::{s, until};
 use crate::stage::{Stage, manifest};
 
 const NAMESPACE: &str = "e2e-refusals";
@@ -31,8 +32,21 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.apply(&with(&good, "/spec/pools/0/storage/storageClassName", &json!("other"))).await?;
     stage.apply(&good).await?;
 
-    let clusters: [Case; 30] = [
-        ("/spec/pools/0/storage/size", "a volume cannot shrink", json!("5Gi")),
+    let clusters: &[Case] = &[
+        ("/spec/pools/0/storage/size", "the unit has no B", json!("20GB")),
+        ("/spec/pools/0/resources/requests/memory", "requests.memory: Invalid value", json!("2GB")),
+        ("/spec/pools/0/resources/limits", "such as 512Mi or 2Gi", json!({"memory": "2GB"})),
+        ("/spec/pools/0/storage/claimMetadata", "a key must look like", json!({"labels": {"a b": "c"}})),
+        ("/spec/secretMetadata", "reserved for the operator", json!({"labels": {"chronik.io/cluster": "a"}})),
+        ("/spec/config", "spec.config.log: Too many", json!({"log": {"retention.ms": 1}})),
+        ("/spec/config", "use authorization", json!({"chronik.peer.tls": false})),
+        ("/spec/listeners/0/tls", "listeners[0].tls", json!("yes")),
+        ("/spec/listeners/0/tls", "listeners[0].tls", json!({"secretname": "a"})),
+        (
+            "/spec/listeners/2",
+            "needs encryption",
+            json!({"name": "more", "port": 9000, "tls": false, "authentication": {"type": "tls"}}),
+        ),
         ("/spec/pools/0/storage/size", "at least 1Gi", json!("10M")),
         ("/spec/pools/0/storage/walVolume", "walVolume cannot be added or removed", json!({"size": "1Gi"})),
         ("/spec/pools/0/replicas", "at least one replica with the role broker", json!(0)),
@@ -69,11 +83,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
             json!({"type": "scram-sha-512", "caSecretName": "a"}),
         ),
         ("/spec/listeners/0/authentication", "oauth must be set", json!({"type": "oauth"})),
-        (
-            "/spec/listeners/0/tls",
-            "extraNames cannot be set",
-            json!({"secretName": "a", "extraNames": ["b"]}),
-        ),
+        ("/spec/listeners/0/tls", "tls.secretName", json!({"secretName": "a", "extraNames": ["b"]})),
         (
             "/spec/listeners/2",
             "a secured cluster needs",
@@ -83,7 +93,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         ("/spec/listeners/1/type", "needs tls, bootstrapHost", json!("ingress")),
         ("/spec/nonsense", "unknown field", json!(true)),
     ];
-    for (pointer, why, value) in &clusters {
+    for (pointer, why, value) in clusters {
         stage.apply_rejected(&with(&good, pointer, value), why).await?;
     }
     let topics: [Case; 6] = [
@@ -101,15 +111,51 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     named["metadata"]["name"] = json!("a.name.with.dots");
     stage.apply_rejected(&named, "becomes part of DNS names").await?;
 
+    named["metadata"]["name"] = json!("misplaced");
+    stage.apply_rejected(&with(&named, "/spec/replicas", &json!(3)), "replicas belongs into a pool").await?;
+
+    as_people_type_it(stage, &good, &topic).await?;
     // Valid changes are still accepted.
     let grown = with(&good, "/spec/pools/0/storage/size", &json!("11Gi"));
     stage.apply(&with(&grown, "/spec/pools/0/replicas", &json!(2))).await?;
     stage.apply(&with(&topic, "/spec/partitions", &json!(4))).await?;
     figures.add(format!(
         "{} invalid manifests rejected, each with the reason",
-        clusters.len() + topics.len() + 1 + users(stage).await?
+        clusters.len() + topics.len() + 2 + users(stage).await?
     ));
     stage.delete_namespace(NAMESPACE).await
+}
+
+/// The operator must be able to read all of this: it reports on the object, and carries `kubectl scale` out.
+async fn as_people_type_it(stage: &Stage, good: &Value, topic: &Value) -> Result<()> {
+    let mut typed = good.clone();
+    typed["metadata"]["name"] = json!("typed");
+    let spec = &mut typed["spec"];
+    spec["config"] = json!({"auto.create.topics.enable": false, "log.cleaner.min.cleanable.ratio": 0.3, "authorizer.class.name": ""});
+    spec["pools"][0]["resources"] = json!({"requests": {"cpu": 0.5, "memory": 1_000_000_000}});
+    spec["listeners"][0]["tls"] = json!(false);
+    spec["listeners"][1]["tls"] = json!(true);
+    spec["listeners"][1]["portTemplate"] = json!(443);
+    let created = stage.kubectl_with_input(&["create", "-o", "json", "-f", "-"], typed.to_string()).await?;
+    let status = serde_json::from_str::<Value>(&created)?["status"].take();
+    ensure!(status == json!({"observedGeneration": -1}), "the status of a new object is {status}");
+    stage.kubectl(&["-n", NAMESPACE, "scale", "chronikcluster", "typed", "--replicas=3"]).await?;
+    until("three replicas in the pool", s(30), || async {
+        let found = stage.api.get("chronikcluster", NAMESPACE, "typed").await?;
+        let is_moved = found["spec"]["pools"][0]["replicas"] == 3 && found["spec"]["replicas"].is_null();
+        ensure!(is_moved && found["status"]["replicas"] == 3, "{found}");
+        Ok(())
+    })
+    .await?;
+    let mut several = with(&typed, "/spec/replicas", &json!(2));
+    several = with(
+        &several,
+        "/spec/pools/1",
+        &json!({"name": "more", "firstBrokerId": 100, "storage": {"size": "1Gi"}}),
+    );
+    stage.apply_rejected(&several, "has several pools").await?;
+    let config = json!({"preallocate": false, "min.cleanable.dirty.ratio": 0.3, "cleanup.policy": ["compact", "delete"]});
+    stage.apply(&with(topic, "/spec/config", &config)).await
 }
 
 /// Returns the number of cases.

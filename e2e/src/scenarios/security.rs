@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::{Client, Position};
 use chronik_tls::{Role, Settings, Tls};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use super::Figures;
@@ -68,10 +68,11 @@ async fn create(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
     object["spec"]["pools"][0]["replicas"] = json!(3);
     object["spec"]["listeners"] = json!([
         {"name": "internal", "port": 9092, "tls": {}, "authentication": scram},
-        {"name": "mutual", "port": 9093, "tls": {}, "authentication": {"type": "tls"}},
+        {"name": "mutual", "port": 9093, "tls": true, "authentication": {"type": "tls"}},
         {"name": "outside", "port": 9094, "type": "nodeport", "tls": {}, "authentication": scram},
     ]);
     object["spec"]["authorization"] = json!({"superUsers": ["User:admin"]});
+    object["spec"]["secretMetadata"] = json!({"labels": {"team": "kafka"}});
     object["spec"]["certificates"] = json!({"keyOverlapSeconds": 5});
     cluster.stage.volumes("local", &[1, 2, 3]).await?;
     cluster.create(&object).await?;
@@ -79,6 +80,16 @@ async fn create(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
     let security = cluster.wait_ready().await?["status"]["security"].take();
     ensure!(security["peerTls"] == "required" && security["certificatesExpireAt"].is_string(), "{security}");
     figures.add(format!("three secured brokers ready after {}", took(begun)));
+    let secrets = cluster.stage.api.list("secret", NAMESPACE, Some("team=kafka")).await?;
+    let is_protected =
+        |secret: &&Value| secret["metadata"]["annotations"]["argocd.argoproj.io/sync-options"].is_string();
+    let protected =
+        json!(Vec::from_iter(secrets.iter().filter(is_protected).map(|one| &one["metadata"]["name"])));
+    ensure!(secrets.len() == 5, "{} Secrets have the label of the spec", secrets.len());
+    ensure!(
+        protected == json!(["secure-clients-ca", "secure-cluster-ca"]),
+        "protected from pruning: {protected}"
+    );
     apply_topics(cluster, 3).await?;
     for user in ["guest", "admin"] {
         let command = format!(

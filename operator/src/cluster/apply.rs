@@ -19,6 +19,7 @@ use crate::crd::{ChronikCluster, FIELD_MANAGER};
 use super::build::{self, Objects, Route};
 use super::facts::Facts;
 use super::fetch::api;
+use super::metadata;
 use super::names::{APPLIED, CLUSTER_LABEL, EXPOSED_BY, Names, RETRIED};
 use super::storage::{self, Plan, Recreate};
 
@@ -114,6 +115,7 @@ impl Apply<'_> {
             return;
         }
         self.grow_claims(outcome, plan).await;
+        self.replace_claims(outcome, plan).await;
         for set in &objects.stateful_sets {
             self.apply_stateful_set(outcome, set, plan).await;
         }
@@ -150,6 +152,27 @@ impl Apply<'_> {
             api.patch(&set.name_any(), &merge_params(), &Patch::Merge(&patch)).await?;
         }
         Ok(())
+    }
+
+    /// Gives the claims and the admin token their labels and annotations. Returns what Kubernetes has refused.
+    pub async fn label_existing(&self) -> Vec<String> {
+        let mut refused = Vec::new();
+        for (name, patch) in metadata::claim_patches(self.cluster, self.names, self.facts) {
+            refused.extend(self.patch_metadata::<PersistentVolumeClaim>(&name, &patch).await.err());
+        }
+        if let Some(patch) = metadata::token_patch(self.cluster, self.names, self.facts) {
+            refused.extend(self.patch_metadata::<Secret>(&self.names.token(), &patch).await.err());
+        }
+        refused
+    }
+
+    async fn patch_metadata<K>(&self, name: &str, patch: &Value) -> Result<bool, String>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    {
+        let api = api::<K>(self.client, self.names);
+        unless_replaced(api.patch_metadata(name, &merge_params(), &Patch::Merge(patch)).await)
+            .map_err(|e| format!("{} {name}: {}", K::kind(&()), error_message(&e)))
     }
 
     /// Applies one object and records the result. Returns whether it changed.
@@ -257,7 +280,8 @@ impl Apply<'_> {
             outcome.refused.push(format!("Secret {name}: cannot generate a token: {e}"));
             return;
         }
-        let secret = build::token_secret(self.names, &random);
+        let mut secret = build::token_secret(self.names, &random);
+        metadata::add(&mut secret.metadata, &self.cluster.spec.secret_metadata);
         let created = api::<Secret>(self.client, self.names).create(&PostParams::default(), &secret).await;
         match created {
             Ok(_) => outcome.created.push(format!("Secret {name}")),
@@ -389,6 +413,23 @@ impl Apply<'_> {
         }
     }
 
+    async fn replace_claims(&self, outcome: &mut Outcome, plan: &Plan) {
+        let api = api::<PersistentVolumeClaim>(self.client, self.names);
+        for claim in plan.replace.iter().filter_map(|name| self.facts.claims.get(name)) {
+            let label = format!(
+                "PersistentVolumeClaim {}, which waited for a volume of another size",
+                claim.name_any()
+            );
+            // It may have got its volume since it was read.
+            let unchanged = Preconditions { uid: claim.uid(), resource_version: claim.resource_version() };
+            let params = DeleteParams::default().preconditions(unchanged);
+            match unless_replaced(api.delete(&claim.name_any(), &params).await) {
+                Ok(is_deleted) => outcome.deleted.extend(is_deleted.then_some(label)),
+                Err(e) => outcome.refused.push(format!("{label}: {}", error_message(&e))),
+            }
+        }
+    }
+
     /// The volumeClaimTemplates of a StatefulSet are immutable. To change them, it is deleted and recreated.
     async fn apply_stateful_set(&self, outcome: &mut Outcome, desired: &StatefulSet, plan: &Plan) {
         let name = desired.name_any();
@@ -399,6 +440,9 @@ impl Apply<'_> {
         });
         let step = plan.recreate.get(&name).map(|step| if growth_refused { &Recreate::Keep } else { step });
         let mut desired = desired.clone();
+        if let Some(live) = live {
+            metadata::keep_in_templates(&mut desired, live);
+        }
         if let (Some(step), Some(live), Some(spec)) = (step, live, desired.spec.as_mut()) {
             spec.volume_claim_templates =
                 live.spec.as_ref().and_then(|spec| spec.volume_claim_templates.clone());
@@ -476,7 +520,7 @@ fn unless_replaced<T>(result: Result<T, Error>) -> Result<bool, Error> {
     }
 }
 
-fn merge_params() -> PatchParams {
+pub fn merge_params() -> PatchParams {
     PatchParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PatchParams::default() }
 }
 

@@ -37,6 +37,8 @@ pub struct Facts {
     pub storage_classes: Option<BTreeMap<String, StorageClass>>,
     /// The admin token.
     pub token: Option<String>,
+    /// The metadata of its Secret.
+    pub token_metadata: Option<kube::api::ObjectMeta>,
     /// For the brokers of a secured cluster.
     pub tls: Option<Arc<OperatorTls>>,
     /// The responses of the brokers' admin API, by broker id. Brokers without an address are missing.

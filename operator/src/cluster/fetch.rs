@@ -49,6 +49,7 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         network_policy,
         storage_classes,
         token: secret.as_ref().and_then(admin_token),
+        token_metadata: secret.map(|secret| secret.metadata),
         ..Facts::default()
     };
     let uid = cluster.uid().unwrap_or_default();

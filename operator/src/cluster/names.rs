@@ -42,6 +42,9 @@ pub const RENEW: &str = "chronik.io/renew-certificates";
 pub const REPLACE_KEYS: &str = "chronik.io/replace-keys";
 /// On Services: the kind of the object with the same name that leads to it, Ingress or Route. So those need not be listed.
 pub const EXPOSED_BY: &str = "chronik.io/exposed-by";
+/// On claims and Secrets: the keys that come from the spec, so that they can be removed again.
+pub const ADDED_LABELS: &str = "chronik.io/added-labels";
+pub const ADDED_ANNOTATIONS: &str = "chronik.io/added-annotations";
 /// On every applied object: the hash of the applied manifest.
 pub const APPLIED: &str = "chronik.io/applied";
 

@@ -27,7 +27,9 @@ use super::observe::Observed;
 use super::plan::{self, ConfigVerdict, Decision, Lease};
 use super::security::{self, PeerTls};
 use super::status::{self, Blocker};
-use super::{fetch, live, old_listeners, placement, replacement, settings, storage, template, validate};
+use super::{
+    fetch, live, old_listeners, placement, replacement, scale_request, settings, storage, template, validate,
+};
 
 /// How soon to reconcile again while an operation is in progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -100,7 +102,14 @@ pub async fn reconcile(ctx: &Context, namespace: &str, name: &str) -> Result<Req
         return Ok(Requeue::Never);
     }
     let names = Names::of(&cluster, &ctx.options.cluster_domain);
-    match reconcile_cluster(ctx, &clusters, cluster.clone(), names).await {
+    let reconciled = match scale_request::patch(&cluster) {
+        Some(patch) => scale_request::take_up(&clusters, name, &patch)
+            .await
+            .map(|()| Requeue::After(POLL_INTERVAL))
+            .map_err(Into::into),
+        None => reconcile_cluster(ctx, &clusters, cluster.clone(), names).await,
+    };
+    match reconciled {
         Err(ReconcileError::Kubernetes(e)) if is_permanent(&e) => {
             report_failure(&clusters, &cluster, &e).await;
             Err(ReconcileError::Kubernetes(e))
@@ -123,6 +132,7 @@ async fn reconcile_cluster(
     let mut reconciler = Reconciler { ctx, cluster, members, names, facts, read_at, outcome };
     // A new broker waits for its address. So this comes first: calls to other brokers may have to time out.
     reconciler.update_placement().await?;
+    reconciler.label_existing().await;
     reconciler.ask_brokers().await?;
     reconciler.apply().retain_volumes().await?;
     reconciler.outcome.blocker = reconciler.check_preconditions().await?;
@@ -187,6 +197,15 @@ impl Reconciler<'_> {
             apply::annotate(&pods, &change.pod, &change.uid, json!(change.annotations)).await?;
         }
         Ok(())
+    }
+
+    /// Protects the claims from pruning, also while a cluster is paused or blocked. A failure stops nothing else.
+    async fn label_existing(&self) {
+        let refused = self.apply().label_existing().await;
+        if !refused.is_empty() {
+            let note = format!("cannot set labels and annotations: {}", refused.join("; "));
+            self.event(EventType::Warning, "MetadataRefused", note).await;
+        }
     }
 
     /// Asks the brokers for their state, and records new disks. This continues while a cluster is paused.

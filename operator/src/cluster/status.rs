@@ -68,6 +68,8 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     let mut status = ChronikClusterStatus {
         observed_generation: input.cluster.metadata.generation,
         cluster_id: input.cluster_id.map(str::to_string).or(old.cluster_id),
+        replicas: brokers.len().try_into().ok(),
+        minimum_sizes: super::storage::minimum_sizes(input.cluster, input.names, input.facts),
         ready: Some(format!("{ready}/{}", brokers.len())),
         wal_engine: Some(engines.into_iter().collect::<Vec<_>>().join(", ")).filter(|e| !e.is_empty()),
         listeners: input.cluster.spec.listeners.iter().map(|one| listener(input, one)).collect(),

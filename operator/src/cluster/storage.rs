@@ -1,4 +1,4 @@
-//! Plans how volumes grow.
+//! Plans how volumes grow, and how a size that they have not reached is taken back.
 //!
 //! A PersistentVolumeClaim can be resized directly. The volumeClaimTemplates of a StatefulSet are immutable, so it is
 //! deleted without its pods and claims, and recreated with the new size.
@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::{Pool, Volume};
+use crate::crd::cluster::{MinimumSize, Pool, Volume};
 
 use super::facts::Facts;
 use super::names::{self, CLUSTER_LABEL, DATA, DISK_UUID, Names, RETIRED, WAL};
@@ -24,6 +24,9 @@ pub struct Plan {
     pub grow: Vec<Grow>,
     /// StatefulSets whose volumeClaimTemplates have another size, by name.
     pub recreate: BTreeMap<String, Recreate>,
+    /// Claims that wait for a volume of another size. They cannot be changed, so they are deleted, and the StatefulSet creates
+    /// them again.
+    pub replace: Vec<String>,
     /// Why some volumes cannot grow.
     pub refused: Vec<String>,
 }
@@ -46,18 +49,27 @@ pub enum Recreate {
     Keep,
 }
 
+/// The volumes of a pool's brokers, with the names of their volumeClaimTemplates.
+pub fn volumes(pool: &Pool) -> impl Iterator<Item = (&'static str, &Volume)> {
+    let wal = pool.storage.wal_volume.as_ref().map(|volume| (WAL, volume));
+    std::iter::once((DATA, &pool.storage.volume)).chain(wal)
+}
+
 pub fn plan(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Plan {
     let mut plan = Plan::default();
     for pool in &cluster.spec.pools {
         let set_name = names.stateful_set(&pool.name);
         let mut can_grow = true;
-        let volumes = std::iter::once((DATA, &pool.storage.volume));
-        let volumes: Vec<(&str, &Volume)> =
-            volumes.chain(pool.storage.wal_volume.as_ref().map(|volume| (WAL, volume))).collect();
+        let mut replace = Vec::new();
+        let volumes = Vec::from_iter(volumes(pool));
         for id in names::broker_ids(pool) {
             for (template, volume) in &volumes {
                 let name = format!("{template}-{}", names.pod(&pool.name, id));
                 let Some(claim) = facts.claims.get(&name) else { continue };
+                if is_unused(names, facts, pool, id, claim) {
+                    replace.extend((request(claim).and_then(millis) != millis(&volume.size)).then_some(name));
+                    continue;
+                }
                 match growth(facts, claim, volume) {
                     Ok(None) => (),
                     Ok(Some(grow)) => plan.grow.push(grow),
@@ -76,9 +88,53 @@ pub fn plan(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Plan {
         {
             let step = if can_grow { recreate(facts, set) } else { Recreate::Keep };
             plan.recreate.insert(set_name, step);
+        } else if facts.stateful_sets.contains_key(&set_name) {
+            // Only now would they come back with the new size.
+            plan.replace.append(&mut replace);
         }
     }
     plan
+}
+
+/// Whether the StatefulSet has created a claim that never had a volume, and is not being restored from a backup.
+fn is_unused(names: &Names, facts: &Facts, pool: &Pool, broker: i32, claim: &PersistentVolumeClaim) -> bool {
+    let data = facts.claims.get(&names.data_claim(&pool.name, broker));
+    claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"))
+        && claim.spec.as_ref().is_some_and(|spec| {
+            spec.volume_name.is_none()
+                && spec.data_source.is_none()
+                && spec.data_source_ref.is_none()
+                && spec.selector.is_none()
+        })
+        && claim.labels().get(CLUSTER_LABEL) == Some(&names.cluster)
+        && claim.metadata.deletion_timestamp.is_none()
+        && data.is_none_or(|data| !data.annotations().contains_key(DISK_UUID))
+}
+
+/// How far the sizes of each pool can be lowered: to its smallest volume. Larger ones stay as they are.
+pub fn minimum_sizes(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<MinimumSize> {
+    let smallest = |pool: &Pool, template: &str| {
+        let sizes = names::broker_ids(pool).map(|id| {
+            let claim = facts.claims.get(&format!("{template}-{}", names.pod(&pool.name, id)))?;
+            // A local volume is often larger than its claim.
+            [request(claim)?, capacity(claim)?].into_iter().min_by_key(|size| millis(size))
+        });
+        sizes.min_by_key(|size| size.and_then(millis)).flatten().map_or("0", |size| &size.0).to_string()
+    };
+    let of_pool = |pool: &Pool| MinimumSize {
+        pool: pool.name.clone(),
+        size: smallest(pool, DATA),
+        wal_size: pool.storage.wal_volume.as_ref().map(|_| smallest(pool, WAL)),
+    };
+    cluster.spec.pools.iter().map(of_pool).collect()
+}
+
+fn request(claim: &PersistentVolumeClaim) -> Option<&Quantity> {
+    claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")
+}
+
+fn capacity(claim: &PersistentVolumeClaim) -> Option<&Quantity> {
+    claim.status.as_ref()?.capacity.as_ref()?.get("storage")
 }
 
 /// Whether a new cluster refers to a StorageClass that does not exist. Nothing is created until it does, because the
@@ -86,12 +142,15 @@ pub fn plan(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Plan {
 pub fn missing_class(cluster: &ChronikCluster, facts: &Facts) -> Option<String> {
     let classes = facts.storage_classes.as_ref()?;
     let pools = cluster.spec.pools.iter();
-    let volumes =
-        pools.flat_map(|pool| std::iter::once(&pool.storage.volume).chain(&pool.storage.wal_volume));
-    volumes.map(|volume| volume.storage_class_name.as_deref()).find_map(|class| match class {
-        Some(class) => (!classes.contains_key(class)).then(|| format!("StorageClass {class} does not exist")),
-        None => (!classes.values().any(is_default))
-            .then(|| "there is no default StorageClass, and storage.storageClassName is not set".to_string()),
+    pools.flat_map(volumes).map(|(_, volume)| volume.storage_class_name.as_deref()).find_map(|class| {
+        match class {
+            Some(class) => {
+                (!classes.contains_key(class)).then(|| format!("StorageClass {class} does not exist"))
+            }
+            None => (!classes.values().any(is_default)).then(|| {
+                "there is no default StorageClass, and storage.storageClassName is not set".to_string()
+            }),
+        }
     })
 }
 
@@ -113,15 +172,15 @@ pub fn at_risk(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option
     ))
 }
 
-/// The volumes that are smaller than their claims ask for, with what their provisioner says.
+/// The volumes that are smaller than both their claims and the spec ask for, with what their provisioner says.
 pub fn growing(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<String> {
-    let names = names::brokers(cluster).into_iter().flat_map(|(broker, pool)| names.claims(pool, broker));
-    let growing = names.filter_map(|name| {
+    let names = names::brokers(cluster)
+        .into_iter()
+        .flat_map(|(broker, pool)| names.claims(pool, broker).into_iter().zip(volumes(pool)));
+    let growing = names.filter_map(|(name, (_, volume))| {
         let claim = facts.claims.get(&name)?;
-        let asked = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?;
-        let status = claim.status.as_ref()?;
-        let has = status.capacity.as_ref()?.get("storage")?;
-        if millis(has)? >= millis(asked)? {
+        let (asked, has, status) = (request(claim)?, capacity(claim)?, claim.status.as_ref()?);
+        if millis(has)? >= millis(asked)?.min(millis(&volume.size)?) {
             return None;
         }
         let conditions = status.conditions.iter().flatten().filter_map(|condition| condition.message.clone());
@@ -173,10 +232,11 @@ pub fn surplus<'a>(
 
 fn growth(facts: &Facts, claim: &PersistentVolumeClaim, volume: &Volume) -> Result<Option<Grow>, String> {
     let name = claim.name_any();
-    let asked = claim.spec.as_ref().and_then(|s| s.resources.as_ref()?.requests.as_ref()?.get("storage"));
-    let asked = asked.and_then(millis).unwrap_or(0);
+    let asked = request(claim).and_then(millis).unwrap_or(0);
     let wanted = millis(&volume.size).ok_or_else(|| format!("{} is not a valid size", volume.size.0))?;
-    if wanted <= asked || claim.metadata.deletion_timestamp.is_some() {
+    // Kubernetes lets a request be lowered as long as it stays above the size of the volume.
+    let is_lowered = wanted < asked && capacity(claim).and_then(millis).is_some_and(|has| has < wanted);
+    if (wanted <= asked && !is_lowered) || claim.metadata.deletion_timestamp.is_some() {
         return Ok(None);
     }
     let class = claim.spec.as_ref().and_then(|s| s.storage_class_name.as_deref()).unwrap_or_default();
@@ -187,7 +247,8 @@ fn growth(facts: &Facts, claim: &PersistentVolumeClaim, volume: &Volume) -> Resu
     };
     if !expands {
         return Err(format!(
-            "PersistentVolumeClaim {name} cannot grow to {}: StorageClass {class:?} does not allow volume expansion",
+            "PersistentVolumeClaim {name} cannot grow to {}: StorageClass {class:?} does not allow volume expansion. \
+             Allow it, or set the size back",
             volume.size.0
         ));
     }
@@ -196,8 +257,7 @@ fn growth(facts: &Facts, claim: &PersistentVolumeClaim, volume: &Volume) -> Resu
 
 fn template_size<'a>(set: &'a StatefulSet, template: &str) -> Option<&'a Quantity> {
     let templates = set.spec.as_ref()?.volume_claim_templates.as_ref()?;
-    let found = templates.iter().find(|t| t.metadata.name.as_deref() == Some(template))?;
-    found.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")
+    request(templates.iter().find(|t| t.metadata.name.as_deref() == Some(template))?)
 }
 
 fn recreate(facts: &Facts, set: &StatefulSet) -> Recreate {
@@ -321,6 +381,49 @@ mod tests {
             plan.refused[0].contains("data-demo-main-0") && plan.refused[0].contains("local"),
             "{plan:?}"
         );
+    }
+
+    fn with_claim(asked: &str, status: serde_json::Value) -> Facts {
+        let claim = json!({"metadata": {"name": "data-demo-main-0", "labels": {CLUSTER_LABEL: "demo"}}, "status": status,
+            "spec": {"storageClassName": "local", "resources": {"requests": {"storage": asked}}}});
+        let claims = [("data-demo-main-0".into(), serde_json::from_value(claim).unwrap())].into();
+        Facts { claims, ..facts(true, "Retain") }
+    }
+
+    #[test]
+    fn a_size_can_be_lowered_to_what_the_volumes_have() {
+        let names = Names::of(&small(), "cluster.local");
+        let minimum = |facts: &Facts| minimum_sizes(&grown(), &names, facts).remove(0).size;
+        let has = |size: &str| json!({"phase": "Bound", "capacity": {"storage": size}});
+        assert_eq!(minimum(&with_claim("10Gi", has("1Ti"))), "10Gi");
+        assert_eq!(minimum(&with_claim("20Gi", has("20Gi"))), "20Gi");
+        assert_eq!(minimum(&with_claim("20Gi", json!({"phase": "Pending"}))), "0");
+        let failed = with_claim("100Ti", has("10Gi"));
+        assert_eq!(minimum(&failed), "10Gi");
+        assert_eq!(planned(&grown(), &failed).grow[0].size.0, "20Gi");
+        assert_eq!(planned(&small(), &failed), Plan::default());
+        assert_eq!(growing(&small(), &names, &failed), Vec::<String>::new());
+    }
+
+    #[test]
+    fn only_a_claim_that_never_had_a_volume_is_replaced() {
+        let pending = |asked: &str| with_claim(asked, json!({"phase": "Pending"}));
+        assert_eq!(planned(&small(), &pending("100Ti")).replace, ["data-demo-main-0"]);
+        assert_eq!(planned(&small(), &pending("10Gi")), Plan::default());
+        let early = planned(&grown(), &pending("100Ti"));
+        assert!(early.replace.is_empty() && !early.recreate.is_empty(), "the template changes first");
+        let changes: [fn(&mut PersistentVolumeClaim); 5] = [
+            |claim| claim.status.as_mut().unwrap().phase = Some("Bound".into()),
+            |claim| claim.spec.as_mut().unwrap().volume_name = Some("pv-7".into()),
+            |claim| claim.spec.as_mut().unwrap().data_source = Some(Default::default()),
+            |claim| drop(claim.annotations_mut().insert(DISK_UUID.into(), "d".into())),
+            |claim| claim.labels_mut().clear(),
+        ];
+        for change in changes {
+            let mut facts = pending("100Ti");
+            facts.claims.values_mut().for_each(change);
+            assert_eq!(planned(&small(), &facts), Plan::default());
+        }
     }
 
     #[test]

@@ -18,9 +18,12 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
     if spec.pools.is_empty() {
         problems.push("spec.pools is empty".to_string());
     }
+    let profiles = spec.config.keys().filter(|name| name.starts_with("chronik.wal.profile."));
+    problems.extend(profiles.map(|name| format!("{name} cannot be set in config: use walProfiles")));
     let mut ids = BTreeSet::new();
     for pool in &spec.pools {
         problems.extend(reserved_names(pool));
+        problems.extend(invalid_amounts(pool));
         for id in names::broker_ids(pool) {
             if !ids.insert(id) {
                 problems
@@ -79,6 +82,36 @@ fn reserved_names(pool: &Pool) -> Vec<String> {
     variables.chain(volumes).map(|why| format!("podTemplate of pool {}: {why}", pool.name)).collect()
 }
 
+/// Kubernetes would refuse these with a regular expression, and without the name of the field.
+fn invalid_amounts(pool: &Pool) -> Vec<String> {
+    let mut amounts = Vec::new();
+    if let Some(resources) = &pool.resources {
+        for (kind, all) in [("requests", &resources.requests), ("limits", &resources.limits)] {
+            amounts.extend(all.iter().flatten().map(|(name, is)| (format!("resources.{kind}.{name}"), is)));
+        }
+    }
+    for volume in pool.pod_template.iter().flat_map(|custom| &custom.volumes) {
+        let limit = volume.empty_dir.as_ref().and_then(|directory| directory.size_limit.as_ref());
+        let template = volume.ephemeral.as_ref().and_then(|source| source.volume_claim_template.as_ref());
+        let request =
+            template.and_then(|claim| claim.spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
+        amounts.extend(limit.or(request).map(|size| (format!("the size of volume {}", volume.name), size)));
+    }
+    let invalid = amounts.into_iter().filter(|(_, amount)| !is_quantity(&amount.0));
+    let hint = "write sizes as 512Mi or 2Gi, and processors as 2 or 500m";
+    invalid.map(|(field, is)| format!("{field} of pool {} cannot be {}: {hint}", pool.name, is.0)).collect()
+}
+
+/// Whether Kubernetes would take this for a quantity.
+fn is_quantity(text: &str) -> bool {
+    const UNITS: [&str; 16] =
+        ["", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+    let text = text.trim();
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let is_exponent = unit.strip_prefix(['e', 'E']).is_some_and(|power| power.parse::<i32>().is_ok());
+    number.parse::<f64>().is_ok() && (UNITS.contains(&unit) || is_exponent)
+}
+
 /// Why the templates of a listener do not give each broker a valid address of its own.
 fn templates(listener: &Listener, ids: &BTreeSet<i32>) -> Option<String> {
     let (name, last) = (&listener.name, *ids.last()?);
@@ -99,6 +132,32 @@ mod tests {
     #[test]
     fn a_valid_cluster_has_no_problems() {
         assert_eq!(problems(&small()), Vec::<String>::new());
+    }
+
+    #[test]
+    fn an_invalid_amount_is_reported_with_its_field() {
+        let mut cluster = small();
+        let pool = serde_json::json!({
+            "name": "main", "storage": {"size": "1Gi"},
+            "resources": {"limits": {"memory": "2GB", "cpu": true}, "requests": {"cpu": 0.5, "memory": "1e9", "a": ".5Ei"}},
+            "podTemplate": {"volumes": [{"name": "scratch", "emptyDir": {"sizeLimit": "1 Gi"}}]},
+        });
+        cluster.spec.pools[0] = serde_json::from_value(pool).unwrap();
+        let found = problems(&cluster);
+        let fields = Vec::from_iter(found.iter().filter_map(|why| Some(why.split_once(':')?.0)));
+        let expected = [
+            "resources.limits.cpu of pool main cannot be true",
+            "resources.limits.memory of pool main cannot be 2GB",
+            "the size of volume scratch of pool main cannot be 1 Gi",
+        ];
+        assert_eq!(fields, expected);
+    }
+
+    #[test]
+    fn a_profile_in_config_is_reported() {
+        let mut cluster = small();
+        cluster.spec.config.insert("chronik.wal.profile.bulk.policy".into(), "fixed".into());
+        assert!(problems(&cluster)[0].ends_with("use walProfiles"));
     }
 
     #[test]

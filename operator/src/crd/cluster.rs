@@ -3,6 +3,7 @@
 mod listener;
 mod operations;
 mod pool;
+mod resources;
 mod security;
 mod status;
 
@@ -14,14 +15,14 @@ use schemars::transform::{RecursiveTransform, Transform};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use super::settings;
+use super::{ExtraMetadata, settings};
 pub use listener::{Listener, ListenerType};
 pub use operations::{Day, DisruptionBudget, OnNodeLost, Restart, Rollout, Unavoidable, Window};
 pub use pool::{AntiAffinity, PodTemplate, Pool, ProbeTiming, Role, Storage, Volume};
 pub use security::{
     Authentication, AuthenticationType, Authorization, Certificates, ListenerTls, OAuth, SecurityStatus,
 };
-pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus, Operation};
+pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus, MinimumSize, Operation};
 
 /// Desired state of the cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,6 +36,7 @@ pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus
     namespaced,
     doc = "A cluster of Chronik brokers.",
     status = "ChronikClusterStatus",
+    scale(spec_replicas_path = ".spec.replicas", status_replicas_path = ".status.replicas"),
     derive = "PartialEq",
     derive = "Default",
     validation = Rule::new("self.metadata.name.size() <= 32 && self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
@@ -43,6 +45,8 @@ pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus
         .message("storageClassName cannot change once the cluster has volumes"),
     validation = Rule::new("oldSelf.spec.pools.all(o, self.spec.pools.exists(p, p.name == o.name) || (o.replicas == 0 && has(oldSelf.status) && has(oldSelf.status.activePools) && !(o.name in oldSelf.status.activePools)))")
         .message("a pool cannot be renamed or removed while it has brokers: set its replicas to 0, and wait until it has left status.activePools"),
+    validation = pool::no_shrinking("storage", "size"),
+    validation = pool::no_shrinking("storage.walVolume", "walSize"),
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.ready"}"#,
     printcolumn = r#"{"name":"WAL","type":"string","jsonPath":".status.walEngine"}"#,
     printcolumn = r#"{"name":"Operation","type":"string","jsonPath":".status.operation.type"}"#,
@@ -55,8 +59,16 @@ pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.defaultWalProfile) || self.defaultWalProfile in ['low', 'medium', 'high', 'ultra'] || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)")
     .message("defaultWalProfile must be low, medium, high, ultra or one of walProfiles"))]
-#[x_kube(validation = Rule::new("!(has(self.authorization) || self.listeners.exists(l, has(l.tls) || has(l.authentication))) || self.listeners.all(l, !(l.name in ['peer', 'operator']) && !(l.port in [9645, 9646]))")
+#[x_kube(validation = Rule::new("!(has(self.authorization) || self.listeners.exists(l, dyn(l).?tls.orValue(false) != false || has(l.authentication))) || self.listeners.all(l, !(l.name in ['peer', 'operator']) && !(l.port in [9645, 9646]))")
     .message("a secured cluster needs the listener names peer and operator and the ports 9645 and 9646 for itself"))]
+#[x_kube(validation = Rule::new("!has(self.replicas) || self.pools.size() == 1")
+    .message("this cluster has several pools: set replicas of one of them, or use `kubectl chronik scale --pool`"))]
+#[x_kube(validation = Rule::new("!has(self.replicas) || oldSelf.hasValue()").optional_old_self(true)
+    .message("replicas belongs into a pool: spec.replicas is only for `kubectl scale`"))]
+#[x_kube(validation = Rule::new(settings::lacks(&settings::DERIVED)).field_path(".config")
+    .message("a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config"))]
+#[x_kube(validation = Rule::new(format!("({}) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')", settings::lacks(&["chronik.peer.tls"]))).field_path(".config")
+    .message("authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener"))]
 pub struct ChronikClusterSpec {
     /// Broker image. Default: the operator's default broker image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,6 +89,11 @@ pub struct ChronikClusterSpec {
     #[x_kube(validation = Rule::new("self.all(p, self.all(q, p.name == q.name || q.firstBrokerId < p.firstBrokerId || (q.firstBrokerId > p.firstBrokerId && q.firstBrokerId >= p.firstBrokerId + p.replicas)))")
         .message("the broker ids of two pools overlap: give each pool a firstBrokerId with room to grow, such as 0, 100, 200"))]
     pub pools: Vec<Pool>,
+    /// Written by `kubectl scale`. The operator moves the number into the only pool, and removes this field. Manifests set
+    /// `replicas` of the pool instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 1000))]
+    pub replicas: Option<i32>,
     /// The node label whose value is a broker's rack. Default: `topology.kubernetes.io/zone`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 317))]
@@ -92,6 +109,9 @@ pub struct ChronikClusterSpec {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32))]
     pub service_account_annotations: BTreeMap<String, String>,
+    /// Labels and annotations of all Secrets that the operator creates for the cluster.
+    #[serde(default, skip_serializing_if = "ExtraMetadata::is_empty")]
+    pub secret_metadata: ExtraMetadata,
     /// How the write-ahead log (WAL) is written to disk.
     #[serde(default)]
     pub io: Io,
@@ -120,14 +140,10 @@ pub struct ChronikClusterSpec {
     pub authorization: Option<Authorization>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<Certificates>,
-    /// Broker settings, Kafka's and Chronik's own: texts or whole numbers. Live settings are applied without a restart,
+    /// Broker settings, Kafka's and Chronik's own: texts, numbers, booleans or lists. Live settings are applied without a restart,
     /// all others restart the brokers.
     #[serde(default, deserialize_with = "settings::read", skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "settings::Schema", extend("maxProperties" = 128))]
-    #[x_kube(validation = Rule::new("self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.tls', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))")
-        .message("a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config"))]
-    #[x_kube(validation = Rule::new("!('authorizer.class.name' in self && self['authorizer.class.name'] != '') && !('chronik.peer.tls' in self)")
-        .message("authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener"))]
     pub config: BTreeMap<String, String>,
     /// How brokers are restarted.
     #[serde(default)]

@@ -9,16 +9,23 @@ use kube::CustomResourceExt;
 
 pub mod cluster;
 pub mod conditions;
+mod metadata;
 mod settings;
 pub mod topic;
 pub mod user;
 
 pub use cluster::{ChronikCluster, ChronikClusterSpec, ChronikClusterStatus};
+pub use metadata::ExtraMetadata;
 pub use topic::{ChronikTopic, ChronikTopicSpec, ChronikTopicStatus};
 pub use user::ChronikUser;
 
 /// The field manager of everything this operator applies.
 pub const FIELD_MANAGER: &str = "chronik-operator";
+
+/// The status of an object that no operator has seen. Helm and Flux take an object without a status for ready.
+fn unobserved() -> serde_json::Value {
+    serde_json::json!({"observedGeneration": -1})
+}
 
 /// The directories with the generated definitions, relative to the repository root.
 pub const COPIES: [&str; 2] = ["crds", "charts/chronik-operator/files/crds"];

@@ -1,4 +1,4 @@
-//! Kafka settings in a manifest. `3` means the same as `"3"`, as in a properties file.
+//! Kafka settings in a manifest. `3` and `false` mean the same as `"3"` and `"false"`, as in a properties file.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -7,7 +7,39 @@ use schemars::{JsonSchema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-/// The schema of a map of settings. Kubernetes has no type for a text, number or boolean, only for a text or whole number.
+/// The broker settings that follow from other fields of a cluster.
+pub const DERIVED: [&str; 20] = [
+    "broker.id",
+    "node.id",
+    "broker.rack",
+    "listeners",
+    "advertised.listeners",
+    "listener.security.protocol.map",
+    "inter.broker.listener.name",
+    "chronik.cluster.id",
+    "chronik.data.dir",
+    "chronik.wal.dir",
+    "chronik.wal.engine",
+    "chronik.wal.profile",
+    "chronik.admin.listen",
+    "chronik.admin.tls",
+    "chronik.admin.token.file",
+    "chronik.placement.dir",
+    "chronik.placement.node",
+    "chronik.peer.listener",
+    "chronik.peer.advertised",
+    "controller.quorum.bootstrap.servers",
+];
+
+/// A CEL expression for an object with the field `config`: it has none of these settings.
+///
+/// CEL's type checker hides a map whose values have no type. `dyn` reaches it, but only by key: the API server refuses a loop over
+/// it, because it cannot estimate the cost.
+pub fn lacks(names: &[&str]) -> String {
+    format!("!has(dyn(self).config) || ['{}'].all(k, !dyn(self).config[?k].hasValue())", names.join("', '"))
+}
+
+/// The schema of a map of settings. Its values have no type, since Kubernetes has none for a text, number or boolean.
 pub enum Schema {}
 
 impl JsonSchema for Schema {
@@ -22,18 +54,30 @@ impl JsonSchema for Schema {
     fn json_schema(_: &mut SchemaGenerator) -> schemars::Schema {
         json_schema!({
             "type": "object",
-            "additionalProperties": {"x-kubernetes-int-or-string": true, "maxLength": 1024},
+            "additionalProperties": {
+                "x-kubernetes-preserve-unknown-fields": true, "maxLength": 1024, "maxItems": 128, "maxProperties": 0,
+            },
         })
     }
 }
 
 pub fn read<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
     let settings = BTreeMap::<String, Value>::deserialize(from)?;
-    let text = |value| match value {
-        Value::String(text) => text,
+    Ok(settings.into_iter().map(|(name, value)| (name, text(&value))).collect())
+}
+
+/// A value as a properties file would have it.
+pub fn text(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(items) => Vec::from_iter(items.iter().map(text)).join(","),
         other => other.to_string(),
-    };
-    Ok(settings.into_iter().map(|(name, value)| (name, text(value))).collect())
+    }
+}
+
+/// Reads a text that may be written as a number.
+pub fn read_text<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<Value>::deserialize(from)?.as_ref().map(text))
 }
 
 pub fn read_optional<'de, D: Deserializer<'de>>(
@@ -49,6 +93,25 @@ mod tests {
     use serde_json::json;
 
     use crate::crd::{ChronikClusterSpec, ChronikTopicSpec};
+
+    #[test]
+    fn yaml_as_people_type_it_is_read() {
+        let typed = "
+            pools: [{name: a, storage: {size: 1Gi}, resources: {requests: {cpu: 0.5, memory: 1Gi, odd: true}}}]
+            listeners:
+              - {name: a, port: 9092, tls: true, portTemplate: 443}
+              - {name: b, port: 9093, tls: false}
+              - {name: c, port: 9094, tls: {secretName: mine}}
+              - {name: d, port: 9095, tls: null, portTemplate: null}
+            config: {a: false, b: 0.5, c: [compact, delete]}";
+        let spec: ChronikClusterSpec = serde_yaml::from_str(typed).unwrap();
+        let spec = json!(spec);
+        assert_eq!(spec["config"], json!({"a": "false", "b": "0.5", "c": "compact,delete"}));
+        assert_eq!(spec["pools"][0]["resources"]["requests"]["cpu"], "0.5");
+        assert_eq!(spec["listeners"][0]["portTemplate"], "443");
+        let tls = Vec::from_iter(spec["listeners"].as_array().unwrap().iter().map(|one| &one["tls"]));
+        assert_eq!(json!(tls), json!([{}, null, {"secretName": "mine"}, null]));
+    }
 
     #[test]
     fn numbers_count_as_their_text() {

@@ -40,8 +40,12 @@ use super::settings;
 #[x_kube(validation = Rule::new("self.clusterRef.name == oldSelf.clusterRef.name").message("clusterRef cannot change"))]
 #[x_kube(validation = Rule::new("!has(self.minInSyncReplicas) || !has(self.replicas) || self.minInSyncReplicas <= self.replicas")
     .message("minInSyncReplicas must not be greater than replicas"))]
-#[x_kube(validation = Rule::new("!has(self.minInSyncReplicas) || !has(self.config) || !('min.insync.replicas' in self.config)")
+#[x_kube(validation = Rule::new(format!("!has(self.minInSyncReplicas) || {}", settings::lacks(&["min.insync.replicas"])))
     .message("set either minInSyncReplicas or min.insync.replicas in config, not both"))]
+#[x_kube(validation = Rule::new(settings::lacks(&["chronik.wal.profile"])).field_path(".config")
+    .message("the WAL profile must be set by walProfile"))]
+#[x_kube(validation = Rule::new(settings::lacks(&["chronik.deletion.protection"])).field_path(".config")
+    .message("the protection against deletion must be set by deletionProtection"))]
 pub struct ChronikTopicSpec {
     /// The ChronikCluster, in the same namespace. Immutable.
     pub cluster_ref: ClusterRef,
@@ -70,13 +74,10 @@ pub struct ChronikTopicSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub wal_profile: Option<String>,
-    /// Kafka topic settings: texts or whole numbers. The list is complete: settings of the topic that are not listed
-    /// here are reset to their defaults. If `config` is not set, the operator does not manage the topic's settings.
+    /// Kafka topic settings: texts, numbers, booleans or lists. The list is complete: settings of the topic that are not listed
+    /// here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does not manage the topic's settings.
     #[serde(default, deserialize_with = "settings::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<settings::Schema>", extend("maxProperties" = 64))]
-    #[x_kube(validation = Rule::new("!('chronik.wal.profile' in self)").message("the WAL profile must be set by walProfile"))]
-    #[x_kube(validation = Rule::new("!('chronik.deletion.protection' in self)").message("the protection against deletion must be set by deletionProtection"))]
-    #[x_kube(validation = Rule::new("self.all(k, k.size() <= 128)").message("the name of a setting must have at most 128 characters"))]
     pub config: Option<BTreeMap<String, String>>,
     /// What happens to the Kafka topic when this object is deleted: Retain keeps it, Delete deletes it with its
     /// records.
@@ -126,8 +127,9 @@ pub enum AdoptionPolicy {
 /// Observed state, as of the last reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(extend("default" = crate::crd::unobserved()))]
 pub struct ChronikTopicStatus {
-    /// The `metadata.generation` that this status refers to.
+    /// The `metadata.generation` that this status refers to; -1 until an operator has seen the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Name of the Kafka topic.

@@ -5,6 +5,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ExtraMetadata;
 use super::topic::ClusterRef;
 
 /// Desired state of the user.
@@ -40,6 +41,8 @@ use super::topic::ClusterRef;
     .message("authentication cannot change between a password, a certificate and none: create another ChronikUser"))]
 #[x_kube(validation = Rule::new("!has(self.authentication) || !has(self.userName) || (self.userName.matches('^[-A-Za-z0-9._@]+$') && self.userName != 'ANONYMOUS')")
     .message("with authentication, userName must consist of letters, digits and - . _ @, and cannot be ANONYMOUS"))]
+#[x_kube(validation = Rule::new("has(self.authentication) || !has(self.secretMetadata)")
+    .message("secretMetadata needs authentication: without it, the user has no Secret"))]
 pub struct ChronikUserSpec {
     /// The ChronikCluster, in the same namespace. Immutable.
     pub cluster_ref: ClusterRef,
@@ -53,6 +56,9 @@ pub struct ChronikUserSpec {
     /// or with a certificate of another authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authentication: Option<UserAuthentication>,
+    /// Labels and annotations of that Secret.
+    #[serde(default, skip_serializing_if = "ExtraMetadata::is_empty")]
+    pub secret_metadata: ExtraMetadata,
     /// What the user may do. The list is complete: other rules for this user are removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
@@ -202,8 +208,9 @@ pub struct Quotas {
 /// Observed state, as of the last reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(extend("default" = crate::crd::unobserved()))]
 pub struct ChronikUserStatus {
-    /// The `metadata.generation` that this status refers to.
+    /// The `metadata.generation` that this status refers to; -1 until an operator has seen the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// The user as access rules and `superUsers` name it.

@@ -13,19 +13,25 @@ const EVENTS_MAX: usize = 10;
 const NO_STATUS: &str = "The cluster has no status yet.\n";
 pub const PAUSED: &str = "the cluster is paused: nothing happens until spec.paused is false";
 
+/// The status, unless it is only the default of the CRD.
+fn reported(cluster: &ChronikCluster) -> Option<&ChronikClusterStatus> {
+    let default = ChronikClusterStatus { observed_generation: Some(-1), ..ChronikClusterStatus::default() };
+    cluster.status.as_ref().filter(|status| **status != default)
+}
+
 /// Why the status does not describe the current spec.
 pub fn outdated(cluster: &ChronikCluster) -> Option<String> {
     let generation = cluster.metadata.generation?;
     let what = match cluster.status.as_ref().and_then(|status| status.observed_generation) {
         Some(seen) if seen >= generation => return None,
-        Some(seen) => format!("the status is older than the spec (generation {seen} of {generation})"),
-        None => "the operator has not reported on this cluster".to_string(),
+        Some(seen @ 1..) => format!("the status is older than the spec (generation {seen} of {generation})"),
+        _ => "the operator has not reported on this cluster".to_string(),
     };
     Some(format!("{what}; if that lasts, check that the operator runs and watches this namespace"))
 }
 
 pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
-    let Some(status) = &cluster.status else { return NO_STATUS.to_string() };
+    let Some(status) = reported(cluster) else { return NO_STATUS.to_string() };
     let mut text =
         format!("Cluster {}: {} brokers ready", cluster.name_any(), or_dash(status.ready.as_ref()));
     // Each broker counts those of the whole cluster.
@@ -57,7 +63,7 @@ pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
 }
 
 pub fn why(cluster: &ChronikCluster, now: Timestamp) -> String {
-    let Some(status) = &cluster.status else { return NO_STATUS.to_string() };
+    let Some(status) = reported(cluster) else { return NO_STATUS.to_string() };
     let mut text = status.operation.as_ref().map(|current| operation(current, Some(now))).unwrap_or_default();
     text += &conditions(status);
     for broker in &status.brokers {
@@ -113,7 +119,7 @@ pub fn conditions(status: &ChronikClusterStatus) -> String {
 }
 
 pub fn lease(cluster: &ChronikCluster, now: Timestamp) -> String {
-    let Some(status) = &cluster.status else { return NO_STATUS.to_string() };
+    let Some(status) = reported(cluster) else { return NO_STATUS.to_string() };
     let text = match &status.lease {
         Some(lease) => {
             let renewed = lease.renewed_at.as_ref().map(|at| format!(", renewed {} ago", age(at.0, now)));

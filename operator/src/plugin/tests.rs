@@ -102,6 +102,14 @@ Waiting for the operator to read the spec.
 }
 
 #[test]
+fn the_default_status_is_no_report() {
+    let mut cluster = blocked();
+    cluster.status = serde_json::from_value(json!({"observedGeneration": -1})).unwrap();
+    assert!(show::outdated(&cluster).unwrap().starts_with("the operator has not reported"));
+    assert_eq!(show::status(&cluster, at(0)), "The cluster has no status yet.\n");
+}
+
+#[test]
 fn conditions_do_not_repeat_the_operation() {
     let mut cluster = blocked();
     set(&mut cluster, 100, "Progressing", true);

@@ -10,6 +10,7 @@ use kube::{Resource, ResourceExt};
 use super::facts::{SecretFacts, Source};
 use super::{properties, wanted};
 use crate::certificates::{CA_CERTIFICATE, Issued, Usage, text};
+use crate::cluster::metadata;
 use crate::cluster::names::CLUSTER_LABEL;
 use crate::crd::{ChronikUser, FIELD_MANAGER};
 use crate::dependent::{Dependent, RENEW};
@@ -140,6 +141,7 @@ fn with(object: &ChronikUser, facts: &SecretFacts, credential: &Credential) -> S
     if secret.owner_references().is_empty() {
         secret.owner_references_mut().extend(object.controller_owner_ref(&()));
     }
+    metadata::add(&mut secret.metadata, &object.spec.secret_metadata);
     secret.labels_mut().insert(CLUSTER_LABEL.into(), object.cluster().into());
     secret.labels_mut().insert("app.kubernetes.io/managed-by".into(), FIELD_MANAGER.into());
     secret.annotations_mut().insert(USER.into(), mark(object));

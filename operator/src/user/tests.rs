@@ -145,6 +145,19 @@ impl World {
 }
 
 #[test]
+fn the_secret_follows_the_labels_of_the_spec_and_keeps_its_password() {
+    let mut world = World::synced(Source::RandomPassword);
+    let password = world.value("password");
+    world.object.spec.secret_metadata.labels.insert("team".into(), "shop".into());
+    world.settle(Reason::Synced);
+    assert_eq!(world.stored().labels()["team"], "shop");
+    world.object.spec.secret_metadata.labels.clear();
+    world.settle(Reason::Synced);
+    assert!(!world.stored().labels().contains_key("team"));
+    assert_eq!(world.value("password"), password);
+}
+
+#[test]
 fn a_new_user_gets_its_password_last() {
     let mut world = World::new(Some(Source::GivenPassword("pencil".into())));
     assert_eq!(

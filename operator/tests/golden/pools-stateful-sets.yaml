@@ -180,6 +180,8 @@
       kind: PersistentVolumeClaim
       metadata:
         annotations:
+          argocd.argoproj.io/compare-options: IgnoreExtraneous
+          argocd.argoproj.io/sync-options: Prune=false,Delete=false
           chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
         labels:
           app.kubernetes.io/component: broker
@@ -394,6 +396,8 @@
       kind: PersistentVolumeClaim
       metadata:
         annotations:
+          argocd.argoproj.io/compare-options: IgnoreExtraneous
+          argocd.argoproj.io/sync-options: Prune=false,Delete=false
           chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
         labels:
           app.kubernetes.io/component: broker
@@ -413,6 +417,8 @@
       kind: PersistentVolumeClaim
       metadata:
         annotations:
+          argocd.argoproj.io/compare-options: IgnoreExtraneous
+          argocd.argoproj.io/sync-options: Prune=false,Delete=false
           chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
         labels:
           app.kubernetes.io/component: broker

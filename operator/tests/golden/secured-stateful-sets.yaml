@@ -189,6 +189,8 @@
       kind: PersistentVolumeClaim
       metadata:
         annotations:
+          argocd.argoproj.io/compare-options: IgnoreExtraneous
+          argocd.argoproj.io/sync-options: Prune=false,Delete=false
           chronik.io/cluster-id: AAAAAAAAAAAAAAAAAAAAAA
         labels:
           app.kubernetes.io/component: broker

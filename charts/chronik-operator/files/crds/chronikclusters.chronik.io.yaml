@@ -88,18 +88,15 @@ spec:
                 type: object
               config:
                 additionalProperties:
+                  maxItems: 128
                   maxLength: 1024
-                  x-kubernetes-int-or-string: true
+                  maxProperties: 0
+                  x-kubernetes-preserve-unknown-fields: true
                 description: |-
-                  Broker settings, Kafka's and Chronik's own: texts or whole numbers. Live settings are applied without a restart,
+                  Broker settings, Kafka's and Chronik's own: texts, numbers, booleans or lists. Live settings are applied without a restart,
                   all others restart the brokers.
                 maxProperties: 128
                 type: object
-                x-kubernetes-validations:
-                - message: a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config
-                  rule: self.all(k, k.size() <= 128 && !(k in ['broker.id', 'node.id', 'broker.rack', 'listeners', 'advertised.listeners', 'listener.security.protocol.map', 'inter.broker.listener.name', 'chronik.cluster.id', 'chronik.data.dir', 'chronik.wal.dir', 'chronik.wal.engine', 'chronik.wal.profile', 'chronik.admin.listen', 'chronik.admin.tls', 'chronik.admin.token.file', 'chronik.placement.dir', 'chronik.placement.node', 'chronik.peer.listener', 'chronik.peer.advertised', 'controller.quorum.bootstrap.servers']) && !k.startsWith('chronik.wal.profile.'))
-                - message: 'authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener'
-                  rule: '!(''authorizer.class.name'' in self && self[''authorizer.class.name''] != '''') && !(''chronik.peer.tls'' in self)'
               defaultWalProfile:
                 description: 'WAL profile of topics that do not set one. Applied without a restart. Default: `high`.'
                 maxLength: 64
@@ -401,11 +398,39 @@ spec:
                       description: |-
                         Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker's Service, or 443 for
                         `ingress` and `route`.
+                      maximum: 65535.0
+                      minimum: 1.0
                       nullable: true
                       pattern: ^[1-9][0-9]{0,4}( ?\+ ?\{brokerId\})?$
-                      type: string
+                      x-kubernetes-int-or-string: true
                     tls:
-                      description: Encrypts the connections. With `{}`, the operator issues the certificate.
+                      allOf:
+                      - anyOf:
+                        - enum:
+                          - true
+                          - false
+                        - not:
+                            maxProperties: 0
+                            minProperties: 1
+                      - anyOf:
+                        - maxProperties: 1
+                          required:
+                          - secretName
+                        - maxProperties: 1
+                          required:
+                          - extraNames
+                        - allOf:
+                          - properties:
+                              secretName:
+                                maxLength: 0
+                          maxProperties: 2
+                          required:
+                          - extraNames
+                          - secretName
+                        - maxProperties: 0
+                      description: |-
+                        Encrypts the connections. With `true` or `{}`, the operator issues the certificate. Otherwise set either `secretName` or
+                        `extraNames`.
                       nullable: true
                       properties:
                         extraNames:
@@ -422,10 +447,7 @@ spec:
                           nullable: true
                           pattern: ^[a-z0-9][-a-z0-9.]*$
                           type: string
-                      type: object
-                      x-kubernetes-validations:
-                      - message: 'extraNames cannot be set with secretName: add them to the certificate in that Secret'
-                        rule: '!has(self.secretName) || !has(self.extraNames)'
+                      x-kubernetes-preserve-unknown-fields: true
                     type:
                       default: internal
                       description: |-
@@ -450,10 +472,10 @@ spec:
                     rule: self.type != 'internal' || (!has(self.hostTemplate) && !has(self.portTemplate) && !has(self.brokerAnnotations))
                   - message: loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer
                     rule: self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))
-                  - message: 'authentication of type tls or oauth needs encryption: add `tls: {}` to the listener'
-                    rule: has(self.tls) || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])
+                  - message: 'authentication of type tls or oauth needs encryption: add `tls: true` to the listener'
+                    rule: dyn(self).?tls.orValue(false) != false || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])
                   - message: a listener of type ingress or route needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}
-                    rule: '!(self.type in [''ingress'', ''route'']) || (has(self.tls) && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains(''{brokerId}'') && !self.hostTemplate.contains(''{nodeAddress}''))'
+                    rule: '!(self.type in [''ingress'', ''route'']) || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains(''{brokerId}'') && !self.hostTemplate.contains(''{nodeAddress}''))'
                   - message: ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress and route
                     rule: self.type == 'ingress' || (!has(self.ingressClassName) && (self.type == 'route' || !has(self.bootstrapHost)))
                 maxItems: 8
@@ -2106,37 +2128,62 @@ spec:
                       nullable: true
                       properties:
                         claims:
-                          description: |-
-                            Claims lists the names of resources, defined in spec.resourceClaims, that are used by this container.
-
-                            This field depends on the DynamicResourceAllocation feature gate.
-
-                            This field is immutable. It can only be set for containers.
                           items:
-                            description: ResourceClaim references one entry in PodSpec.ResourceClaims.
                             properties:
                               name:
-                                description: Name must match the name of one entry in pod.spec.resourceClaims of the Pod where this field is used. It makes that resource available inside a container.
                                 type: string
                               request:
-                                description: Request is the name chosen for a request in the referenced claim. If empty, everything from the claim is made available, otherwise only the result of this request.
                                 type: string
                             required:
                             - name
                             type: object
                           type: array
                         limits:
-                          additionalProperties:
-                            description: "Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.\n\nThe serialization format is:\n\n``` <quantity>        ::= <signedNumber><suffix>\n\n\t(Note that <suffix> may be empty, from the \"\" case in <decimalSI>.)\n\n<digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= \"+\" | \"-\" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei\n\n\t(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)\n\n<decimalSI>       ::= m | \"\" | k | M | G | T | P | E\n\n\t(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)\n\n<decimalExponent> ::= \"e\" <signedNumber> | \"E\" <signedNumber> ```\n\nNo matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.\n\nWhen a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.\n\nBefore serializing, Quantity will be put in \"canonical form\". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:\n\n- No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.\n\nThe sign will be omitted unless the number is negative.\n\nExamples:\n\n- 1.5 will be serialized as \"1500m\" - 1.5Gi will be serialized as \"1536Mi\"\n\nNote that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.\n\nNon-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)\n\nThis format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation."
-                            x-kubernetes-int-or-string: true
-                          description: 'Limits describes the maximum amount of compute resources allowed. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/'
+                          properties:
+                            cpu:
+                              description: Such as 2, 0.5 or 500m.
+                              x-kubernetes-preserve-unknown-fields: true
+                            ephemeral-storage:
+                              maxLength: 64
+                              nullable: true
+                              x-kubernetes-int-or-string: true
+                              x-kubernetes-validations:
+                              - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
+                                optionalOldSelf: true
+                                rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
+                            memory:
+                              maxLength: 64
+                              nullable: true
+                              x-kubernetes-int-or-string: true
+                              x-kubernetes-validations:
+                              - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
+                                optionalOldSelf: true
+                                rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                         requests:
-                          additionalProperties:
-                            description: "Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.\n\nThe serialization format is:\n\n``` <quantity>        ::= <signedNumber><suffix>\n\n\t(Note that <suffix> may be empty, from the \"\" case in <decimalSI>.)\n\n<digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= \"+\" | \"-\" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei\n\n\t(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)\n\n<decimalSI>       ::= m | \"\" | k | M | G | T | P | E\n\n\t(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)\n\n<decimalExponent> ::= \"e\" <signedNumber> | \"E\" <signedNumber> ```\n\nNo matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.\n\nWhen a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.\n\nBefore serializing, Quantity will be put in \"canonical form\". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:\n\n- No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.\n\nThe sign will be omitted unless the number is negative.\n\nExamples:\n\n- 1.5 will be serialized as \"1500m\" - 1.5Gi will be serialized as \"1536Mi\"\n\nNote that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.\n\nNon-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)\n\nThis format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation."
-                            x-kubernetes-int-or-string: true
-                          description: 'Requests describes the minimum amount of compute resources required. If Requests is omitted for a container, it defaults to Limits if that is explicitly specified, otherwise to an implementation-defined value. Requests cannot exceed Limits. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/'
+                          properties:
+                            cpu:
+                              description: Such as 2, 0.5 or 500m.
+                              x-kubernetes-preserve-unknown-fields: true
+                            ephemeral-storage:
+                              maxLength: 64
+                              nullable: true
+                              x-kubernetes-int-or-string: true
+                              x-kubernetes-validations:
+                              - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
+                                optionalOldSelf: true
+                                rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
+                            memory:
+                              maxLength: 64
+                              nullable: true
+                              x-kubernetes-int-or-string: true
+                              x-kubernetes-validations:
+                              - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
+                                optionalOldSelf: true
+                                rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                       type: object
                     roles:
                       description: '`broker`: they hold partitions. `controller`: they may vote in the metadata quorum. Default: both. Immutable.'
@@ -2152,12 +2199,43 @@ spec:
                     storage:
                       description: The volumes of one broker.
                       properties:
+                        claimMetadata:
+                          description: Labels and annotations of the PersistentVolumeClaims.
+                          properties:
+                            annotations:
+                              additionalProperties:
+                                maxLength: 4096
+                                type: string
+                              description: Extra annotations. Changes also reach existing objects, without a restart.
+                              maxProperties: 32
+                              type: object
+                              x-kubernetes-validations:
+                              - message: a key must look like team or example.com/team, with at most 63 characters after the slash
+                                rule: self.all(k, k.size() <= 253 && k.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$'))
+                              - message: keys that begin with chronik.io/ are reserved for the operator
+                                rule: self.all(k, !k.startsWith('chronik.io/'))
+                            labels:
+                              additionalProperties:
+                                maxLength: 63
+                                type: string
+                                x-kubernetes-validations:
+                                - message: a label's value consists of letters, digits and - _ . and has a letter or digit at both ends
+                                  rule: self.matches(r'^([A-Za-z0-9]([-\w.]*[A-Za-z0-9])?)?$')
+                              description: Extra labels. Changes also reach existing objects, without a restart.
+                              maxProperties: 32
+                              type: object
+                              x-kubernetes-validations:
+                              - message: a key must look like team or example.com/team, with at most 63 characters after the slash
+                                rule: self.all(k, k.size() <= 253 && k.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$'))
+                              - message: keys that begin with chronik.io/ are reserved for the operator
+                                rule: self.all(k, !k.startsWith('chronik.io/'))
+                          type: object
                         size:
-                          description: Can be increased if the StorageClass allows volume expansion, never decreased.
+                          description: Can be increased if the StorageClass allows volume expansion. Can be lowered only to `status.minimumSizes`.
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
-                          - message: must be a quantity of at least 1Gi
+                          - message: 'must be a size of at least 1Gi, such as 10Gi or 2Ti: the unit has no B'
                             rule: isQuantity(self) && quantity(self).compareTo(quantity('1Gi')) >= 0
                         storageClassName:
                           description: 'Default: the default StorageClass. Immutable once the cluster has volumes.'
@@ -2169,12 +2247,43 @@ spec:
                           description: Separate volume for the write-ahead log. Cannot be added or removed later.
                           nullable: true
                           properties:
+                            claimMetadata:
+                              description: Labels and annotations of the PersistentVolumeClaims.
+                              properties:
+                                annotations:
+                                  additionalProperties:
+                                    maxLength: 4096
+                                    type: string
+                                  description: Extra annotations. Changes also reach existing objects, without a restart.
+                                  maxProperties: 32
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: a key must look like team or example.com/team, with at most 63 characters after the slash
+                                    rule: self.all(k, k.size() <= 253 && k.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$'))
+                                  - message: keys that begin with chronik.io/ are reserved for the operator
+                                    rule: self.all(k, !k.startsWith('chronik.io/'))
+                                labels:
+                                  additionalProperties:
+                                    maxLength: 63
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: a label's value consists of letters, digits and - _ . and has a letter or digit at both ends
+                                      rule: self.matches(r'^([A-Za-z0-9]([-\w.]*[A-Za-z0-9])?)?$')
+                                  description: Extra labels. Changes also reach existing objects, without a restart.
+                                  maxProperties: 32
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: a key must look like team or example.com/team, with at most 63 characters after the slash
+                                    rule: self.all(k, k.size() <= 253 && k.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$'))
+                                  - message: keys that begin with chronik.io/ are reserved for the operator
+                                    rule: self.all(k, !k.startsWith('chronik.io/'))
+                              type: object
                             size:
-                              description: Can be increased if the StorageClass allows volume expansion, never decreased.
+                              description: Can be increased if the StorageClass allows volume expansion. Can be lowered only to `status.minimumSizes`.
                               maxLength: 32
                               type: string
                               x-kubernetes-validations:
-                              - message: must be a quantity of at least 1Gi
+                              - message: 'must be a size of at least 1Gi, such as 10Gi or 2Ti: the unit has no B'
                                 rule: isQuantity(self) && quantity(self).compareTo(quantity('1Gi')) >= 0
                             storageClassName:
                               description: 'Default: the default StorageClass. Immutable once the cluster has volumes.'
@@ -2185,15 +2294,9 @@ spec:
                           required:
                           - size
                           type: object
-                          x-kubernetes-validations:
-                          - message: a volume cannot shrink
-                            rule: quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0
                       required:
                       - size
                       type: object
-                      x-kubernetes-validations:
-                      - message: a volume cannot shrink
-                        rule: quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0
                     terminationGracePeriodSeconds:
                       default: 120
                       description: |-
@@ -2308,6 +2411,15 @@ spec:
                 minLength: 1
                 nullable: true
                 type: string
+              replicas:
+                description: |-
+                  Written by `kubectl scale`. The operator moves the number into the only pool, and removes this field. Manifests set
+                  `replicas` of the pool instead.
+                format: int32
+                maximum: 1000.0
+                minimum: 1.0
+                nullable: true
+                type: integer
               restart:
                 description: Request to restart brokers. A new `requestedAt` is a new request.
                 nullable: true
@@ -2377,6 +2489,37 @@ spec:
                     - Proceed
                     - Wait
                     type: string
+                type: object
+              secretMetadata:
+                description: Labels and annotations of all Secrets that the operator creates for the cluster.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 4096
+                      type: string
+                    description: Extra annotations. Changes also reach existing objects, without a restart.
+                    maxProperties: 32
+                    type: object
+                    x-kubernetes-validations:
+                    - message: a key must look like team or example.com/team, with at most 63 characters after the slash
+                      rule: self.all(k, k.size() <= 253 && k.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$'))
+                    - message: keys that begin with chronik.io/ are reserved for the operator
+                      rule: self.all(k, !k.startsWith('chronik.io/'))
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      type: string
+                      x-kubernetes-validations:
+                      - message: a label's value consists of letters, digits and - _ . and has a letter or digit at both ends
+                        rule: self.matches(r'^([A-Za-z0-9]([-\w.]*[A-Za-z0-9])?)?$')
+                    description: Extra labels. Changes also reach existing objects, without a restart.
+                    maxProperties: 32
+                    type: object
+                    x-kubernetes-validations:
+                    - message: a key must look like team or example.com/team, with at most 63 characters after the slash
+                      rule: self.all(k, k.size() <= 253 && k.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$'))
+                    - message: keys that begin with chronik.io/ are reserved for the operator
+                      rule: self.all(k, !k.startsWith('chronik.io/'))
                 type: object
               serviceAccountAnnotations:
                 additionalProperties:
@@ -2460,8 +2603,21 @@ spec:
             - message: defaultWalProfile must be low, medium, high, ultra or one of walProfiles
               rule: '!has(self.defaultWalProfile) || self.defaultWalProfile in [''low'', ''medium'', ''high'', ''ultra''] || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)'
             - message: a secured cluster needs the listener names peer and operator and the ports 9645 and 9646 for itself
-              rule: '!(has(self.authorization) || self.listeners.exists(l, has(l.tls) || has(l.authentication))) || self.listeners.all(l, !(l.name in [''peer'', ''operator'']) && !(l.port in [9645, 9646]))'
+              rule: '!(has(self.authorization) || self.listeners.exists(l, dyn(l).?tls.orValue(false) != false || has(l.authentication))) || self.listeners.all(l, !(l.name in [''peer'', ''operator'']) && !(l.port in [9645, 9646]))'
+            - message: 'this cluster has several pools: set replicas of one of them, or use `kubectl chronik scale --pool`'
+              rule: '!has(self.replicas) || self.pools.size() == 1'
+            - message: 'replicas belongs into a pool: spec.replicas is only for `kubectl scale`'
+              optionalOldSelf: true
+              rule: '!has(self.replicas) || oldSelf.hasValue()'
+            - fieldPath: .config
+              message: a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config
+              rule: '!has(dyn(self).config) || [''broker.id'', ''node.id'', ''broker.rack'', ''listeners'', ''advertised.listeners'', ''listener.security.protocol.map'', ''inter.broker.listener.name'', ''chronik.cluster.id'', ''chronik.data.dir'', ''chronik.wal.dir'', ''chronik.wal.engine'', ''chronik.wal.profile'', ''chronik.admin.listen'', ''chronik.admin.tls'', ''chronik.admin.token.file'', ''chronik.placement.dir'', ''chronik.placement.node'', ''chronik.peer.listener'', ''chronik.peer.advertised'', ''controller.quorum.bootstrap.servers''].all(k, !dyn(self).config[?k].hasValue())'
+            - fieldPath: .config
+              message: 'authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener'
+              rule: (!has(dyn(self).config) || ['chronik.peer.tls'].all(k, !dyn(self).config[?k].hasValue())) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')
           status:
+            default:
+              observedGeneration: -1
             description: Observed state, as of the last reconciliation.
             nullable: true
             properties:
@@ -2640,8 +2796,29 @@ spec:
                   - type
                   type: object
                 type: array
+              minimumSizes:
+                description: 'How far the sizes of each pool can be lowered: a size that not all volumes have reached can be taken back.'
+                items:
+                  description: The smallest volumes of a pool; 0 while a broker has none.
+                  properties:
+                    pool:
+                      maxLength: 16
+                      type: string
+                    size:
+                      maxLength: 32
+                      type: string
+                    walSize:
+                      maxLength: 32
+                      nullable: true
+                      type: string
+                  required:
+                  - pool
+                  - size
+                  type: object
+                maxItems: 8
+                type: array
               observedGeneration:
-                description: The `metadata.generation` that this status refers to.
+                description: The `metadata.generation` that this status refers to; -1 until an operator has seen the object.
                 format: int64
                 nullable: true
                 type: integer
@@ -2682,6 +2859,11 @@ spec:
                 description: Ready and total brokers, such as `3/3`.
                 nullable: true
                 type: string
+              replicas:
+                description: Number of brokers.
+                format: int32
+                nullable: true
+                type: integer
               security:
                 description: The state of a secured cluster.
                 nullable: true
@@ -2724,7 +2906,16 @@ spec:
           rule: '!has(oldSelf.status) || !has(oldSelf.status.clusterId) || self.spec.pools.all(p, oldSelf.spec.pools.all(o, o.name != p.name || ((has(p.storage.storageClassName) ? p.storage.storageClassName : '''') == (has(o.storage.storageClassName) ? o.storage.storageClassName : '''') && (!has(p.storage.walVolume) || !has(o.storage.walVolume) || (has(p.storage.walVolume.storageClassName) ? p.storage.walVolume.storageClassName : '''') == (has(o.storage.walVolume.storageClassName) ? o.storage.walVolume.storageClassName : '''')))))'
         - message: 'a pool cannot be renamed or removed while it has brokers: set its replicas to 0, and wait until it has left status.activePools'
           rule: oldSelf.spec.pools.all(o, self.spec.pools.exists(p, p.name == o.name) || (o.replicas == 0 && has(oldSelf.status) && has(oldSelf.status.activePools) && !(o.name in oldSelf.status.activePools)))
+        - fieldPath: .spec.pools
+          message: 'a volume cannot shrink: storage.size can be lowered only to status.minimumSizes'
+          rule: self.spec.pools.all(p, !has(p.storage) || !isQuantity(p.storage.size) || oldSelf.spec.pools.all(o, o.name != p.name || !has(o.storage) || quantity(p.storage.size).compareTo(quantity(o.storage.size)) >= 0) || (has(oldSelf.status) && has(oldSelf.status.minimumSizes) && oldSelf.status.minimumSizes.exists(m, m.pool == p.name && has(m.size) && quantity(p.storage.size).compareTo(quantity(m.size)) >= 0)))
+        - fieldPath: .spec.pools
+          message: 'a volume cannot shrink: storage.walVolume.size can be lowered only to status.minimumSizes'
+          rule: self.spec.pools.all(p, !has(p.storage.walVolume) || !isQuantity(p.storage.walVolume.size) || oldSelf.spec.pools.all(o, o.name != p.name || !has(o.storage.walVolume) || quantity(p.storage.walVolume.size).compareTo(quantity(o.storage.walVolume.size)) >= 0) || (has(oldSelf.status) && has(oldSelf.status.minimumSizes) && oldSelf.status.minimumSizes.exists(m, m.pool == p.name && has(m.walSize) && quantity(p.storage.walVolume.size).compareTo(quantity(m.walSize)) >= 0)))
     served: true
     storage: true
     subresources:
+      scale:
+        specReplicasPath: .spec.replicas
+        statusReplicasPath: .status.replicas
       status: {}

@@ -74,21 +74,16 @@ spec:
                 type: object
               config:
                 additionalProperties:
+                  maxItems: 128
                   maxLength: 1024
-                  x-kubernetes-int-or-string: true
+                  maxProperties: 0
+                  x-kubernetes-preserve-unknown-fields: true
                 description: |-
-                  Kafka topic settings: texts or whole numbers. The list is complete: settings of the topic that are not listed
-                  here are reset to their defaults. If `config` is not set, the operator does not manage the topic's settings.
+                  Kafka topic settings: texts, numbers, booleans or lists. The list is complete: settings of the topic that are not listed
+                  here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does not manage the topic's settings.
                 maxProperties: 64
                 nullable: true
                 type: object
-                x-kubernetes-validations:
-                - message: the WAL profile must be set by walProfile
-                  rule: '!(''chronik.wal.profile'' in self)'
-                - message: the protection against deletion must be set by deletionProtection
-                  rule: '!(''chronik.deletion.protection'' in self)'
-                - message: the name of a setting must have at most 128 characters
-                  rule: self.all(k, k.size() <= 128)
               deletionPolicy:
                 default: Retain
                 description: |-
@@ -161,8 +156,16 @@ spec:
             - message: minInSyncReplicas must not be greater than replicas
               rule: '!has(self.minInSyncReplicas) || !has(self.replicas) || self.minInSyncReplicas <= self.replicas'
             - message: set either minInSyncReplicas or min.insync.replicas in config, not both
-              rule: '!has(self.minInSyncReplicas) || !has(self.config) || !(''min.insync.replicas'' in self.config)'
+              rule: '!has(self.minInSyncReplicas) || !has(dyn(self).config) || [''min.insync.replicas''].all(k, !dyn(self).config[?k].hasValue())'
+            - fieldPath: .config
+              message: the WAL profile must be set by walProfile
+              rule: '!has(dyn(self).config) || [''chronik.wal.profile''].all(k, !dyn(self).config[?k].hasValue())'
+            - fieldPath: .config
+              message: the protection against deletion must be set by deletionProtection
+              rule: '!has(dyn(self).config) || [''chronik.deletion.protection''].all(k, !dyn(self).config[?k].hasValue())'
           status:
+            default:
+              observedGeneration: -1
             description: Observed state, as of the last reconciliation.
             nullable: true
             properties:
@@ -204,7 +207,7 @@ spec:
                   type: string
                 type: array
               observedGeneration:
-                description: The `metadata.generation` that this status refers to.
+                description: The `metadata.generation` that this status refers to; -1 until an operator has seen the object.
                 format: int64
                 nullable: true
                 type: integer

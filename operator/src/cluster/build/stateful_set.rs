@@ -14,7 +14,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::ObjectMeta;
 
 use super::{Input, pod};
-use crate::cluster::names::{CLUSTER_ID, DATA, WAL};
+use crate::cluster::names::CLUSTER_ID;
+use crate::cluster::{metadata, storage};
 use crate::crd::cluster::{DeletionPolicy, Pool, Volume};
 
 pub fn build(input: &Input<'_>, pool: &Pool, config_hash: &str) -> StatefulSet {
@@ -25,8 +26,7 @@ pub fn build(input: &Input<'_>, pool: &Pool, config_hash: &str) -> StatefulSet {
         DeletionPolicy::Retain => "Retain",
         DeletionPolicy::Delete => "Delete",
     };
-    let mut claims = vec![claim(input, pool, DATA, &pool.storage.volume)];
-    claims.extend(pool.storage.wal_volume.as_ref().map(|volume| claim(input, pool, WAL, volume)));
+    let claims = storage::volumes(pool).map(|(name, volume)| claim(input, pool, name, volume)).collect();
     StatefulSet {
         metadata,
         spec: Some(StatefulSetSpec {
@@ -56,14 +56,17 @@ pub fn build(input: &Input<'_>, pool: &Pool, config_hash: &str) -> StatefulSet {
 }
 
 fn claim(input: &Input<'_>, pool: &Pool, name: &str, volume: &Volume) -> PersistentVolumeClaim {
+    let mut metadata = ObjectMeta {
+        name: Some(name.to_string()),
+        labels: Some(input.names.pool_labels(&pool.name)),
+        // A later cluster with the same name reads its id from here.
+        annotations: Some(BTreeMap::from([(CLUSTER_ID.to_string(), input.cluster_id.to_string())])),
+        ..ObjectMeta::default()
+    };
+    metadata::add(&mut metadata, &volume.claim_metadata);
+    metadata::protect(&mut metadata);
     PersistentVolumeClaim {
-        metadata: ObjectMeta {
-            name: Some(name.to_string()),
-            labels: Some(input.names.pool_labels(&pool.name)),
-            // A later cluster with the same name reads its id from here.
-            annotations: Some(BTreeMap::from([(CLUSTER_ID.to_string(), input.cluster_id.to_string())])),
-            ..ObjectMeta::default()
-        },
+        metadata,
         spec: Some(PersistentVolumeClaimSpec {
             access_modes: Some(vec!["ReadWriteOnce".to_string()]),
             storage_class_name: volume.storage_class_name.clone(),

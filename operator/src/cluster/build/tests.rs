@@ -53,6 +53,7 @@ pub fn large() -> ChronikCluster {
     let volume = |class: &str, size: &str| Volume {
         storage_class_name: Some(class.into()),
         size: Quantity(size.into()),
+        ..Volume::default()
     };
     let resources: ResourceRequirements =
         serde_json::from_value(serde_json::json!({"limits": {"memory": "2Gi"}, "requests": {"cpu": "500m"}}))

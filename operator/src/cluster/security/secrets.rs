@@ -23,7 +23,7 @@ use crate::certificates::{self, CA_CERTIFICATE, Purpose, brokers_secret, trust_s
 use crate::cluster::facts::{Facts, PodFacts};
 use crate::cluster::names::{CLUSTER_LABEL, Names, RELOAD, RENEW, REPLACE_KEYS};
 use crate::cluster::status::Blocker;
-use crate::cluster::{apply, fetch};
+use crate::cluster::{apply, fetch, metadata};
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Authentication, DeletionPolicy, SecurityStatus};
@@ -133,12 +133,12 @@ impl Secrets<'_> {
             cluster_keys.next_step(self.moment()).or(clients_keys.next_step(self.moment()));
         let (name, trust) =
             (trust_secret(&names.cluster), [(CA_CERTIFICATE.into(), cluster_keys.trust())].into());
-        self.write(&name, self.read(&name).await?.as_ref(), &trust, true).await?;
+        self.write(&name, self.read(&name).await?.as_ref(), &trust, false).await?;
         let given = self.given(before).await;
         let files = files::Input { cluster, names, facts, cluster_keys, clients_keys, before, now }
             .complete(given)?;
         let name = brokers_secret(&names.cluster);
-        let written = self.write(&name, mounted, &files, true).await?;
+        let written = self.write(&name, mounted, &files, false).await?;
         let changed = Vec::from_iter(
             files.iter().filter(|(file, text)| before.get(*file) != Some(text)).map(|(file, _)| &**file),
         );
@@ -175,9 +175,7 @@ impl Secrets<'_> {
         let is_loaded = mounted.get(&purpose.file()) == Some(&keys.trust())
             && self.status.loaded_revision == files::revision(mounted);
         let step = keys.advance(Moment { is_loaded, ..self.moment() })?;
-        // It stays with the volumes, so that clients also trust the cluster that adopts them.
-        let is_owned = self.cluster.spec.deletion_policy == DeletionPolicy::Delete;
-        self.write(&purpose.secret(&self.names.cluster), secret.as_ref(), &keys.files(), is_owned).await?;
+        self.write(&purpose.secret(&self.names.cluster), secret.as_ref(), &keys.files(), true).await?;
         if let Some((reason, note)) = step {
             self.event(reason, format!("the {} authority {note}", purpose.name())).await;
         }
@@ -257,13 +255,19 @@ impl Secrets<'_> {
         name: &str,
         found: Option<&Secret>,
         files: &Files,
-        is_owned: bool,
+        is_authority: bool,
     ) -> Result<Secret> {
         let metadata = self.names.metadata(name.to_string());
         let mut secret =
             found.cloned().unwrap_or_else(|| Secret { metadata: metadata.clone(), ..Secret::default() });
         self.check_owner(&secret)?;
+        // An authority stays with the volumes, so that clients also trust the cluster that adopts them.
+        let is_owned = !is_authority || self.cluster.spec.deletion_policy == DeletionPolicy::Delete;
         secret.metadata.owner_references = metadata.owner_references.filter(|_| is_owned);
+        metadata::add(&mut secret.metadata, &self.cluster.spec.secret_metadata);
+        if is_authority {
+            metadata::protect(&mut secret.metadata);
+        }
         secret.data = Some(
             files.iter().map(|(file, text)| (file.clone(), ByteString(text.clone().into_bytes()))).collect(),
         );

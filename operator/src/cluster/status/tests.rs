@@ -486,6 +486,7 @@ fn what_would_not_survive_the_loss_of_a_broker_is_named() {
 #[test]
 fn a_claim_that_is_marked_for_deletion_or_does_not_grow_is_reported() {
     let mut scenario = healthy();
+    scenario.cluster.spec.pools[0].storage.volume.size.0 = "20Gi".into();
     let mut claim = json!({"metadata": {"name": "data-demo-main-0"},
         "spec": {"volumeName": "pv", "resources": {"requests": {"storage": "20Gi"}}},
         "status": {"phase": "Bound", "capacity": {"storage": "10Gi"}}});

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Authentication, ListenerTls, without_descriptions};
+use crate::crd::settings;
 
 /// A listener for Kafka clients, and the address that brokers advertise for it.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -18,9 +19,9 @@ use super::{Authentication, ListenerTls, without_descriptions};
     .message("hostTemplate, portTemplate and brokerAnnotations cannot be set for listeners of type internal"))]
 #[x_kube(validation = Rule::new("self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))")
     .message("loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer"))]
-#[x_kube(validation = Rule::new("has(self.tls) || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])")
-    .message("authentication of type tls or oauth needs encryption: add `tls: {}` to the listener"))]
-#[x_kube(validation = Rule::new("!(self.type in ['ingress', 'route']) || (has(self.tls) && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains('{brokerId}') && !self.hostTemplate.contains('{nodeAddress}'))")
+#[x_kube(validation = Rule::new("dyn(self).?tls.orValue(false) != false || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])")
+    .message("authentication of type tls or oauth needs encryption: add `tls: true` to the listener"))]
+#[x_kube(validation = Rule::new("!(self.type in ['ingress', 'route']) || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains('{brokerId}') && !self.hostTemplate.contains('{nodeAddress}'))")
     .message("a listener of type ingress or route needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}"))]
 #[x_kube(validation = Rule::new("self.type == 'ingress' || (!has(self.ingressClassName) && (self.type == 'route' || !has(self.bootstrapHost)))")
     .message("ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress and route"))]
@@ -36,8 +37,10 @@ pub struct Listener {
     /// `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add such an object, which passes TLS through.
     #[serde(default, rename = "type")]
     pub kind: ListenerType,
-    /// Encrypts the connections. With `{}`, the operator issues the certificate.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Encrypts the connections. With `true` or `{}`, the operator issues the certificate. Otherwise set either `secretName` or
+    /// `extraNames`.
+    #[serde(default, deserialize_with = "ListenerTls::read", skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "ListenerTls::schema")]
     pub tls: Option<ListenerTls>,
     /// How clients prove who they are. Default: all are `User:ANONYMOUS`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,8 +57,8 @@ pub struct Listener {
     pub host_template: Option<String>,
     /// Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker's Service, or 443 for
     /// `ingress` and `route`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}( ?\+ ?\{brokerId\})?$"))]
+    #[serde(default, deserialize_with = "settings::read_text", skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "port_template_schema")]
     pub port_template: Option<String>,
     /// Host name of the bootstrap Ingress or Route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,6 +94,15 @@ pub struct Listener {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "without_descriptions::<Vec<NetworkPolicyPeer>>")]
     pub network_policy_peers: Vec<NetworkPolicyPeer>,
+}
+
+fn port_template_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({
+        "x-kubernetes-int-or-string": true,
+        "pattern": r"^[1-9][0-9]{0,4}( ?\+ ?\{brokerId\})?$",
+        "minimum": 1,
+        "maximum": 65535,
+    })
 }
 
 impl Listener {

@@ -8,10 +8,12 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::KubeSchema;
+use kube::core::Rule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::without_descriptions;
+use super::{resources, without_descriptions};
+use crate::crd::ExtraMetadata;
 
 /// A group of brokers with the same configuration: one StatefulSet.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -41,7 +43,8 @@ pub struct Pool {
     #[schemars(length(min = 1, max = 2), extend("x-kubernetes-list-type" = "set"))]
     pub roles: Vec<Role>,
     /// Resource requests and limits of each broker container; `{}` for none. Default: `status.defaultResources`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "resources::read", skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "resources::schema")]
     pub resources: Option<ResourceRequirements>,
     pub storage: Storage,
     /// Node selector of the broker pods.
@@ -177,15 +180,32 @@ pub struct Storage {
 /// One volume.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0").message("a volume cannot shrink"))]
 pub struct Volume {
     /// Default: the default StorageClass. Immutable once the cluster has volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
-    /// Can be increased if the StorageClass allows volume expansion, never decreased.
+    /// Can be increased if the StorageClass allows volume expansion. Can be lowered only to `status.minimumSizes`.
     #[schemars(schema_with = "size_schema")]
     pub size: Quantity,
+    /// Labels and annotations of the PersistentVolumeClaims.
+    #[serde(default, skip_serializing_if = "ExtraMetadata::is_empty")]
+    pub claim_metadata: ExtraMetadata,
+}
+
+/// The rule that the volume at this path of a pool gets no smaller than the field `minimum` of `status.minimumSizes`. It reads the
+/// status, so it belongs to the whole object.
+pub fn no_shrinking(volume: &str, minimum: &str) -> Rule {
+    let at_least = |other: String| format!("quantity(p.{volume}.size).compareTo(quantity({other})) >= 0");
+    let (as_before, as_volumes) = (at_least(format!("o.{volume}.size")), at_least(format!("m.{minimum}")));
+    Rule::new(format!(
+        "self.spec.pools.all(p, !has(p.{volume}) || !isQuantity(p.{volume}.size) || \
+         oldSelf.spec.pools.all(o, o.name != p.name || !has(o.{volume}) || {as_before}) || \
+         (has(oldSelf.status) && has(oldSelf.status.minimumSizes) && \
+         oldSelf.status.minimumSizes.exists(m, m.pool == p.name && has(m.{minimum}) && {as_volumes})))"
+    ))
+    .field_path(".spec.pools")
+    .message(&*format!("a volume cannot shrink: {volume}.size can be lowered only to status.minimumSizes"))
 }
 
 fn size_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
@@ -194,7 +214,7 @@ fn size_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         "maxLength": 32,
         "x-kubernetes-validations": [{
             "rule": "isQuantity(self) && quantity(self).compareTo(quantity('1Gi')) >= 0",
-            "message": "must be a quantity of at least 1Gi"
+            "message": "must be a size of at least 1Gi, such as 10Gi or 2Ti: the unit has no B"
         }]
     })
 }

@@ -2,14 +2,14 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
 
 /// The certificate of a listener.
-#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("!has(self.secretName) || !has(self.extraNames)")
-    .message("extraNames cannot be set with secretName: add them to the certificate in that Secret"))]
 pub struct ListenerTls {
     /// A Secret with `tls.crt`, `tls.key` and optionally `ca.crt`, as from cert-manager. Default: the operator issues a certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -19,6 +19,36 @@ pub struct ListenerTls {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(max = 253), regex(pattern = r"^(\*\.)?[-A-Za-z0-9.:]+$")))]
     pub extra_names: Vec<String>,
+}
+
+impl ListenerTls {
+    /// A boolean or an object. Such a field has no type, so the API server neither removes its unknown keys nor runs CEL rules on
+    /// it, and the allowed shapes have to be listed.
+    pub(super) fn schema(generator: &mut SchemaGenerator) -> Schema {
+        // Keywords for objects hold for all other values. So only an object can fail these limits, and every object does.
+        let is_object = json!({"not": {"minProperties": 1, "maxProperties": 0}});
+        let only = |keys: &[&str]| json!({"required": keys, "maxProperties": keys.len()});
+        let mut both = only(&["secretName", "extraNames"]);
+        // Only `secretName: null` passes.
+        both["allOf"] = json!([{"properties": {"secretName": {"maxLength": 0}}}]);
+        let shapes = json!([
+            {"anyOf": [{"enum": [true, false]}, is_object]},
+            {"anyOf": [only(&["secretName"]), only(&["extraNames"]), both, {"maxProperties": 0}]},
+        ]);
+        let mut schema = Self::json_schema(generator);
+        schema.remove("type");
+        schema.insert("x-kubernetes-preserve-unknown-fields".to_string(), true.into());
+        schema.insert("nullable".to_string(), true.into());
+        schema.insert("allOf".to_string(), shapes);
+        schema
+    }
+
+    pub(super) fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ListenerTls>, D::Error> {
+        match Value::deserialize(from)? {
+            Value::Bool(is_on) => Ok(is_on.then(ListenerTls::default)),
+            other => serde_json::from_value(other).map_err(D::Error::custom),
+        }
+    }
 }
 
 /// How the clients of a listener prove who they are.

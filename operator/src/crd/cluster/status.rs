@@ -10,8 +10,9 @@ use super::{ListenerType, SecurityStatus, without_descriptions};
 /// Observed state, as of the last reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(extend("default" = crate::crd::unobserved()))]
 pub struct ChronikClusterStatus {
-    /// The `metadata.generation` that this status refers to.
+    /// The `metadata.generation` that this status refers to; -1 until an operator has seen the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Kafka cluster id. Set once, before the first broker starts.
@@ -31,6 +32,13 @@ pub struct ChronikClusterStatus {
     /// Who holds the disruption lease, which allows one operation at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseStatus>,
+    /// Number of brokers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<i32>,
+    /// How far the sizes of each pool can be lowered: a size that not all volumes have reached can be taken back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8))]
+    pub minimum_sizes: Vec<MinimumSize>,
     /// Ready and total brokers, such as `3/3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<String>,
@@ -50,6 +58,19 @@ pub struct ChronikClusterStatus {
     pub operation: Option<Operation>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
+}
+
+/// The smallest volumes of a pool; 0 while a broker has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MinimumSize {
+    #[schemars(length(max = 16))]
+    pub pool: String,
+    #[schemars(length(max = 32))]
+    pub size: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub wal_size: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

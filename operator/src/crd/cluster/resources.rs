@@ -1,0 +1,53 @@
+//! Requests and limits of a container. `cpu: 0.5` is accepted as in a pod, and `memory: 2GB` is refused with a hint.
+
+use k8s_openapi::api::core::v1::ResourceRequirements;
+use schemars::{Schema, SchemaGenerator};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
+
+use super::without_descriptions;
+use crate::crd::settings;
+
+const AMOUNTS: [&str; 2] = ["limits", "requests"];
+
+pub fn schema(generator: &mut SchemaGenerator) -> Schema {
+    let bytes = json!({
+        "x-kubernetes-int-or-string": true,
+        "maxLength": 64,
+        "x-kubernetes-validations": [{
+            // The status of an object that an older schema has let in must still be writable.
+            "rule": "type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)",
+            "optionalOldSelf": true,
+            "message": "must be a size such as 512Mi or 2Gi: the unit has no B"
+        }]
+    });
+    // Only a field without a type can be a text or a fraction. What these two let through, `cluster::validate` reports.
+    let amounts = json!({
+        "type": "object",
+        "x-kubernetes-preserve-unknown-fields": true,
+        "properties": {
+            "cpu": {"x-kubernetes-preserve-unknown-fields": true, "description": "Such as 2, 0.5 or 500m."},
+            "memory": bytes,
+            "ephemeral-storage": bytes,
+        }
+    });
+    let mut schema = without_descriptions::<ResourceRequirements>(generator);
+    schema.insert("nullable".to_string(), true.into());
+    if let Some(Value::Object(properties)) = schema.get_mut("properties") {
+        properties.extend(AMOUNTS.map(|name| (name.to_string(), amounts.clone())));
+    }
+    schema
+}
+
+/// Takes any value for an amount: one object that cannot be read would keep the operator from listing the others.
+pub fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ResourceRequirements>, D::Error> {
+    let mut resources = Value::deserialize(from)?;
+    for name in AMOUNTS {
+        if let Some(Value::Object(amounts)) = resources.get_mut(name) {
+            amounts.retain(|_, amount| !amount.is_null());
+            amounts.values_mut().for_each(|amount| *amount = settings::text(amount).into());
+        }
+    }
+    serde_json::from_value(resources).map_err(D::Error::custom)
+}
