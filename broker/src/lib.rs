@@ -16,6 +16,7 @@ pub mod coordinator;
 pub mod group;
 pub mod logging;
 pub mod metrics;
+pub mod monitoring;
 pub mod net;
 pub mod partition;
 pub mod peer;

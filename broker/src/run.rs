@@ -297,7 +297,9 @@ fn log_startup_summary(
     }
     let scheme = if config.tls.admin.is_some() { "https" } else { "http" };
     match admin {
-        Some(address) => tracing::info!("health and metrics on {scheme}://{address}/metrics"),
+        Some(address) => tracing::info!(
+            "health and metrics on {scheme}://{address}/metrics, status page on {scheme}://{address}/"
+        ),
         None => tracing::info!("no admin server (chronik.admin.listen=none)"),
     }
     tracing::info!(

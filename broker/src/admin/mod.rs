@@ -1,4 +1,4 @@
-//! The admin server: health checks, metrics, and the API used by the Kubernetes operator. HTTP with JSON, on its own port.
+//! The admin server: health checks, metrics, the status page, and the API used by the Kubernetes operator. HTTP with JSON, on its own port.
 //!
 //! It starts before the broker, so that `/livez` and `/readyz` respond while a log is being recovered. Responses contain
 //! the reasons for a negative result. A client must not treat an error as permission, for example to restart a broker.
@@ -9,9 +9,11 @@ mod failure;
 mod give_up;
 mod health;
 mod maintenance;
+mod page;
 mod recopy;
 mod restart;
 mod routes;
+mod status;
 mod time;
 mod views;
 
@@ -31,6 +33,7 @@ use axum::{Json, Router};
 use chronik_core::controller::BrokerRequest;
 use chronik_core::ids::BrokerId;
 use chronik_core::{group, txn};
+use prometheus_client::registry::Registry;
 use serde_json::json;
 use tokio::net::TcpListener;
 
@@ -46,6 +49,7 @@ pub use views::{Cluster, Identity, PartitionCounts};
 use crate::api::Broker;
 use crate::audit::AuditLog;
 use crate::metrics::Metrics;
+use crate::monitoring;
 
 /// The name of this port in logs.
 const LISTENER: &str = "ADMIN";
@@ -102,6 +106,7 @@ fn router(admin: Arc<Admin>) -> Router {
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
+        .merge(page::routes())
         .merge(v1)
         .fallback(|| async { error(StatusCode::NOT_FOUND, "no such path") })
         .method_not_allowed_fallback(|| async { error(StatusCode::METHOD_NOT_ALLOWED, "method not allowed") })
@@ -158,8 +163,11 @@ async fn readyz(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> R
 }
 
 async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
+    let mut measured = Registry::default();
     if let Some(broker) = admin.broker.get() {
+        let (lags, space) = monitoring::measure(broker).await;
         let image = broker.metadata.image();
+        measured = admin.metrics.measured(&image, lags, space);
         admin.metrics.observe(&image);
         let (partitions, metrics) = (PartitionCounts::of(&image), &admin.metrics);
         for (gauge, count) in [
@@ -178,7 +186,7 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
         broker.metrics.transactions.set(&transactions);
     }
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    match admin.metrics.encode() {
+    match admin.metrics.encode_with(&measured) {
         Ok(text) => ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response(),
         Err(e) => error(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
     }

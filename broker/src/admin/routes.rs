@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
+use super::status::{Status, status};
 use super::{
     Admin, CONFIG_BYTES_MAX, Cluster, ConfigCheck, DiskLossResponse, Failure, Identity, PostRestartResponse,
     PreRestartResponse,
@@ -30,6 +31,7 @@ pub fn v1() -> Router<Arc<Admin>> {
     let mut api = Routes::new();
     api.add::<Identity, _>(GET, "/v1/identity", super::identity, "This broker, its version and its setup");
     api.add::<Cluster, _>(GET, "/v1/cluster", super::cluster, "The brokers, and the state of the partitions");
+    api.add::<Status, _>(GET, "/v1/status", status, "All that the status page shows");
     let check = api.add::<ConfigCheck, _>(
         POST,
         "/v1/config/check",

@@ -77,6 +77,19 @@ async fn metrics_are_open_and_v1_is_not() {
 }
 
 #[tokio::test]
+async fn the_status_page_is_open_and_its_data_is_not() {
+    let token = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(token.path(), "t0ken").unwrap();
+    let (address, _admin) = start(Some(token.path().into())).await;
+    for path in ["/", "/page/main.js"] {
+        let answer = ask(address, &format!("GET {path} HTTP/1.1")).await;
+        let has_policy = answer.contains("content-security-policy: default-src 'none'; script-src 'self';");
+        assert!(answer.starts_with("HTTP/1.1 200") && has_policy, "{answer}");
+    }
+    assert!(ask(address, "GET /v1/status HTTP/1.1").await.starts_with("HTTP/1.1 401"));
+}
+
+#[tokio::test]
 async fn a_head_that_is_too_large_is_refused() {
     let (address, _admin) = start(None).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
@@ -292,7 +305,7 @@ async fn every_call_responds_as_the_openapi_description_says() {
     let (address, _fixture) = with_broker().await;
     let (_, api) = call(address, "get", "/v1/openapi.json", "").await;
     let paths = api["paths"].as_object().unwrap();
-    assert_eq!(paths.len(), 12);
+    assert_eq!(paths.len(), 13);
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();

@@ -183,12 +183,14 @@ impl Cluster {
     }
 }
 
+/// Whether a partition has no leader, or one that is fenced.
+pub(super) fn is_offline(image: &MetadataImage, p: &PartitionImage) -> bool {
+    p.leader == NO_LEADER || image.broker(p.leader).is_none_or(|leader| leader.fenced)
+}
+
 impl PartitionCounts {
     pub fn of(image: &MetadataImage) -> PartitionCounts {
         let mut counts = PartitionCounts::default();
-        let offline = |p: &PartitionImage| {
-            p.leader == NO_LEADER || image.broker(p.leader).is_none_or(|leader| leader.fenced)
-        };
         for topic in image.topics() {
             counts.total += topic.partitions.len();
             for p in &topic.partitions {
@@ -196,7 +198,7 @@ impl PartitionCounts {
                 counts.reassigning += usize::from(p.reassignment.is_some());
                 counts.under_min_isr += usize::from(p.isr.len() < topic.min_in_sync(p));
                 counts.at_risk += usize::from(topic.is_at_risk(p));
-                counts.offline += usize::from(offline(p));
+                counts.offline += usize::from(is_offline(image, p));
             }
         }
         counts

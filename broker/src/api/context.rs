@@ -19,6 +19,7 @@ use crate::audit::AuditLog;
 use crate::config::Config;
 use crate::group;
 use crate::metrics::Metrics;
+use crate::monitoring::Monitoring;
 use crate::partition::Logs;
 use crate::partition::led::{LedPartition, LocalReplica};
 use crate::quorum::MetadataStore;
@@ -49,6 +50,7 @@ pub struct Broker {
     pub metadata: Arc<MetadataStore>,
     pub logs: Arc<dyn Logs>,
     pub metrics: Arc<Metrics>,
+    pub monitoring: Monitoring,
     pub fetch_sessions: FetchSessions,
     pub denials: Denials,
     /// Turned off in a new broker.
@@ -93,6 +95,7 @@ impl Broker {
             metadata,
             logs,
             metrics,
+            monitoring: Monitoring::default(),
             fetch_sessions,
             denials,
             audit: AuditLog::default(),

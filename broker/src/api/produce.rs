@@ -159,7 +159,9 @@ fn respond_when_stored(
         }
         let encoded = responder.head.frame(&response);
         if let Some(settings) = &settings {
-            settings.profile.metrics.stages.respond.observe_since(durable);
+            let (metrics, now) = (&settings.profile.metrics, Instant::now());
+            metrics.stages.respond.observe((now - durable).as_micros() as u64);
+            metrics.produce.observe((now - responder.received).as_micros() as u64);
         }
         responder.finish(encoded)
     }))
@@ -411,6 +413,7 @@ async fn append(
     match &outcome {
         Ok(accepted) if accepted.queued => {
             room.queued();
+            partition.traffic.produced.add(records, bytes);
             if early {
                 profile.metrics.buffered_acks.inc();
             }

@@ -182,7 +182,7 @@ impl RequestHead {
 pub struct Responder {
     pub head: RequestHead,
     pub broker: Arc<Broker>,
-    received: Instant,
+    pub received: Instant,
 }
 
 impl Responder {

@@ -6,11 +6,21 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Counts whole numbers. Bucket bounds double, with one more bound in between: 1, 1.5, 2, 3, 4, 6, 8, …
 /// Clones share their buckets.
 #[derive(Clone, Debug)]
 pub struct Histogram(Arc<Inner>);
+
+/// The number of values above `from` and up to `to`. Both are the same in the last bucket, which has no upper bound.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Bucket {
+    pub from: f64,
+    pub to: f64,
+    pub count: u64,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -62,6 +72,16 @@ impl Histogram {
     /// The number of values.
     pub fn count(&self) -> u64 {
         self.0.buckets.iter().map(|b| b.load(Relaxed)).sum()
+    }
+
+    /// The buckets that have values, in the exported unit.
+    pub fn buckets(&self) -> Vec<Bucket> {
+        let buckets = self.0.buckets.iter().enumerate().map(|(index, count)| {
+            let from = index.checked_sub(1).map_or(0.0, |before| self.0.bound(before));
+            let to = Some(self.0.bound(index)).filter(|to| to.is_finite()).unwrap_or(from);
+            Bucket { from, to, count: count.load(Relaxed) }
+        });
+        buckets.filter(|bucket| bucket.count > 0).collect()
     }
 
     /// The sum of the values.

@@ -7,11 +7,14 @@ mod audit;
 mod clients;
 mod groups;
 mod histogram;
+mod lag;
 mod live_info;
 mod peers;
 mod process;
 mod profiles;
 mod quotas;
+mod series;
+mod topics;
 mod txn;
 mod wal;
 
@@ -30,10 +33,12 @@ use prometheus_client::registry::Registry;
 pub use audit::AuditMetrics;
 pub use clients::ClientMetrics;
 pub use groups::GroupMetrics;
-pub use histogram::Histogram;
+pub use histogram::{Bucket, Histogram};
+pub use lag::Lags;
 use live_info::LiveInfo;
 pub use peers::{PeerMetrics, Sent};
 pub use quotas::QuotaMetrics;
+pub use topics::{DiskSpace, Space, Traffic, TrafficByTopic};
 pub use txn::TxnMetrics;
 pub use wal::{ProduceStages, ProfileMetrics, WalMetrics};
 
@@ -80,6 +85,7 @@ pub struct Metrics {
     pub groups: GroupMetrics,
     pub transactions: TxnMetrics,
     pub clients: ClientMetrics,
+    pub traffic: TrafficByTopic,
     wal: wal::Families,
     profiles: Mutex<BTreeMap<String, Arc<ProfileMetrics>>>,
     definitions: profiles::Definitions,
@@ -234,6 +240,7 @@ impl Metrics {
             groups: GroupMetrics::register(&mut registry),
             transactions: TxnMetrics::register(&mut registry),
             clients: ClientMetrics::register(&mut registry),
+            traffic: TrafficByTopic::default(),
             wal: wal::Families::register(&mut registry),
             profiles: Mutex::default(),
             definitions: profiles::Definitions::register(&mut registry),
@@ -407,6 +414,11 @@ impl Metrics {
         }
     }
 
+    /// The same, unless the profile has never been used.
+    pub fn existing_profile(&self, name: &str) -> Option<Arc<ProfileMetrics>> {
+        self.profiles.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+    }
+
     /// Publishes the WAL engine in use with the reason for it, and how groups are written at the moment. Must be called only
     /// once.
     pub fn wal_engine(&self, engine: &str, reason: &str, mode: Arc<ArcSwap<ChosenMode>>) {
@@ -435,14 +447,36 @@ impl Metrics {
         self.definitions.set(image);
     }
 
-    /// All metrics as OpenMetrics text, with those that clients have pushed.
+    /// The metrics of topics, disks and groups, for one call of [`Metrics::encode_with`].
+    pub fn measured(
+        &self,
+        image: &MetadataImage,
+        lags: Option<Arc<Lags>>,
+        space: Option<Arc<Space>>,
+    ) -> Registry {
+        let mut registry = Registry::default();
+        let topics = topics::TopicSeries::new(image, &self.traffic, space.unwrap_or_default());
+        registry.register_collector(Box::new(topics));
+        if let Some(lags) = lags {
+            registry.register_collector(Box::new(lag::LagSeries(lags)));
+        }
+        registry
+    }
+
+    /// The registered metrics as OpenMetrics text, with those that clients have pushed.
     pub fn encode(&self) -> Result<String, std::fmt::Error> {
+        self.encode_with(&Registry::default())
+    }
+
+    /// The same, with more metrics.
+    pub fn encode_with(&self, more: &Registry) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
         {
             let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
             encode_registry(&mut text, &registry)?;
         }
         encode_registry(&mut text, &self.process)?;
+        encode_registry(&mut text, more)?;
         self.clients.encode(&mut text)?;
         encode_eof(&mut text)?;
         Ok(text)

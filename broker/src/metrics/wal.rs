@@ -26,6 +26,10 @@ pub struct WalMetrics {
 #[derive(Debug)]
 pub struct ProfileMetrics {
     pub stages: ProduceStages,
+    /// The time from reading a produce request to its response, in microseconds.
+    pub produce: Histogram,
+    /// The profile's records in each group that has any of its entries.
+    pub group_records: Histogram,
     /// Records waiting to be written.
     pub queue_records: Gauge,
     pub queue_bytes: Gauge,
@@ -60,6 +64,8 @@ pub(super) struct Families {
     padding_bytes: Family<Labels, Counter>,
     flush: Histograms,
     stages: Histograms,
+    produce: Histograms,
+    profile_group_records: Histograms,
     queue_records: Family<Labels, Gauge>,
     queue_bytes: Family<Labels, Gauge>,
     appended_records: Family<Labels, Counter>,
@@ -76,6 +82,8 @@ impl Families {
             padding_bytes: Family::default(),
             flush: Family::new_with_constructor(Histogram::micros),
             stages: Family::new_with_constructor(Histogram::micros),
+            produce: Family::new_with_constructor(Histogram::micros),
+            profile_group_records: Family::new_with_constructor(Histogram::counts),
             queue_records: Family::default(),
             queue_bytes: Family::default(),
             appended_records: Family::default(),
@@ -106,6 +114,12 @@ impl Families {
             ("wal_group_bytes", "Bytes per group", &families.group_bytes),
             ("wal_flush_seconds", "Time to write and flush a group", &families.flush),
             ("produce_stage_seconds", "Time that produce requests spend in each stage", &families.stages),
+            (
+                "produce_seconds",
+                "Time from reading a produce request to its response, by profile",
+                &families.produce,
+            ),
+            ("wal_profile_group_records", "Records of a profile per group", &families.profile_group_records),
         ] {
             registry.register(name, help, histogram.clone());
         }
@@ -138,6 +152,8 @@ impl Families {
                 flush: stage("flush"),
                 respond: stage("respond"),
             },
+            produce: self.produce.get_or_create_owned(&labels),
+            group_records: self.profile_group_records.get_or_create_owned(&labels),
             queue_records: self.queue_records.get_or_create_owned(&labels),
             queue_bytes: self.queue_bytes.get_or_create_owned(&labels),
             appended_records: self.appended_records.get_or_create_owned(&labels),

@@ -14,6 +14,7 @@ use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 use tokio::sync::Notify;
 
+use crate::metrics::Traffic;
 use crate::storage::partition::{Partition, Refused};
 use crate::storage::waiting::Confirmation;
 
@@ -220,6 +221,11 @@ pub trait PartitionReader: Send + Sync {
 
     /// The tasks to notify when the high watermark moves.
     fn listeners(&self) -> &Listeners;
+
+    /// The counters of the partition's topic.
+    fn traffic(&self) -> Option<&Traffic> {
+        None
+    }
 }
 
 /// The tasks that wait for a partition's high watermark. Without any, [`Listeners::wake`] costs one atomic

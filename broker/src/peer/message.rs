@@ -6,11 +6,14 @@ use bytes::Bytes;
 use chronik_core::controller::{
     BrokerAnswer, BrokerRequest, ControllerError, Heartbeat, HeartbeatAnswer, Join, Quorum,
 };
+use chronik_core::group::lag::Unread;
 use chronik_core::ids::TopicIdPartition;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::Purpose;
 use crate::api::relay::Relayed;
+use crate::monitoring::lag;
+use crate::monitoring::report::BrokerReport;
 use crate::quorum::{NodeId, QuorumRequest, QuorumResponse};
 use crate::replication::{Answers, CatchUp, Question};
 use crate::storage::repair::{RepairAnswer, RepairRequest};
@@ -43,6 +46,10 @@ pub enum PeerRequest {
     Sizes(Vec<TopicIdPartition>),
     /// A damaged replica asks for records. From feature level 3 on.
     Repair(RepairRequest),
+    /// A group coordinator asks a leader what follows committed offsets. From feature level 6 on.
+    Unread(Vec<lag::Question>),
+    /// Asks for the broker's part of the status page. From feature level 6 on.
+    Report,
     /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent at any feature level, on a connection of its
     /// own, which an older version closes: the broker that asks could not start otherwise.
     Snapshot { index: u64, offset: usize },
@@ -63,6 +70,9 @@ pub enum PeerResponse {
     /// In bytes, in the order of the request.
     Sizes(Vec<u64>),
     Repair(RepairAnswer),
+    /// In the order of the request.
+    Unread(Vec<Option<Unread>>),
+    Report(Box<BrokerReport>),
     Snapshot(Blob),
     /// The response for the client, and the offset of the metadata at which it is true.
     Relayed {
@@ -85,6 +95,7 @@ impl PeerRequest {
             PeerRequest::Replicate(_) => Purpose::Replication,
             PeerRequest::CatchUp(_) | PeerRequest::Repair(_) => Purpose::CatchUp,
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
+            PeerRequest::Unread(_) | PeerRequest::Report => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

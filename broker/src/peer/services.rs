@@ -9,6 +9,7 @@ use chronik_core::controller::BrokerRequest;
 use super::{Introduction, PeerRequest, PeerResponse, Reason};
 use crate::api::{Broker, relay};
 use crate::controller::Controller;
+use crate::monitoring::{lag, report};
 use crate::quorum::MetadataStore;
 use crate::replication::{Replication, progress};
 
@@ -109,6 +110,11 @@ impl Services {
             PeerRequest::Sizes(partitions) => {
                 Ok(PeerResponse::Sizes(progress::local_sizes(&*self.broker()?, &partitions)))
             }
+            PeerRequest::Unread(questions) => {
+                let broker = self.broker()?;
+                Ok(PeerResponse::Unread(lag::answer(&broker, &questions).await))
+            }
+            PeerRequest::Report => Ok(PeerResponse::Report(Box::new(report::own(&self.broker()?).await))),
             PeerRequest::Relay(request) => relay::answer(self.broker()?, caller.broker_id, *request).await,
         }
     }

@@ -236,6 +236,7 @@ impl WalObserver for DataObserver {
                 let metrics = &profile.metrics;
                 metrics.appended_records.inc_by(tally.records);
                 metrics.appended_bytes.inc_by(tally.bytes);
+                metrics.group_records.observe(tally.records);
                 metrics.stages.queue.observe(facts.queued_us);
                 metrics.stages.flush.observe(facts.flush_us);
                 let (waiting_records, waiting_bytes) = profile.queue.held();

@@ -32,6 +32,7 @@ use super::segments::Segments;
 use super::waiting::{Confirmation, Unconfirmed, Waiter};
 use super::wal::{Entry, LoggedRun, WalClient};
 use crate::clock::steady_ms;
+use crate::metrics::Traffic;
 use crate::partition::Listeners;
 
 /// How often a waiting producer checks whether it still has to wait for a replica.
@@ -145,6 +146,7 @@ pub(super) struct OnDisk {
 pub struct Partition {
     pub id: TopicIdPartition,
     pub topic: Arc<str>,
+    pub traffic: Arc<Traffic>,
     pub(super) disk: Arc<Disk>,
     settings: ArcSwap<Settings>,
     state: Mutex<State>,
@@ -175,6 +177,7 @@ impl Partition {
         Arc::new(Partition {
             id,
             topic,
+            traffic: disk.profiles.metrics.traffic.of(id.topic_id),
             disk,
             settings: ArcSwap::from_pointee(settings),
             state: Mutex::new(state),

@@ -23,7 +23,7 @@ struct Defined {
 /// All profiles that topics of this broker have used. An index is never reused for another profile.
 pub struct ProfileTable {
     defined: RwLock<Vec<Defined>>,
-    metrics: Arc<Metrics>,
+    pub(super) metrics: Arc<Metrics>,
 }
 
 impl ProfileTable {

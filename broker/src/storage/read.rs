@@ -18,6 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::partition::{Partition, State};
 use super::priority::lower_priority;
 use super::segments::{self, KnownDamage, Place};
+use crate::metrics::Traffic;
 use crate::partition::{BoxFuture, FoundOffset, Listeners, Offsets, PartitionReader, ReadBytes, ReadError};
 
 /// The number of bytes that a search by timestamp reads from a segment at a time.
@@ -552,5 +553,9 @@ impl PartitionReader for Reader {
 
     fn listeners(&self) -> &Listeners {
         &self.0.listeners
+    }
+
+    fn traffic(&self) -> Option<&Traffic> {
+        Some(&self.0.traffic)
     }
 }

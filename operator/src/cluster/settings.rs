@@ -6,8 +6,9 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 46] = [
+pub const LIVE_SETTINGS: [&str; 47] = [
     "chronik.compaction.replica.wait.ms",
+    "chronik.metrics.lag.series.max",
     "chronik.reassignment.bytes.per.second",
     "chronik.scrub.bytes.per.second",
     "chronik.scrub.interval.ms",

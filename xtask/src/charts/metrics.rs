@@ -28,6 +28,9 @@ const PROGRAMS: [Program; 2] = [
 
 const RULES: &str = "charts/chronik-operator/templates/prometheusrule.yaml";
 const DASHBOARD: &str = "charts/chronik-operator/files/dashboards/chronik.json";
+/// A broker has these only with TLS, or while it coordinates a group.
+const OCCASIONAL: [&str; 2] =
+    ["chronik_tls_certificate_expiry_timestamp_seconds", "chronik_consumer_group_lag_seconds"];
 
 /// Returns the number of checked metrics, and all problems.
 pub fn check(root: &Path, live: &Live) -> Result<(usize, Vec<String>)> {
@@ -53,8 +56,9 @@ pub fn check(root: &Path, live: &Live) -> Result<(usize, Vec<String>)> {
                     program.document, program.source
                 ));
             }
-            // Metrics of any process have the names that other programs give them.
-            let prefix = if name.starts_with("process_") { "" } else { program.prefix };
+            // These have the names that other programs give them.
+            let is_common = name.starts_with("process_") || name.starts_with("kafka_");
+            let prefix = if is_common { "" } else { program.prefix };
             let name = format!("{prefix}{name}");
             if kind == "histogram" {
                 series.extend(["bucket", "sum", "count"].map(|part| format!("{name}_{part}")));
@@ -88,6 +92,7 @@ pub fn check(root: &Path, live: &Live) -> Result<(usize, Vec<String>)> {
     for directory in ["charts", "docs"] {
         files_below(&root.join(directory), &mut files)?;
     }
+    files.retain(|file| file.extension().is_none_or(|extension| extension != "png"));
     files.push(root.join("README.md"));
     for file in files {
         let shown = file.strip_prefix(root).unwrap_or(&file).display().to_string();
@@ -99,7 +104,8 @@ pub fn check(root: &Path, live: &Live) -> Result<(usize, Vec<String>)> {
     }
     for (program, text) in PROGRAMS.iter().zip([&live.broker, &live.operator]) {
         let Some(text) = text else { continue };
-        let exported = exported(text);
+        let mut exported = exported(text);
+        exported.extend(OCCASIONAL);
         let of_program = |name: &&String| {
             name.starts_with(program.prefix)
                 && (program.prefix != "chronik_" || !name.starts_with("chronik_operator_"))

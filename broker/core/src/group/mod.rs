@@ -13,6 +13,7 @@ mod context;
 mod describe;
 mod embedded;
 mod expiry;
+pub mod lag;
 mod offsets;
 mod record;
 #[cfg(test)]

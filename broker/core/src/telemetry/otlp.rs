@@ -177,7 +177,7 @@ impl Reader {
         }
         let name = name_of(name);
         // The broker's own names.
-        if name.is_empty() || name.starts_with("chronik_") {
+        if name.is_empty() || ["chronik_", "kafka_consumergroup_"].iter().any(|own| name.starts_with(own)) {
             self.readings.dropped += 1;
             return Ok(());
         }
@@ -342,6 +342,7 @@ pub(crate) mod tests {
             metric("delta", 7, &delta),
             metric("histogram", 9, &[]),
             metric("chronik.topics", 5, &[point(1)]),
+            metric("kafka.consumergroup.lag", 5, &[point(1)]),
             metric("nan", 5, &[bytes(1, &fixed(4, f64::NAN.to_bits()))]),
         ]);
         let readings = read(&[gauge("org.apache.kafka.a-b", 0.5), sums].concat(), 10_000).unwrap();
@@ -354,7 +355,7 @@ pub(crate) mod tests {
                 "sends_total{client_rack=r1} 5",
             ]
         );
-        assert_eq!(readings.dropped, 3, "a delta, a histogram and a name of the broker");
+        assert_eq!(readings.dropped, 4, "a delta, a histogram and two names of the broker");
     }
 
     #[test]

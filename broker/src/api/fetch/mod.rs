@@ -155,6 +155,7 @@ async fn fetch(
     };
     broker.metrics.fetched_bytes.inc_by(pass.bytes as u64);
     for result in &pass.results {
+        result.count_traffic();
         broker.metrics.error(API.key as i16, result.response.error_code);
     }
     let mut response = compose(broker, conn.user(), context, pass);

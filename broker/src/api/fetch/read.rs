@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chronik_core::ids::{BrokerId, LeaderEpoch, Offset};
 use chronik_core::metadata::MetadataImage;
+use chronik_core::record_batch::{Batches, Crc};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
@@ -55,6 +56,17 @@ pub struct Source {
 }
 
 impl PartitionResult {
+    /// Counts its records as sent to a consumer.
+    pub fn count_traffic(&self) {
+        let pieces = &self.response.records;
+        let source = self.source.as_ref().filter(|_| !pieces.is_empty());
+        let Some(traffic) = source.and_then(|source| source.log.traffic()) else { return };
+        let batches = pieces.iter().flat_map(|piece| Batches::new(piece, Crc::Skip).flatten());
+        let data = batches.filter(|(batch, _)| !batch.is_control());
+        let records = data.map(|(batch, _)| u64::from(batch.record_count.unsigned_abs())).sum();
+        traffic.fetched.add(records, pieces.iter().map(|piece| piece.len() as u64).sum());
+    }
+
     pub fn status(&self) -> PartitionStatus {
         let response = &self.response;
         PartitionStatus {

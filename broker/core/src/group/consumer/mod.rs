@@ -156,7 +156,6 @@ impl ConsumerGroup {
         }
     }
 
-    #[cfg(test)]
     pub fn members(&self) -> &BTreeMap<StrBytes, Member> {
         &self.members
     }

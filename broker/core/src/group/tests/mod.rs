@@ -5,6 +5,7 @@ mod describe;
 mod expiry;
 mod fixture;
 mod join;
+mod lag;
 mod liveness;
 mod loading;
 mod model;

@@ -476,7 +476,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 37] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 83] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 84] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -500,6 +500,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 83] = [
         update: Update::Dynamic,
         check: Check::Number { min: 0, max: i64::MAX },
         doc: "How much longer than delete.retention.ms compaction keeps tombstones and transaction markers that a replica has not received, in milliseconds. A replica that has missed one is copied anew.",
+    },
+    BrokerSetting {
+        name: "chronik.metrics.lag.series.max",
+        kind: ConfigKind::Int,
+        default: "20000",
+        update: Update::Dynamic,
+        check: Check::Number { min: 0, max: 500_000 },
+        doc: "The most series that a broker exports about the lag of the groups that it coordinates. Groups that do not fit are left out. 0 turns these metrics off.",
     },
     BrokerSetting {
         name: "chronik.reassignment.bytes.per.second",

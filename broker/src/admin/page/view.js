@@ -1,0 +1,198 @@
+// Shows a response of /v1/status. Text only ever becomes text nodes, never markup.
+
+import { profileLabel } from "./plots.js";
+
+const UNKNOWN = "–";
+/** A group whose oldest unread record is older than this is highlighted. */
+const BEHIND_MS = 60_000;
+const PROBLEMS = {
+  offline: ["bad", "offline"],
+  "under-min-isr": ["bad", "below min.insync.replicas"],
+  "under-replicated": ["warn", "under-replicated"],
+  "at-risk": ["warn", "would not survive the loss of a broker"],
+};
+
+function element(tag, className, ...children) {
+  const result = Object.assign(document.createElement(tag), { className });
+  result.append(...children);
+  return result;
+}
+
+const span = (className, ...children) => element("span", className, ...children);
+const badge = (level, text) => span(`badge ${level}`, text);
+const name = (text, className = "") => Object.assign(span(`name ${className}`, text), { title: text });
+const sum = (values) => values.reduce((a, b) => a + b, 0);
+const count = (value) => (Number.isFinite(value) ? Math.round(value).toLocaleString("en") : UNKNOWN);
+const list = (ids) => ids.join(", ") || "none";
+
+/** A value in the largest of the units that it reaches. */
+function scaled(value, units) {
+  if (!Number.isFinite(value)) return UNKNOWN;
+  const [size, unit] = units.findLast(([size]) => value >= size) ?? units[0];
+  return `${+(value / size).toFixed(value < 10 * size ? 1 : 0)} ${unit}`;
+}
+
+const bytes = (value) => scaled(value, ["B", "KiB", "MiB", "GiB", "TiB"].map((unit, i) => [1024 ** i, unit]));
+const age = (ms) => scaled(ms, [[1e3, "s"], [60e3, "min"], [3600e3, "h"], [86400e3, "d"]]);
+
+function bar(level, share) {
+  const filled = span(level);
+  filled.style.width = `${100 * share}%`;
+  return span("bar", filled);
+}
+
+/** Fills a section with a table. A column is a title, a function for its cells, and optionally a class. */
+function fill(id, rows, columns, { total = rows.length, empty } = {}) {
+  const row = (tag, content) =>
+    element("tr", "", ...columns.map((column) => element(tag, column[2] ?? "", content(column))));
+  const head = element("thead", "", row("th", ([title]) => title));
+  const body = element("tbody", "", ...rows.map((item) => row("td", ([, cell]) => cell(item))));
+  const note = total > rows.length ? `${count(total - rows.length)} more are not shown.` : rows.length ? "" : empty;
+  const section = document.getElementById(id);
+  section.hidden = !rows.length && !note;
+  section.lastChild.replaceChildren(rows.length ? element("table", "", head, body) : "", note ? element("p", "muted", note) : "");
+}
+
+let last;
+
+/** Records per second by topic since the last call, over all brokers. Unknown after one of them has come, gone or restarted. */
+function rates({ cluster, reports }) {
+  const counters = new Map();
+  for (const { brokerId, topics } of reports) {
+    for (const topic of topics) counters.set(`${brokerId} ${topic.name}`, topic);
+  }
+  const epoch = (id) => cluster.brokers.find((broker) => broker.id === id)?.epoch;
+  const now = { at: performance.now(), counters, brokers: reports.map(({ brokerId }) => [brokerId, epoch(brokerId)]).join() };
+  const before = last?.brokers === now.brokers ? last : undefined;
+  last = now;
+  return (topic, counter) => {
+    if (!before) return NaN;
+    const at = (sample, id) => sample.counters.get(`${id} ${topic}`)?.[counter] ?? 0;
+    const added = reports.map(({ brokerId }) => Math.max(0, at(now, brokerId) - at(before, brokerId)));
+    return (1000 * sum(added)) / (now.at - before.at);
+  };
+}
+
+function verdict({ cluster: { controllerId, partitions, brokers } }) {
+  if (controllerId === null) return badge("bad", "No controller");
+  if (partitions.offline || partitions.fenced) return badge("bad", "Partitions offline");
+  if (partitions.underMinIsr) return badge("bad", "Too few replicas in sync");
+  if (partitions.underReplicated || brokers.some((b) => b.fenced || b.impairment)) return badge("warn", "Degraded");
+  return badge("good", "All in sync");
+}
+
+function showTiles({ cluster: { brokers, partitions, controllerId }, topics }, rate) {
+  const running = brokers.filter((broker) => !broker.fenced).length;
+  const total = (counter) => count(sum(topics.map((topic) => rate(topic.name, counter))));
+  const tiles = [
+    ["Brokers running", `${running} of ${brokers.length}`, running < brokers.length && "warn"],
+    ["Controller", controllerId === null ? "none" : `broker ${controllerId}`, controllerId === null && "bad"],
+    ["Partitions", count(partitions.total)],
+    ["Under-replicated", count(partitions.underReplicated), partitions.underReplicated && "warn"],
+    ["Offline", count(partitions.offline), partitions.offline && "bad"],
+    ["Records in/s", total("producedRecords")],
+    ["Records out/s", total("fetchedRecords")],
+  ];
+  const tile = ([title, value, level]) => element("div", "", element("dt", "", title), element("dd", level || "", value));
+  document.getElementById("tiles").replaceChildren(...tiles.map(tile));
+}
+
+function showBrokers({ cluster, caughtUpVoters, reports }) {
+  const report = (broker) => reports.find((report) => report.brokerId === broker.id);
+  const state = (broker) =>
+    span(
+      "",
+      broker.fenced ? badge("bad", "fenced") : badge("good", "running"),
+      broker.impairment ? badge("bad", broker.impairment) : "",
+      ...["draining", "cordoned", "decommissioning"].filter((flag) => broker[flag]).map((flag) => badge("warn", flag)),
+    );
+  const role = (broker) => {
+    if (broker.id === cluster.controllerId) return badge("info", "controller");
+    if (!broker.voter) return span("muted", "observer");
+    return cluster.controllerId === null || caughtUpVoters.includes(broker.id) ? "voter" : span("warn", "voter, behind");
+  };
+  const disk = (broker) => {
+    const disk = report(broker)?.disks.find((disk) => disk.dir === "data");
+    if (!disk) return UNKNOWN;
+    const used = 1 - disk.freeBytes / disk.sizeBytes;
+    return span("", bar(used > 0.9 ? "bad" : "info", used), `${bytes(disk.freeBytes)} of ${bytes(disk.sizeBytes)} free`);
+  };
+  fill("brokers", cluster.brokers, [
+    ["Broker", (broker) => name(`${broker.id}`)],
+    ["State", state],
+    ["Quorum", role],
+    ["Rack", (broker) => broker.rack ?? UNKNOWN],
+    ["Listeners", (broker) => broker.listeners.filter((address) => !address.startsWith("PEER:")).join(", ")],
+    ["Version", (broker) => report(broker)?.version ?? UNKNOWN],
+    ["Disk", disk],
+    ["Replicas", (broker) => count(broker.replicas), "number"],
+  ]);
+}
+
+function showPartitions({ attention, attentionCount, moves, cluster }) {
+  const partition = ["Partition", (p) => name(`${p.topic}-${p.partition}`)];
+  const problems = [
+    partition,
+    ["Problem", (p) => badge(...PROBLEMS[p.problem])],
+    ["Leader", (p) => `${p.leader ?? "none"}`],
+    ["Replicas", (p) => list(p.replicas)],
+    ["In sync", (p) => list(p.isr)],
+  ];
+  fill("attention", attention, problems, { total: attentionCount });
+  const moving = [
+    partition,
+    ["From brokers", (p) => list(p.replicas)],
+    ["To brokers", (p) => list(p.target)],
+    ["Still copying", (p) => list(p.target.filter((id) => !p.isr.includes(id)))],
+  ];
+  fill("moves", moves, moving, { total: cluster.partitions.reassigning });
+}
+
+function showTopics({ topics, reports, cluster }, rate) {
+  const sizes = new Map();
+  for (const topic of reports.flatMap((report) => report.topics)) {
+    sizes.set(topic.name, (sizes.get(topic.name) ?? 0) + (topic.sizeBytes ?? NaN));
+  }
+  const columns = [
+    ["Topic", (topic) => name(topic.name, topic.internal ? "muted" : "")],
+    ["WAL profile", (topic) => profileLabel(topic.walProfile)],
+    ["Partitions", (topic) => count(topic.partitions), "number"],
+    ["Replicas", (topic) => count(topic.replicas), "number"],
+    ["On disks", (topic) => bytes(sizes.get(topic.name)), "number"],
+    ["In/s", (topic) => count(rate(topic.name, "producedRecords")), "number"],
+    ["Out/s", (topic) => count(rate(topic.name, "fetchedRecords")), "number"],
+  ];
+  const internalLast = topics.toSorted((a, b) => a.internal - b.internal);
+  fill("topics", internalLast, columns, { total: cluster.topics, empty: "No topics yet." });
+}
+
+function showGroups({ reports }) {
+  const groups = reports.flatMap((report) => report.groups);
+  groups.sort((a, b) => b.lagMs - a.lagMs || b.lagRecords - a.lagRecords || a.id.localeCompare(b.id));
+  const lag = (group, text) => span(group.lagMs > BEHIND_MS ? "warn" : "", text);
+  const columns = [
+    ["Group", (group) => name(group.id)],
+    ["State", (group) => badge({ Stable: "good", Empty: "muted" }[group.state] ?? "warn", group.state)],
+    ["Topics", (group) => name(list(group.topics), "muted")],
+    ["Members", (group) => count(group.members), "number"],
+    ["Lag", (group) => lag(group, count(group.lagRecords)), "number"],
+    ["Oldest unread", (group) => lag(group, age(group.lagMs)), "number"],
+  ];
+  const total = groups.length + sum(reports.map((report) => report.moreGroups));
+  fill("groups", groups, columns, { total, empty: "No consumer groups." });
+}
+
+export function show(status) {
+  const { cluster, brokerId, reports } = status;
+  const rate = rates(status);
+  const missing = cluster.brokers.filter(({ id }) => !reports.some((report) => report.brokerId === id));
+  const note = missing.length ? span("warn", ` · without figures of broker ${list(missing.map(({ id }) => id))}`) : "";
+  document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
+  document.getElementById("verdict").replaceChildren(verdict(status));
+  for (const part of [showTiles, showBrokers, showPartitions, showTopics, showGroups]) part(status, rate);
+}
+
+/** An old verdict must not pass for a current one. */
+export function showUnknown() {
+  document.getElementById("verdict").replaceChildren();
+}

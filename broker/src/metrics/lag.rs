@@ -1,0 +1,75 @@
+//! The lag of consumer groups. Names and labels are those of kafka_exporter, so that dashboards for it work.
+
+use std::fmt;
+use std::sync::Arc;
+
+use chronik_core::group::lag::{GroupLag, age_ms, records};
+use chronik_core::metadata::MetadataImage;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+
+use super::series::gauges;
+
+/// The groups that this broker coordinates, at one time.
+#[derive(Debug)]
+pub struct Lags {
+    pub at_ms: i64,
+    /// What the names of topics have stood for.
+    pub image: Arc<MetadataImage>,
+    pub groups: Vec<GroupLag>,
+    /// The number of groups beyond the limit of series.
+    pub omitted: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct LagSeries(pub Arc<Lags>);
+
+impl Collector for LagSeries {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Lags { at_ms, groups, omitted, .. } = &*self.0;
+        let topics = || {
+            groups.iter().flat_map(|group| {
+                let labels = |topic| [("consumergroup", group.id.as_str()), ("topic", topic)];
+                group.topics.iter().map(move |topic| (labels(topic.name.as_str()), &topic.partitions))
+            })
+        };
+        let partitions = || {
+            topics().flat_map(|(labels, partitions)| {
+                partitions.iter().map(move |p| ((labels, [("partition", p.index)]), p))
+            })
+        };
+        gauges(
+            &mut encoder,
+            ("kafka_consumergroup_members", "Members of a consumer group."),
+            groups.iter().map(|group| ([("consumergroup", group.id.as_str())], group.members)),
+        )?;
+        gauges(
+            &mut encoder,
+            ("kafka_consumergroup_current_offset", "The offset that a group has committed."),
+            partitions().map(|(labels, p)| (labels, p.committed)),
+        )?;
+        gauges(
+            &mut encoder,
+            ("kafka_consumergroup_lag", "Offsets from the committed one to the high watermark."),
+            partitions().filter_map(|(labels, p)| Some((labels, p.records()?))),
+        )?;
+        gauges(
+            &mut encoder,
+            ("kafka_consumergroup_lag_sum", "The lag of a group in all partitions of a topic."),
+            topics().filter_map(|(labels, all)| Some((labels, records(all.iter())?))),
+        )?;
+        gauges(
+            &mut encoder,
+            (
+                "chronik_consumer_group_lag_seconds",
+                "Age of the oldest record that a group has not committed.",
+            ),
+            topics().filter_map(|(labels, all)| Some((labels, age_ms(all.iter(), *at_ms)? as f64 / 1e3))),
+        )?;
+        let help = "Groups without metrics of their lag because of chronik.metrics.lag.series.max.";
+        encoder
+            .encode_descriptor("chronik_consumer_groups_omitted", help, None, MetricType::Gauge)?
+            .encode_gauge(omitted)
+    }
+}
