@@ -99,6 +99,12 @@ metrics:
     labels: {}
     # -- Threshold of the alert ChronikFlushSlow: 99th percentile of the flush time, in seconds.
     flushSeconds: 0.1
+    # -- Threshold of the alert ChronikConsumerLag: age of the oldest record that a group has not committed, in seconds.
+    lagSeconds: 600
+    # -- Threshold of the alert ChronikDiskAlmostFull: free space, in percent.
+    diskFreePercent: 10
+    # -- Threshold of the alert ChronikCertificateExpiring: days until a certificate expires.
+    certificateDays: 14
   dashboard:
     # -- Create a ConfigMap with a Grafana dashboard.
     enabled: false

@@ -1,8 +1,9 @@
 //! The operator's Prometheus metrics.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kube::ResourceExt;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -11,6 +12,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use crate::cluster::Cause;
+use crate::crd::{ChronikCluster, conditions};
 
 type Labels = Vec<(&'static str, &'static str)>;
 
@@ -24,6 +26,7 @@ pub struct Metrics {
     reconciles: Family<Labels, Counter>,
     reconcile_seconds: Family<Labels, Histogram>,
     clusters: Family<Labels, Gauge>,
+    cluster_conditions: Family<[(&'static str, String); 3], Gauge>,
     topics: Family<Labels, Gauge>,
     users: Family<Labels, Gauge>,
     broker_calls: Family<Labels, Counter>,
@@ -38,6 +41,7 @@ impl Default for Metrics {
             reconciles: Family::default(),
             reconcile_seconds: Family::new_with_constructor(|| Histogram::new(SECONDS)),
             clusters: Family::default(),
+            cluster_conditions: Family::default(),
             topics: Family::default(),
             users: Family::default(),
             broker_calls: Family::default(),
@@ -61,6 +65,8 @@ impl Metrics {
         registry.register("reconciles", "Reconciles by kind and result", self.reconciles.clone());
         registry.register("reconcile_seconds", "Duration of reconciles", self.reconcile_seconds.clone());
         registry.register("clusters", "ChronikCluster objects by state", self.clusters.clone());
+        let help = "Whether a condition of a ChronikCluster is true";
+        registry.register("cluster_condition", help, self.cluster_conditions.clone());
         registry.register("topics", "ChronikTopic objects by state", self.topics.clone());
         registry.register("users", "ChronikUser objects by state", self.users.clone());
         registry.register("broker_calls", "Calls to brokers by result", self.broker_calls.clone());
@@ -77,7 +83,31 @@ impl Metrics {
         self.reconcile_seconds.get_or_create(&vec![("kind", kind)]).observe(took.as_secs_f64());
     }
 
-    pub fn clusters(&self, ready: i64, not_ready: i64) {
+    /// Publishes the state of these clusters, and forgets all others.
+    pub fn clusters(&self, clusters: impl Iterator<Item = Arc<ChronikCluster>>) {
+        // A scrape in between would miss a series, and its alert would begin to wait anew.
+        let _registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        self.cluster_conditions.clear();
+        let (mut ready, mut not_ready) = (0, 0);
+        for cluster in clusters {
+            let all = cluster.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
+            for condition in ["Ready", "Degraded"] {
+                // Prometheus gives the label `namespace` the operator's.
+                let labels = [
+                    ("cluster_namespace", cluster.namespace().unwrap_or_default()),
+                    ("broker_cluster", cluster.name_any()),
+                    ("condition", condition.to_string()),
+                ];
+                self.cluster_conditions
+                    .get_or_create(&labels)
+                    .set(i64::from(conditions::is_true(all, condition)));
+            }
+            if conditions::is_true(all, "Ready") {
+                ready += 1;
+            } else {
+                not_ready += 1;
+            }
+        }
         self.clusters.get_or_create(&vec![("state", "ready")]).set(ready);
         self.clusters.get_or_create(&vec![("state", "not_ready")]).set(not_ready);
     }
@@ -115,12 +145,25 @@ impl Metrics {
 mod tests {
     use super::*;
 
+    fn cluster(name: &str, condition: &str) -> Arc<ChronikCluster> {
+        let mut cluster: ChronikCluster =
+            serde_yaml::from_str(include_str!("../../examples/cluster.yaml")).unwrap();
+        (cluster.metadata.name, cluster.metadata.namespace) = (Some(name.into()), Some("shop".into()));
+        let condition = serde_json::json!({
+            "type": condition, "status": "True", "reason": "", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"
+        });
+        cluster.status.get_or_insert_default().conditions = vec![serde_json::from_value(condition).unwrap()];
+        Arc::new(cluster)
+    }
+
     #[test]
     fn metrics_have_their_documented_names() {
         let metrics = Metrics::default();
         metrics.set_leader(true);
         metrics.reconciled("cluster", "ok", Duration::from_millis(30));
-        metrics.clusters(2, 1);
+        metrics.clusters([cluster("deleted", "Degraded")].into_iter());
+        metrics
+            .clusters([cluster("a", "Ready"), cluster("b", "Ready"), cluster("c", "Degraded")].into_iter());
         metrics.topics(5, 0);
         metrics.broker_call("identity", "ok");
         metrics.pod_deleted("config");
@@ -131,6 +174,8 @@ mod tests {
             "chronik_operator_reconcile_seconds_bucket{le=\"0.05\",kind=\"cluster\"} 1",
             "chronik_operator_clusters{state=\"ready\"} 2",
             "chronik_operator_clusters{state=\"not_ready\"} 1",
+            r#"chronik_operator_cluster_condition{cluster_namespace="shop",broker_cluster="a",condition="Degraded"} 0"#,
+            r#"chronik_operator_cluster_condition{cluster_namespace="shop",broker_cluster="c",condition="Degraded"} 1"#,
             "chronik_operator_topics{state=\"ready\"} 5",
             "chronik_operator_broker_calls_total{call=\"identity\",result=\"ok\"} 1",
             "chronik_operator_pods_deleted_total{reason=\"config\"} 1",
@@ -138,5 +183,6 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }
+        assert!(!text.contains("broker_cluster=\"deleted\""), "{text}");
     }
 }

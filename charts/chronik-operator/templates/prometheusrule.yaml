@@ -29,14 +29,25 @@ spec:
           annotations:
             summary: The Chronik operator repeatedly fails to reconcile objects of kind {{ "{{ $labels.kind }}" }}.
             description: See the operator's log and the conditions of the objects for the reason.
+        # The label `namespace` is that of the cluster, as in the alerts of its brokers.
         - alert: ChronikClusterNotReady
-          expr: sum by (namespace) (chronik_operator_clusters{state="not_ready"}) > 0
+          expr: max by (cluster_namespace, broker_cluster) (chronik_operator_cluster_condition{condition="Ready"}) == 0
           for: 10m
           labels:
             severity: critical
+            namespace: "{{ "{{ $labels.cluster_namespace }}" }}"
           annotations:
-            summary: "{{ "{{ $value }}" }} Chronik cluster(s) are not ready."
-            description: "Run `kubectl get chronikclusters -A` to find them. The message of the condition Ready gives the reason."
+            summary: "The Chronik cluster {{ "{{ $labels.cluster_namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} is not ready."
+            description: "`kubectl -n {{ "{{ $labels.cluster_namespace }}" }} describe chronikcluster {{ "{{ $labels.broker_cluster }}" }}` gives the reason in the condition Ready."
+        - alert: ChronikClusterDegraded
+          expr: max by (cluster_namespace, broker_cluster) (chronik_operator_cluster_condition{condition="Degraded"}) == 1
+          for: 30m
+          labels:
+            severity: warning
+            namespace: "{{ "{{ $labels.cluster_namespace }}" }}"
+          annotations:
+            summary: "The Chronik cluster {{ "{{ $labels.cluster_namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} stays degraded."
+            description: "`kubectl -n {{ "{{ $labels.cluster_namespace }}" }} describe chronikcluster {{ "{{ $labels.broker_cluster }}" }}` gives the reason in the condition Degraded."
         - alert: ChronikTopicNotReady
           expr: sum by (namespace) (chronik_operator_topics{state="not_ready"}) > 0
           for: 15m
@@ -87,6 +98,14 @@ spec:
           annotations:
             summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.broker_cluster }}" }} have replicas that are not in sync."
             description: A broker is down, too slow, or still copying its replicas. See `kubectl chronik status`.
+        - alert: ChronikPartitionsAtRisk
+          expr: max by (namespace, broker_cluster) (chronik_partitions_at_risk) > 0
+          for: 30m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} would not survive the loss of one broker."
+            description: They have one replica, or no more than min.insync.replicas. `chronik cluster status` names the topics, and `chronik cluster replicate` adds replicas.
         - alert: ChronikWithoutController
           expr: max by (namespace, broker_cluster) (chronik_active_controller) == 0
           for: 2m
@@ -95,6 +114,47 @@ spec:
           annotations:
             summary: "{{ "{{ $labels.broker_cluster }}" }} has no active controller."
             description: A majority of the voters is down or cut off, so no leaders can be elected. `kubectl chronik status` shows the brokers.
+        - alert: ChronikConsumerLag
+          expr: max by (namespace, broker_cluster, consumergroup, topic) (chronik_consumer_group_lag_seconds) > {{ .Values.metrics.prometheusRule.lagSeconds }}
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: "Group {{ "{{ $labels.consumergroup }}" }} of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} is {{ "{{ $value | humanizeDuration }}" }} behind in topic {{ "{{ $labels.topic }}" }}."
+            description: Its consumers have stopped or are too slow. `chronik groups describe` shows members and partitions; `chronik groups delete` removes a group that is no longer used.
+        - alert: ChronikConsumerLagUnknown
+          expr: max by (namespace, broker_cluster) (chronik_consumer_groups_omitted) > 0
+          for: 15m
+          labels:
+            severity: info
+          annotations:
+            summary: "Some groups of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} have no metrics of their lag."
+            description: Raise chronik.metrics.lag.series.max, or delete groups that are no longer used.
+        # The write-ahead log has a fixed size, so only the disk of the data grows.
+        - alert: ChronikDiskAlmostFull
+          expr: chronik_disk_free_bytes{dir="data"} / chronik_disk_size_bytes * 100 < {{ .Values.metrics.prometheusRule.diskFreePercent }}
+          for: 5m
+          labels:
+            severity: critical
+          annotations:
+            summary: "The disk of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} has {{ "{{ $value | humanize }}" }} % free."
+            description: Producers are refused when it is full. Enlarge the volume, shorten the retention, or add brokers.
+        - alert: ChronikDiskFillingUp
+          expr: predict_linear(chronik_disk_free_bytes{dir="data"}[6h], 24 * 3600) < 0 and chronik_disk_free_bytes / chronik_disk_size_bytes < 0.4
+          for: 1h
+          labels:
+            severity: warning
+          annotations:
+            summary: "The disk of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} will be full within a day."
+            description: It has been growing for hours. The dashboard shows the size of each topic.
+        - alert: ChronikCertificateExpiring
+          expr: (min by (namespace, broker_cluster, listener) (chronik_tls_certificate_expiry_timestamp_seconds > 0) - time()) / 86400 < {{ .Values.metrics.prometheusRule.certificateDays }}
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: "A certificate of listener {{ "{{ $labels.listener }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} expires in less than {{ .Values.metrics.prometheusRule.certificateDays }} days, or has expired."
+            description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
         - alert: ChronikPartitionsFenced
           expr: chronik_partitions_fenced > 0
           labels:
@@ -111,7 +171,7 @@ spec:
             description: The broker's log names the topic, partition, file and offsets, and how to proceed. All other records are served.
         - alert: ChronikProduceRefusedByStorage
           # 56 is KAFKA_STORAGE_ERROR.
-          expr: sum by (namespace, pod) (rate(chronik_request_errors_total{api="Produce",code="56"}[5m])) > 0
+          expr: sum by (namespace, broker_cluster, pod) (rate(chronik_request_errors_total{api="Produce",code="56"}[5m])) > 0
           for: 2m
           labels:
             severity: critical
@@ -119,7 +179,7 @@ spec:
             summary: "{{ "{{ $labels.pod }}" }} rejects produce requests with KAFKA_STORAGE_ERROR."
             description: The disk is full, or partitions are fenced. See the broker's log.
         - alert: ChronikFlushSlow
-          expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(chronik_wal_flush_seconds_bucket[5m]))) > {{ .Values.metrics.prometheusRule.flushSeconds }}
+          expr: histogram_quantile(0.99, sum by (namespace, broker_cluster, pod, le) (rate(chronik_wal_flush_seconds_bucket[5m]))) > {{ .Values.metrics.prometheusRule.flushSeconds }}
           for: 10m
           labels:
             severity: warning
@@ -128,7 +188,7 @@ spec:
             description: Every acknowledgement waits for a flush. The disk is slow, or other processes use it.
         - alert: ChronikProducersHeldBack
           # Total time per second that the produce requests of a profile waited for space in its queue.
-          expr: sum by (namespace, pod, profile) (rate(chronik_produce_stage_seconds_sum{stage="admission"}[5m])) > 1
+          expr: sum by (namespace, broker_cluster, pod, profile) (rate(chronik_produce_stage_seconds_sum{stage="admission"}[5m])) > 1
           for: 10m
           labels:
             severity: warning
@@ -136,14 +196,14 @@ spec:
             summary: "Producers of WAL profile {{ "{{ $labels.profile }}" }} are throttled on {{ "{{ $labels.pod }}" }} because its queue is full."
             description: Producers send faster than the disk can write, or the queue limits of the profile are too low.
         - alert: ChronikConnectionsRefused
-          expr: sum by (namespace, pod) (increase(chronik_connections_refused_total[10m])) > 0
+          expr: sum by (namespace, broker_cluster, pod) (increase(chronik_connections_refused_total[10m])) > 0
           labels:
             severity: warning
           annotations:
             summary: "{{ "{{ $labels.pod }}" }} rejects new connections because a connection limit is reached."
             description: Clients leak connections, or max.connections or max.connections.per.ip is too low.
         - alert: ChronikWithoutIoUring
-          expr: max by (namespace, pod, reason) (chronik_wal_engine_info{engine="pwrite"}) == 1
+          expr: max by (namespace, broker_cluster, pod, reason) (chronik_wal_engine_info{engine="pwrite"}) == 1
           for: 10m
           labels:
             severity: info

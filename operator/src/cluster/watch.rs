@@ -18,7 +18,7 @@ use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use crate::context::{Context, scoped};
-use crate::crd::{ChronikCluster, conditions};
+use crate::crd::ChronikCluster;
 
 use super::names::CLUSTER_LABEL;
 use super::reconcile::{ReconcileError, Requeue, reconcile};
@@ -57,7 +57,7 @@ pub async fn run(ctx: Arc<Context>) {
             Err(e) => tracing::debug!("{e}"),
             Ok(_) => {}
         }
-        update_gauge(&ctx, &stores);
+        ctx.metrics.clusters(stores.iter().flat_map(Store::state));
     }
 }
 
@@ -137,20 +137,6 @@ fn on_error(cluster: Arc<ChronikCluster>, error: &ReconcileError, state: Arc<Sta
 fn backoff(failures: u32) -> Duration {
     let doubled = 1u64.checked_shl(failures.saturating_sub(1).min(30)).unwrap_or(u64::MAX);
     Duration::from_secs(doubled).min(BACKOFF_MAX)
-}
-
-/// Updates the metric with the number of ready and other clusters.
-fn update_gauge(ctx: &Context, stores: &[Store<ChronikCluster>]) {
-    let (mut ready, mut not_ready) = (0, 0);
-    for cluster in stores.iter().flat_map(Store::state) {
-        let conditions = cluster.status.as_ref().map(|status| status.conditions.as_slice());
-        if conditions::is_true(conditions.unwrap_or_default(), "Ready") {
-            ready += 1;
-        } else {
-            not_ready += 1;
-        }
-    }
-    ctx.metrics.clusters(ready, not_ready);
 }
 
 #[cfg(test)]
