@@ -3,7 +3,7 @@
 //! The programs, their command line and the records they write are described in `broker/tests/clients/README.md`.
 
 mod broker;
-mod cluster;
+pub mod cluster;
 mod exactly_once;
 mod install;
 mod kcat;

@@ -16,6 +16,7 @@ mod fuzz;
 mod images;
 mod lifecycle;
 mod mirror;
+mod monitoring;
 mod partitions;
 mod release;
 mod shapes;
@@ -67,6 +68,10 @@ enum Task {
     Release(release::Args),
     /// Generate the tables in the READMEs of the charts, or check charts and documents.
     Charts(charts::Args),
+    /// Test the alerts of the operator's chart with promtool.
+    Alerts(monitoring::AlertsArgs),
+    /// Test the status page in headless Chromium, and take its screenshot.
+    Page(monitoring::PageArgs),
     /// Fuzz the decoders with libFuzzer, on the stable toolchain.
     Fuzz(fuzz::Args),
 }
@@ -102,6 +107,8 @@ fn run(task: &Task) -> Result<()> {
         Task::Images(args) => images::run(&root, args),
         Task::Release(args) => release::run(&root, args),
         Task::Charts(args) => charts::run(&root, args),
+        Task::Alerts(args) => monitoring::alerts(&root, args),
+        Task::Page(args) => monitoring::page(&root, args),
         Task::Fuzz(args) => fuzz::run(&root, args),
     }
 }

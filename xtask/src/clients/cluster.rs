@@ -24,11 +24,17 @@ pub struct Cluster {
 impl Cluster {
     /// Starts `bin` with its data and logs in `dir`, which is emptied first.
     pub fn start(bin: &Path, dir: &Path) -> Result<Cluster> {
+        Cluster::start_with(bin, dir, &[])
+    }
+
+    /// The same, with more settings as `NAME=VALUE`.
+    pub fn start_with(bin: &Path, dir: &Path, settings: &[String]) -> Result<Cluster> {
         if dir.exists() {
             std::fs::remove_dir_all(dir)?;
         }
         let listen = format!("127.0.0.1:{}", free_ports()?);
         let run = Run::new(bin).args(["dev-cluster", "--brokers", &BROKERS.to_string(), "--listen", &listen]);
+        let run = run.args(settings.iter().flat_map(|setting| ["--set", setting.as_str()]));
         // Topics of programs that say nothing of it, such as Kafka Streams, have a replica on each broker.
         let replicas = format!("default.replication.factor={BROKERS}");
         let mut command = run.args(["--set", &replicas, "--data-dir"]).args([dir]).start()?;

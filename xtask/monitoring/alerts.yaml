@@ -1,0 +1,128 @@
+# Tests of the operator chart's alerts, for `cargo xtask alerts`. Time begins at 0, in 1970.
+rule_files: [rules.yaml]
+evaluation_interval: 1m
+tests:
+  - name: a stopped consumer, whose coordinator changes
+    interval: 1m
+    input_series:
+      - series: chronik_consumer_group_lag_seconds{namespace="shop",broker_cluster="main",pod="main-1",consumergroup="stopped",topic="orders"}
+        values: 0+60x12 stale
+      - series: chronik_consumer_group_lag_seconds{namespace="shop",broker_cluster="main",pod="main-2",consumergroup="stopped",topic="orders"}
+        values: _x13 780+60x20
+      - series: chronik_consumer_group_lag_seconds{namespace="shop",broker_cluster="main",pod="main-2",consumergroup="running",topic="orders"}
+        values: 5+0x30
+      - series: chronik_consumer_groups_omitted{namespace="shop",broker_cluster="main",pod="main-2"}
+        values: 3+0x30
+    alert_rule_test:
+      - { eval_time: 15m, alertname: ChronikConsumerLag }
+      - eval_time: 16m
+        alertname: ChronikConsumerLag
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, consumergroup: stopped, topic: orders }
+            exp_annotations:
+              summary: Group stopped of shop/main is 16m 0s behind in topic orders.
+              description: Its consumers have stopped or are too slow. `chronik groups describe` shows members and partitions; `chronik groups delete` removes a group that is no longer used.
+    promql_expr_test:
+      - eval_time: 16m
+        expr: ALERTS{alertname="ChronikConsumerLagUnknown"}
+        exp_samples:
+          - labels: ALERTS{alertname="ChronikConsumerLagUnknown",alertstate="firing",severity="info",namespace="shop",broker_cluster="main"}
+            value: 1
+
+  - name: a disk that fills, a steady one, and a full volume of the write-ahead log
+    interval: 1m
+    input_series:
+      - series: chronik_disk_free_bytes{namespace="shop",broker_cluster="main",pod="main-1",dir="data"}
+        values: 500-1x480
+      - series: chronik_disk_free_bytes{namespace="shop",broker_cluster="main",pod="main-2",dir="data"}
+        values: 200+0x480
+      - series: chronik_disk_free_bytes{namespace="shop",broker_cluster="main",pod="main-2",dir="wal"}
+        values: 50+0x480
+      - series: chronik_disk_size_bytes{namespace="shop",broker_cluster="main",pod="main-1",dir="data"}
+        values: 1000+0x480
+      - series: chronik_disk_size_bytes{namespace="shop",broker_cluster="main",pod="main-2",dir="data"}
+        values: 1000+0x480
+      - series: chronik_disk_size_bytes{namespace="shop",broker_cluster="main",pod="main-2",dir="wal"}
+        values: 1000+0x480
+    alert_rule_test:
+      - { eval_time: 2h, alertname: ChronikDiskFillingUp }
+      - eval_time: 3h
+        alertname: ChronikDiskFillingUp
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1, dir: data }
+            exp_annotations:
+              summary: The disk of main-1 in shop/main will be full within a day.
+              description: It has been growing for hours. The dashboard shows the size of each topic.
+      - { eval_time: 6h, alertname: ChronikDiskAlmostFull }
+      - eval_time: 7h
+        alertname: ChronikDiskAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: shop, broker_cluster: main, pod: main-1, dir: data }
+            exp_annotations:
+              summary: The disk of main-1 in shop/main has 8 % free.
+              description: Producers are refused when it is full. Enlarge the volume, shorten the retention, or add brokers.
+
+  - name: a certificate that expires after 14 days and an hour, a renewed one, and one without a known end
+    interval: 1m
+    input_series:
+      - series: chronik_tls_certificate_expiry_timestamp_seconds{namespace="shop",broker_cluster="main",pod="main-1",listener="OUTSIDE"}
+        values: 1213200+0x120
+      - series: chronik_tls_certificate_expiry_timestamp_seconds{namespace="shop",broker_cluster="main",pod="main-2",listener="OUTSIDE"}
+        values: 9000000+0x120
+      - series: chronik_tls_certificate_expiry_timestamp_seconds{namespace="shop",broker_cluster="main",pod="main-1",listener="ADMIN"}
+        values: 0+0x120
+    alert_rule_test:
+      - { eval_time: 1h, alertname: ChronikCertificateExpiring }
+      - eval_time: 2h
+        alertname: ChronikCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, listener: OUTSIDE }
+            exp_annotations:
+              summary: A certificate of listener OUTSIDE in shop/main expires in less than 14 days, or has expired.
+              description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
+
+  - name: clusters of one name have their own namespaces, not the operator's
+    interval: 1m
+    input_series:
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",condition="Degraded"}
+        values: 1+0x40
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="shop",broker_cluster="main",condition="Ready"}
+        values: 1+0x40
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="test",broker_cluster="main",condition="Degraded"}
+        values: 1+0x20 0+0x20
+      - series: chronik_operator_cluster_condition{namespace="chronik-system",cluster_namespace="test",broker_cluster="main",condition="Ready"}
+        values: 0+0x40
+    alert_rule_test:
+      - { eval_time: 20m, alertname: ChronikClusterDegraded }
+      - eval_time: 35m
+        alertname: ChronikClusterDegraded
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, cluster_namespace: shop, broker_cluster: main }
+            exp_annotations:
+              summary: The Chronik cluster shop/main stays degraded.
+              description: "`kubectl -n shop describe chronikcluster main` gives the reason in the condition Degraded."
+      - eval_time: 35m
+        alertname: ChronikClusterNotReady
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: test, cluster_namespace: test, broker_cluster: main }
+            exp_annotations:
+              summary: The Chronik cluster test/main is not ready.
+              description: "`kubectl -n test describe chronikcluster main` gives the reason in the condition Ready."
+
+  - name: partitions at risk, which every broker counts
+    interval: 1m
+    input_series:
+      - series: chronik_partitions_at_risk{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 4+0x40
+      - series: chronik_partitions_at_risk{namespace="shop",broker_cluster="main",pod="main-2"}
+        values: 4+0x40
+      - series: chronik_partitions_at_risk{namespace="shop",broker_cluster="growing",pod="growing-1"}
+        values: 50+0x10 0+0x30
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: ChronikPartitionsAtRisk
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main }
+            exp_annotations:
+              summary: 4 partition(s) of shop/main would not survive the loss of one broker.
+              description: They have one replica, or no more than min.insync.replicas. `chronik cluster status` names the topics, and `chronik cluster replicate` adds replicas.

@@ -1,0 +1,137 @@
+// Tests the status page in headless Chromium. `cargo xtask page` starts the brokers, and then this.
+
+const assert = require("node:assert/strict");
+const { execFileSync, spawn } = require("node:child_process");
+const fs = require("node:fs");
+const path = require("node:path");
+const { Kafka, Partitioners, logLevel } = require("kafkajs");
+const { chromium } = require("playwright-core");
+
+const [scenario, bootstrap, browserProgram, program, dataDir, screenshot] = process.argv.slice(2);
+const env = { ...process.env, CHRONIK_BOOTSTRAP: bootstrap };
+const kafka = new Kafka({ brokers: bootstrap.split(","), logLevel: logLevel.NOTHING });
+// `chronik dev-cluster` has its admin servers 200 ports above.
+const address = `http://127.0.0.1:${Number(bootstrap.split(",")[0].split(":")[1]) + 200}/`;
+const MARKUP = `<img src=x onerror="document.title='run'">`;
+
+const chronik = (line, ...more) => execFileSync(program, [...line.split(" "), ...more], { env, stdio: "pipe" });
+const kill = (broker) => process.kill(Number(fs.readFileSync(path.join(dataDir, `broker-${broker}/pid`))), "SIGKILL");
+
+/** Waits until an element has this text. */
+async function shows(page, selector, text) {
+  await page.locator(selector, { hasText: text }).first().waitFor();
+  console.log(`${scenario}: ${selector} shows ${text}`);
+}
+
+function load(topic, rate) {
+  const line = `bench --quiet --topic ${topic} --rate ${rate} --producers 12 --in-flight 4 --acks all --warmup 0 --duration 120`;
+  const child = spawn(program, line.split(" "), { env, stdio: "ignore" });
+  process.on("exit", () => child.kill("SIGKILL"));
+  return child;
+}
+
+async function consume(groupId, topic) {
+  const consumer = kafka.consumer({ groupId, maxWaitTimeInMs: 500, minBytes: 1 << 20 });
+  await consumer.subscribe({ topic });
+  await consumer.run({ eachBatch: async () => {} });
+  return consumer;
+}
+
+async function contents(page) {
+  await page.goto(address);
+  await shows(page, "#topics", "No topics yet");
+
+  chronik("topics create orders --partitions 6 --config chronik.wal.profile=high");
+  chronik("topics create payments --partitions 3 --config chronik.wal.profile=low");
+  chronik("topics create clicks --partitions 12 --config chronik.wal.profile=ultra");
+  const admin = kafka.admin();
+  await admin.createTopics({ topics: [{ topic: "invoices", replicaAssignment: [{ partition: 0, replicas: [1, 2] }] }] });
+  chronik("configs alter --topic invoices --config min.insync.replicas=2");
+  const producer = kafka.producer({ createPartitioner: Partitioners.DefaultPartitioner });
+  await producer.connect();
+  const record = { value: "contents ".repeat(100), timestamp: `${Date.now() - 12 * 60_000}` };
+  for (let i = 0; i < 24; i++) await producer.send({ topic: "invoices", messages: Array(500).fill(record) });
+  chronik("groups reset-offsets accounting --topic invoices --to-offset 3500");
+  const move = { topic: "invoices", partitionAssignment: [{ partition: 0, replicas: [1, 3] }] };
+  await admin.alterPartitionReassignments({ topics: [move] });
+  const consumers = await Promise.all([consume("shipping", "orders"), consume("fraud-check", "payments")]);
+  const loads = [load("orders", 1500), load("payments", 300), load("clicks", 3000)];
+
+  await page.reload();
+  await shows(page, "#verdict", "All in sync");
+  await shows(page, "#brokers tr", "controller");
+  await shows(page, "#topics tr", /^paymentslow33/);
+  await shows(page, "#groups tr", /^accountingEmptyinvoices08,5001\d min$/);
+  await shows(page, "#groups tr", /^shippingStableorders1/);
+  await shows(page, "#attention tr", /^invoices-0would not survive/);
+  await shows(page, "#moves tr", /^invoices-01, 21, 33$/);
+  // Three lines of fifteen points in each plot.
+  await page.waitForFunction(() => {
+    const isLong = (line) => line.getAttribute("d").split("L").length > 15;
+    return [...document.querySelectorAll("figure")].every((plot) => [...plot.querySelectorAll("path")].filter(isLong).length >= 3);
+  });
+  await page.screenshot({ path: screenshot, fullPage: true });
+  loads.forEach((child) => child.kill("SIGKILL"));
+  await Promise.all([admin, producer, ...consumers].map((client) => client.disconnect()));
+
+  chronik("groups reset-offsets --topic orders --to-earliest", MARKUP);
+  await shows(page, "#groups", MARKUP);
+  assert.equal(await page.locator("main img").count(), 0);
+  assert.equal(await page.title(), "Chronik");
+  assert.doesNotMatch(await page.content(), /contents contents/);
+
+  kill(3);
+  await shows(page, "#brokers tr", /^3fenced/);
+  await shows(page, "#attention tr", "under-replicated");
+  await shows(page, "#source", "without figures of broker 3");
+  await shows(page, "#verdict", "Degraded");
+  kill(1);
+  await shows(page, "#error", "the broker does not answer");
+  assert.equal(await page.locator("#verdict").textContent(), "");
+}
+
+async function token(page) {
+  const enter = async (text) => {
+    await page.locator("#token").fill(text);
+    await page.keyboard.press("Enter");
+  };
+  await page.goto(address);
+  await enter("wrong");
+  await shows(page, "#error", "does not accept this token");
+  assert.ok(await page.locator("main").isHidden());
+  await enter("secret");
+  await shows(page, "#brokers tr", "controller");
+  await page.reload();
+  await shows(page, "#brokers tr", "controller");
+  assert.deepEqual([page.url(), await page.context().cookies()], [address, []]);
+  await page.locator("#forget").click();
+  await shows(page, "#login", "Admin token");
+}
+
+async function main() {
+  const places = [browserProgram, ...process.env.PATH.split(":").map((dir) => path.join(dir, browserProgram))];
+  const executablePath = places.find((place) => fs.existsSync(place));
+  assert.ok(executablePath, `there is no ${browserProgram}: install it, or name a browser with --chromium`);
+  const args = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"];
+  const browser = await chromium.launch({ executablePath, args });
+  const page = await browser.newPage({ viewport: { width: 1360, height: 800 } });
+  page.setDefaultTimeout(90_000);
+  const wrong = [];
+  page.on("pageerror", (error) => wrong.push(error.message));
+  page.on("console", (message) => /Content.Security.Policy|Trusted/i.test(message.text()) && wrong.push(message.text()));
+  page.on("request", (request) => (request.method() === "GET" && request.url().startsWith(address)) || wrong.push(request.url()));
+  try {
+    await { contents, token }[scenario](page);
+    assert.deepEqual(wrong, []);
+  } catch (error) {
+    console.error(wrong, await page.locator("body").innerText());
+    throw error;
+  } finally {
+    await browser.close();
+  }
+}
+
+main().catch((error) => {
+  console.error(error);
+  process.exit(1);
+});
