@@ -104,6 +104,18 @@ def poll(reader):
     return message
 
 
+def ask_leader(reader, call, asked):
+    """librdkafka does not repeat these calls when a broker that has returned gets its partitions back."""
+    for _ in range(5):
+        try:
+            return call(asked, TIMEOUT_S)
+        except KafkaException as error:
+            if error.args[0].code() != KafkaError.NOT_LEADER_FOR_PARTITION:
+                raise
+            reader.list_topics(timeout=TIMEOUT_S)
+    return call(asked, TIMEOUT_S)
+
+
 def read(args):
     reader = consumer(args)
     reader.assign([TopicPartition(topic, partition, 0) for topic, partition in r.partitions(args)])
@@ -120,11 +132,11 @@ def read(args):
     for_times = []
     for time in r.TIMES.values():
         asked = [TopicPartition(t, p, time(p, args.records)) for t, p in r.partitions(args)]
-        answers = reader.offsets_for_times(asked, TIMEOUT_S)
+        answers = ask_leader(reader, reader.offsets_for_times, asked)
         # Negative (librdkafka's "end") for a time after the last record.
         for_times.append({(a.topic, a.partition): a.offset if a.offset >= 0 else None for a in answers})
     for at in r.partitions(args):
-        earliest, latest = reader.get_watermark_offsets(TopicPartition(*at), TIMEOUT_S)
+        earliest, latest = ask_leader(reader, reader.get_watermark_offsets, TopicPartition(*at))
         r.check_offsets(*at, args.records, earliest, latest, [answers[at] for answers in for_times])
 
     reader.assign([TopicPartition(args.topics[0], 0, args.records + 1000)])
