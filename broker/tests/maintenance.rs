@@ -29,6 +29,8 @@ async fn one_broker_grows_into_a_cluster_and_is_given_up() -> Result<()> {
         .await?;
     cluster.expect("cluster replicate -r 3", "All topics have at least 3 replicas").await?;
     ensure!(cluster.shell.refusal("cluster decommission 1", b"")?.contains("can hold only 2"));
+    // The internal topic has got its replicas by itself, and kept its leader.
+    cluster.expect("cluster rebalance --execute", "evenly spread").await?;
 
     cluster.start(4)?;
     cluster.expect("cluster cordon 4", "Broker 4 is cordoned").await?;
