@@ -124,8 +124,8 @@ fn target_dir(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |dir| root.join(dir))
 }
 
-/// Cargo, without the variables that `cargo run` has set for xtask itself. ring's build script watches them, so that it and all
-/// that depends on it would be built again after each cargo command in a shell, and in each new checkout.
+/// Cargo, without the variables that `cargo run` has set for xtask itself. Build scripts that compile C watch them, so that they and all
+/// that depends on them would be built again after each cargo command in a shell, and in each new checkout.
 fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     for (name, _) in std::env::vars_os() {

@@ -1,5 +1,6 @@
 //! What the broker and the operator share as server processes.
 
 pub mod http;
+pub mod http_client;
 pub mod listener;
 pub mod panic;

@@ -52,8 +52,12 @@ impl ClientConfig {
 
     /// How to connect to a server with or without TLS.
     pub fn transport(&self, uses_tls: bool) -> Result<Arc<dyn Transport>, String> {
-        let tls = uses_tls.then(|| self.tls.clone().unwrap_or_else(|| load(Settings::default())));
-        Ok(Arc::new(Configured { tls: tls.transpose()?, login: self.login.clone() }))
+        Ok(Arc::new(Configured { tls: self.tls(uses_tls)?, login: self.login.clone() }))
+    }
+
+    /// The TLS for a server, if that uses it.
+    pub(super) fn tls(&self, uses_tls: bool) -> Result<Option<Arc<Tls>>, String> {
+        uses_tls.then(|| self.tls.clone().unwrap_or_else(|| load(Settings::default()))).transpose()
     }
 }
 

@@ -27,6 +27,7 @@ const DELAY: &str = "connection.failed.authentication.delay.ms";
 const FRAME: &str = "sasl.server.max.receive.size";
 const KEY_SET: &str = "sasl.oauthbearer.jwks.endpoint.url";
 const REFRESH: &str = "sasl.oauthbearer.jwks.endpoint.refresh.ms";
+const TOKEN_FILE: &str = "chronik.oauthbearer.jwks.token.file";
 const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
 const AUDIENCE: &str = "sasl.oauthbearer.expected.audience";
 const SKEW: &str = "sasl.oauthbearer.clock.skew.seconds";
@@ -37,9 +38,9 @@ const ENGINE: &str = "ssl.engine.factory.class";
 const HANDLER: &str = "sasl.server.callback.handler.class";
 const VALIDATOR: &str = "sasl.oauthbearer.jwt.validator.class";
 
-pub(super) const KEYS: [&str; 16] = [
-    MECHANISMS, JAAS, SESSION, DELAY, FRAME, KEY_SET, REFRESH, ISSUER, AUDIENCE, SKEW, USER_CLAIM, RULES,
-    BUILDER, ENGINE, HANDLER, VALIDATOR,
+pub(super) const KEYS: [&str; 17] = [
+    MECHANISMS, JAAS, SESSION, DELAY, FRAME, KEY_SET, REFRESH, TOKEN_FILE, ISSUER, AUDIENCE, SKEW,
+    USER_CLAIM, RULES, BUILDER, ENGINE, HANDLER, VALIDATOR,
 ];
 
 /// Kafka's own classes that do what this broker does.
@@ -179,7 +180,9 @@ impl<'a> Keys<'a> {
             user_claim: self.get(USER_CLAIM)?.unwrap_or("sub").to_owned(),
         };
         let interval = Duration::from_millis(self.number(REFRESH, 3_600_000, 0..=u64::MAX)?);
-        Ok(OAuth { keys: KeySet::new(url, Settings::new(options, ""), interval).context(KEY_SET)?, expected })
+        let token_file = self.get(TOKEN_FILE)?.map(Into::into);
+        let keys = KeySet::new(url, Settings::new(options, ""), token_file, interval).context(KEY_SET)?;
+        Ok(OAuth { keys, expected })
     }
 
     /// The value of a key, unless it is empty.

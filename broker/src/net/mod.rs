@@ -4,6 +4,5 @@ pub mod authentication;
 pub mod connection;
 mod creation_rate;
 pub mod descriptors;
-pub mod http;
 pub mod listener;
 pub mod tls;

@@ -5,23 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use chronik_client::Stream;
+use chronik_service::http_client;
 use chronik_tls::{Role, Settings, Tls};
-use hyper::header::{ACCEPT, HOST, USER_AGENT};
-use hyper::http::request::Builder;
-use hyper::{Request, Uri};
+use reqwest::{Client, RequestBuilder, Url};
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::net::http;
 
 const READ_LIMIT: Duration = Duration::from_secs(5);
 const BYTES_MAX: usize = 1 << 20;
 
 pub(super) enum Endpoint {
     File(PathBuf),
-    Web(Uri, Option<Tls>),
+    Web(Url, Option<Tls>),
 }
 
 impl Endpoint {
@@ -29,35 +24,35 @@ impl Endpoint {
         if let Some(path) = url.strip_prefix("file://").or(url.strip_prefix("file:")) {
             return Ok(Endpoint::File(path.into()));
         }
-        let uri: Uri = url.parse().unwrap_or_default();
-        ensure!(
-            uri.authority().is_none_or(|server| !server.as_str().contains('@')),
-            "must not contain a user"
-        );
-        match uri.scheme_str() {
-            Some("https") => Ok(Endpoint::Web(uri, Some(Tls::new(tls, Role::Client)?))),
-            Some("http") => Ok(Endpoint::Web(uri, None)),
-            _ => bail!("must be a URL that begins with https://, http:// or file:"),
-        }
+        let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "https" | "http"));
+        let url = url.context("must be a URL that begins with https://, http:// or file:")?;
+        ensure!(url.username().is_empty() && url.password().is_none(), "must not contain a user");
+        let tls = Tls::new(tls, Role::Client);
+        // Plain HTTP needs it only if it is redirected to HTTPS.
+        let tls = if url.scheme() == "https" { Some(tls?) } else { tls.ok() };
+        Ok(Endpoint::Web(url, tls))
     }
 
-    /// The file, or the server's response to a request with this method, these headers and this body.
-    pub async fn read(&self, request: Builder, body: Bytes) -> Result<Bytes> {
+    /// The file, or the server's response to the request that `request` builds for the URL.
+    pub async fn read(&self, request: impl FnOnce(Client, Url) -> RequestBuilder) -> Result<Bytes> {
         let read = async {
             match self {
-                Endpoint::File(path) => {
-                    let path = path.clone();
-                    tokio::task::spawn_blocking(move || read_file(&path)).await?
-                }
-                Endpoint::Web(uri, tls) => Box::pin(call(uri, tls.as_ref(), request, body)).await,
+                Endpoint::File(path) => load_file(path).await,
+                Endpoint::Web(url, tls) => Box::pin(call(url, tls.as_ref(), request)).await,
             }
         };
         timeout(READ_LIMIT, read).await.unwrap_or_else(|_| Err(anyhow!("no answer within {READ_LIMIT:?}")))
     }
 
     pub async fn get(&self) -> Result<Bytes> {
-        self.read(Request::builder(), Bytes::new()).await
+        self.read(|client, url| client.get(url)).await
     }
+}
+
+/// [`read_file`] on a thread that may block.
+pub(super) async fn load_file(path: &Path) -> Result<Bytes> {
+    let path = path.to_owned();
+    tokio::task::spawn_blocking(move || read_file(&path)).await?
 }
 
 /// Without a byte order mark.
@@ -74,22 +69,17 @@ fn without_bom(text: Bytes) -> Bytes {
     text.slice_ref(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
 }
 
-async fn call(uri: &Uri, tls: Option<&Tls>, request: Builder, body: Bytes) -> Result<Bytes> {
+async fn call(
+    url: &Url,
+    tls: Option<&Tls>,
+    request: impl FnOnce(Client, Url) -> RequestBuilder,
+) -> Result<Bytes> {
     tls.map(Tls::reload).transpose()?;
-    let server = uri.authority().context("the URL has no host")?;
-    let address = format!("{}:{}", server.host(), server.port_u16().unwrap_or(tls.map_or(80, |_| 443)));
-    let stream =
-        TcpStream::connect(&address).await.with_context(|| format!("cannot connect to {address}"))?;
-    let stream: Box<dyn Stream> = match tls {
-        Some(tls) => Box::new(tls.connect(&address, stream).await?),
-        None => Box::new(stream),
-    };
-    let request = request
-        .uri(uri.path_and_query().map_or("/", |path| path.as_str()))
-        .header(HOST, server.as_str())
-        .header(ACCEPT, "*/*")
-        .header(USER_AGENT, "chronik");
-    let (status, body) = http::exchange(stream, request.body(body)?, BYTES_MAX).await?;
+    // A redirect must not take the encryption away.
+    let client = http_client::external(tls).https_only(url.scheme() == "https").build()?;
+    let address = url.authority();
+    let response = http_client::send(request(client, url.clone()), BYTES_MAX).await;
+    let (status, body) = response.with_context(|| format!("no answer from {address}"))?;
     if !status.is_success() {
         // The error code of RFC 6749, such as `invalid_client`.
         let said: Value = serde_json::from_slice(&body).unwrap_or_default();

@@ -1,16 +1,18 @@
 //! The public keys of an issuer of tokens, from a file or a URL.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use chronik_tls::Settings;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::endpoint::{Endpoint, read_file};
+use super::endpoint::{Endpoint, load_file, read_file};
 
 /// The least time between two readings, however many unknown keys clients name.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -19,6 +21,8 @@ const RETRY: Duration = Duration::from_secs(10);
 /// The newest keys that could be read.
 pub struct KeySet {
     endpoint: Endpoint,
+    /// Has the token that the server asks for. It is read for each request, since such tokens are renewed.
+    token_file: Option<PathBuf>,
     interval: Duration,
     keys: ArcSwap<Vec<Value>>,
     /// When the last reading ended, and whether it succeeded.
@@ -30,13 +34,19 @@ impl KeySet {
     ///
     /// # Errors
     /// If the URL or the file cannot be used.
-    pub fn new(url: &str, tls: Settings, interval: Duration) -> Result<KeySet> {
+    pub fn new(url: &str, tls: Settings, token_file: Option<PathBuf>, interval: Duration) -> Result<KeySet> {
         let endpoint = Endpoint::new(url, tls)?;
         let (keys, interval) = match &endpoint {
             Endpoint::File(path) => (parse(&read_file(path)?)?, PAUSE),
             Endpoint::Web(..) => (Vec::new(), interval.max(PAUSE)),
         };
-        Ok(KeySet { endpoint, interval, keys: ArcSwap::from_pointee(keys), last: Mutex::default() })
+        Ok(KeySet {
+            endpoint,
+            token_file,
+            interval,
+            keys: ArcSwap::from_pointee(keys),
+            last: Mutex::default(),
+        })
     }
 
     pub(super) fn current(&self) -> Arc<Vec<Value>> {
@@ -58,7 +68,7 @@ impl KeySet {
         }
         // The connection that waits for this may end before it.
         *last = Some((Instant::now(), false));
-        let read = self.endpoint.get().await.and_then(|text| parse(&text));
+        let read = self.fetch().await.and_then(|text| parse(&text));
         let succeeded = read.is_ok();
         match read {
             Ok(keys) => self.keys.store(Arc::new(keys)),
@@ -69,6 +79,13 @@ impl KeySet {
         }
         *last = Some((Instant::now(), succeeded));
         succeeded
+    }
+
+    async fn fetch(&self) -> Result<Bytes> {
+        let Some(file) = &self.token_file else { return self.endpoint.get().await };
+        let token = load_file(file).await?;
+        let token = String::from_utf8_lossy(&token);
+        self.endpoint.read(|client, url| client.get(url).bearer_auth(token.trim())).await
     }
 }
 

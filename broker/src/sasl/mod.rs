@@ -13,9 +13,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::security::users::{ScramMechanism, messages};
-use ring::hmac;
 
 pub const PLAIN: &str = "PLAIN";
 pub const OAUTHBEARER: &str = "OAUTHBEARER";

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use chronik_core::security::users::claims::Expected;
 use chronik_core::security::users::messages;
-use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde_json::Value;
 
 use super::key_set::KeySet;
@@ -97,6 +97,7 @@ impl Token<'_> {
             ("PS512", "RSA") => rsa(&signature::RSA_PSS_2048_8192_SHA512),
             ("ES256", "P-256") => curve(&signature::ECDSA_P256_SHA256_FIXED, point()?),
             ("ES384", "P-384") => curve(&signature::ECDSA_P384_SHA384_FIXED, point()?),
+            ("ES512", "P-521") => curve(&signature::ECDSA_P521_SHA512_FIXED, point()?),
             ("EdDSA", "Ed25519") => curve(&signature::ED25519, part("x")?),
             _ => None,
         }

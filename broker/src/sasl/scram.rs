@@ -2,11 +2,11 @@
 
 use std::num::NonZeroU32;
 
+use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::security::users::messages::{ClientFinal, ClientFirst};
 use chronik_core::security::users::{Credential, ITERATIONS, ScramMechanism};
-use ring::{digest, hmac, pbkdf2};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 

@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chronik_client::{Beginning, Login};
 use chronik_tls::Settings;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Method, Request};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
+use reqwest::{Client, Url};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
@@ -87,11 +87,14 @@ impl Issuer {
         if let Some((token, _)) = last.as_ref().filter(|(_, due)| Instant::now() < *due) {
             return Ok(token.clone());
         }
-        let request = Request::builder()
-            .method(Method::POST)
-            .header(AUTHORIZATION, &self.authorization)
-            .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let response = self.endpoint.read(request, self.form.clone().into()).await?;
+        let request = |client: Client, url: Url| {
+            client
+                .post(url)
+                .header(AUTHORIZATION, &self.authorization)
+                .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+                .body(self.form.clone())
+        };
+        let response = self.endpoint.read(request).await?;
         let response: Value = serde_json::from_slice(&response).unwrap_or_default();
         let token = response["access_token"].as_str().context("the response has no access_token")?;
         let half = Duration::from_secs(response["expires_in"].as_u64().unwrap_or(0)) / 2;

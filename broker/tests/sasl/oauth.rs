@@ -5,8 +5,12 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Redirect;
+use axum::routing::{get, post};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
-use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 
 use super::*;
@@ -28,6 +32,7 @@ fn token(number: u8, algorithm: &str, changes: Value) -> String {
     format!("{signed}.{}", BASE64.encode(key(number).sign(signed.as_bytes())))
 }
 
+/// Lines after the URL are more settings.
 fn start(url: &str) -> Result<Cluster> {
     let keys =
         ["expected.issuer: us", "expected.audience: other,kafka", &format!("jwks.endpoint.url: {url}")]
@@ -95,6 +100,59 @@ async fn new_keys_are_fetched_when_a_token_needs_them() -> Result<()> {
     Ok(())
 }
 
+/// Serves the routes on a port of its own, and returns its URL.
+async fn serve(routes: Router) -> Result<String> {
+    let server = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}", server.local_addr()?);
+    tokio::spawn(axum::serve(server, routes).into_future());
+    Ok(url)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_are_fetched_with_the_current_token_which_no_redirect_takes_elsewhere() -> Result<()> {
+    let keys = async |headers: HeaderMap| match headers.get("authorization") {
+        None => Ok(key_set(1)),
+        Some(_) => Err(StatusCode::BAD_REQUEST),
+    };
+    let other = serve(Router::new().route("/moved", get(keys))).await? + "/moved";
+    let redirect = async move |headers: HeaderMap| match headers["authorization"] == "Bearer second" {
+        true => Ok(Redirect::temporary(&other)),
+        false => Err(StatusCode::UNAUTHORIZED),
+    };
+    let issuer = serve(Router::new().route("/keys", get(redirect))).await?;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "first")?;
+    let cluster =
+        start(&format!("{issuer}/keys\nchronik.oauthbearer.jwks.token.file: {}", file.path().display()))?;
+    logs(&cluster, "401 Unauthorized").await?;
+    std::fs::write(&file, "\u{feff}second\r\n")?;
+    eventually(async || present(&cluster, &token(1, "EdDSA", json!({})))).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_issuer_is_reached_through_the_proxy_of_the_environment() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, key_set(1))?;
+    let cluster = start(&format!("file:{}", file.path().display()))?;
+    // Only the proxy knows the path.
+    let issuer = serve(Router::new()).await?;
+    let issue = async || json!({"access_token": token(1, "EdDSA", json!({}))}).to_string();
+    let proxy = serve(Router::new().route("/token", post(issue))).await?;
+    let client = tempfile::NamedTempFile::new()?;
+    let keys =
+        ["token.endpoint.url", "client.id", "client.secret"].map(|key| format!("sasl.oauthbearer.{key}"));
+    let [url, id, secret] = keys;
+    let common = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER";
+    std::fs::write(&client, format!("{common}\n{url}={issuer}/token\n{id}=a\n{secret}=b"))?;
+    for (exempt, succeeds) in [("other.example", true), ("127.0.0.1", false)] {
+        let mut list = std::process::Command::new(env!("CARGO_BIN_EXE_chronik"));
+        list.args(["topics", "list", "-b", &format!("127.0.0.1:{}", cluster.running[&1].kafka), "--config"]);
+        let output = list.arg(client.path()).env("HTTP_PROXY", &proxy).env("NO_PROXY", exempt).output()?;
+        assert_eq!(output.status.success(), succeeds, "{output:?}");
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn tools_get_their_token_from_a_file_or_from_the_issuer() -> Result<()> {
     let dir = tempfile::tempdir()?;
@@ -105,21 +163,17 @@ async fn tools_get_their_token_from_a_file_or_from_the_issuer() -> Result<()> {
     let cluster = start(&format!("file:{}", file("keys", &key_set(1))))?;
     let issued = Arc::new(Mutex::new(0));
     let count = issued.clone();
-    let issue = async move |headers: axum::http::HeaderMap, form: String| {
+    let issue = async move |headers: HeaderMap, form: String| {
         // "app:secret-a"
         if headers["authorization"] != "Basic YXBwOnNlY3JldC1h"
             || form != "grant_type=client_credentials&scope=a+b"
         {
-            return Err((axum::http::StatusCode::UNAUTHORIZED, r#"{"error": "invalid_client"}"#));
+            return Err((StatusCode::UNAUTHORIZED, r#"{"error": "invalid_client"}"#));
         }
         *count.lock().unwrap() += 1;
         Ok(json!({"access_token": token(1, "EdDSA", json!({})), "expires_in": 600}).to_string())
     };
-    let server = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-    let issuer = format!("http://{}/token", server.local_addr()?);
-    tokio::spawn(
-        axum::serve(server, axum::Router::new().route("/token", axum::routing::post(issue))).into_future(),
-    );
+    let issuer = serve(Router::new().route("/token", post(issue))).await? + "/token";
 
     let client = |url: &str, more: &str| {
         let keys = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url";

@@ -7,7 +7,7 @@ use super::settings::check;
 use super::*;
 
 /// Runs commands in the directory of the authority's files, and returns that.
-fn make(ca: &Authority, commands: &[&str]) -> Result<String> {
+pub(super) fn make(ca: &Authority, commands: &[&str]) -> Result<String> {
     let dir = Path::new(&ca.trust).parent().unwrap();
     for line in commands {
         let (program, arguments) = line.split_once(' ').unwrap();

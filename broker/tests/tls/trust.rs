@@ -20,13 +20,17 @@ fn signer_and_signed(is_ca: IsCa, usages: &[KeyUsagePurpose]) -> [Identity; 2] {
 }
 
 fn tls(role: Role, own: &Identity, trusted: &str) -> Tls {
+    try_tls(role, own, trusted).unwrap()
+}
+
+fn try_tls(role: Role, own: &Identity, trusted: &str) -> Result<Tls> {
     let keys = [
         ("ssl.keystore.key", &*own.concat()),
         ("ssl.truststore.certificates", trusted),
         ("ssl.client.auth", "required"),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()));
-    Tls::new(Settings::new(&keys.into(), ""), role).unwrap()
+    Tls::new(Settings::new(&keys.into(), ""), role)
 }
 
 /// Whether the server accepts the client, and the client the server at `host`.
@@ -88,4 +92,46 @@ async fn a_pinned_certificate_must_be_valid_for_its_host_and_its_use() {
     let (client, other) = (tls(Role::Peer, &own, &signer[0]), tls(Role::Peer, &signer, &own[0]));
     assert_eq!(handshake(&other, &client, "127.0.0.1").await, (true, true));
     assert!(!handshake(&client, &other, "127.0.0.1").await.1);
+}
+
+#[tokio::test]
+async fn certificates_that_kafka_accepts_are_accepted_or_refused_with_the_cause() -> Result<()> {
+    let ca = Authority::new("ca");
+    let new = |name: &str, curve: &str, more: &str| {
+        format!(
+            "openssl req -x509 -config /dev/null -nodes -newkey ec -pkeyopt ec_paramgen_curve:{curve} -subj /CN={name} \
+             -keyout {name}.key -out {name}.crt {more}"
+        )
+    };
+    let (root, own) = (std::fs::read_to_string(&ca.trust)?, ca.issue("own", 2200));
+    for (authority_curve, curve, options, refusal) in [
+        ("P-256", "P-521", "-sha256", None),
+        ("P-521", "P-256", "-sha512", None),
+        ("P-384", "P-256", "-sha512", None),
+        ("P-256", "P-256", "-sha512", None),
+        ("P-256", "P-256", "-sha1", Some("is signed with an algorithm that is not supported")),
+        (
+            "P-256",
+            "P-256",
+            "-addext 2.5.29.32=critical,DER:3007300506032A0304",
+            Some("has a critical extension"),
+        ),
+    ] {
+        let signed = format!("-CA issuer.crt -CAkey issuer.key -addext basicConstraints=CA:FALSE {options}");
+        let issuer = new("issuer", authority_curve, "-addext basicConstraints=CA:TRUE");
+        let dir = super::stores::make(&ca, &[&issuer, &new("alice", curve, &signed)])?;
+        let read = |file: &str| std::fs::read_to_string(format!("{dir}/{file}")).unwrap();
+        let accept = async {
+            let client = try_tls(Role::Client, &["alice.crt", "alice.key"].map(read), &root)?;
+            let server = tls(Role::Server, &own, &read("issuer.crt"));
+            let (near, far) = tokio::io::duplex(1 << 16);
+            anyhow::Ok(tokio::join!(server.accept(near), client.connect("127.0.0.1", far)).0?)
+        };
+        match (accept.await.map_err(|e| e.to_string()), refusal) {
+            (Ok(_), None) => {}
+            (Err(why), Some(words)) if why.contains(words) && why.contains("CN=alice") => {}
+            (other, _) => panic!("{authority_curve}, {curve}, {options}: {:?}", other.map(drop)),
+        }
+    }
+    Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -92,7 +92,7 @@ fn identity(material: &Material, provider: &CryptoProvider) -> Result<Option<Arc
             }
             Error::InvalidCertificate(e) => anyhow!("{} {}", describe(own), rejection(&e)),
             _ => anyhow!(
-                "the private key is none of RSA with 2048 to 4096 bits, ECDSA P-256, P-384 and Ed25519"
+                "the private key is none of RSA with 2048 to 8192 bits, ECDSA P-256, P-384, P-521 and Ed25519"
             ),
         })?;
     Ok(Some(Arc::new(pair.into())))
@@ -121,10 +121,10 @@ fn client_verifier(
 fn provider(settings: &Settings) -> Result<CryptoProvider> {
     let named =
         |suite: &SupportedCipherSuite| (format!("{:?}", suite.suite()).replace("TLS13_", "TLS_"), *suite);
-    let suites = Vec::from_iter(ring::DEFAULT_CIPHER_SUITES.iter().map(named));
+    let suites = Vec::from_iter(aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().map(named));
     Ok(CryptoProvider {
         cipher_suites: selected(settings, CIPHER_SUITES, &suites)?,
-        ..ring::default_provider()
+        ..aws_lc_rs::default_provider()
     })
 }
 

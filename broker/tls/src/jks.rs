@@ -1,7 +1,7 @@
 //! Stores in JKS, Java's own format: a header, entries, and a SHA-1 hash of the password and all that. Numbers are big-endian.
 
 use anyhow::{Context, Result, bail, ensure};
-use ring::digest::{self, Digest, SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN};
+use aws_lc_rs::digest::{self, Digest, SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN};
 use x509_cert::der::{AnyRef, Decode};
 
 use crate::material::{Content, Password};

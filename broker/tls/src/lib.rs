@@ -17,6 +17,7 @@ use std::{fmt, io};
 
 use anyhow::Result;
 use arc_swap::ArcSwap;
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -26,6 +27,7 @@ use build::Loaded;
 pub use certificate::subject;
 use material::Sources;
 pub use settings::{KEYS, Settings};
+pub use verify::explained;
 
 pub type TlsStream<S = TcpStream> = tokio_rustls::TlsStream<S>;
 
@@ -111,6 +113,11 @@ impl Tls {
         self.role == Role::Peer || self.settings.client_auth().1.eq_ignore_ascii_case("required")
     }
 
+    /// For libraries that connect by themselves. `None` for a server.
+    pub fn client_config(&self) -> Option<Arc<ClientConfig>> {
+        self.loaded.load().client.clone()
+    }
+
     /// The server's side of the handshake.
     ///
     /// # Errors
@@ -129,7 +136,7 @@ impl Tls {
         address: &str,
         stream: S,
     ) -> io::Result<TlsStream<S>> {
-        let config = self.loaded.load().client.clone().ok_or(io::ErrorKind::Unsupported)?;
+        let config = self.client_config().ok_or(io::ErrorKind::Unsupported)?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         handshake(TlsConnector::from(config).connect(name, stream)).await
@@ -145,5 +152,9 @@ async fn handshake<S>(
             format!("the TLS handshake took more than {HANDSHAKE_LIMIT:?}"),
         )
     };
-    tokio::time::timeout(HANDSHAKE_LIMIT, verify::explained(work)).await.map_err(late)?.map(Into::into)
+    let result = tokio::time::timeout(HANDSHAKE_LIMIT, explained(work)).await.map_err(late)?;
+    result.map(Into::into).map_err(|(e, why)| {
+        let why = why.as_deref().unwrap_or("the other side has closed the connection; it may not use TLS");
+        io::Error::new(e.kind(), format!("the TLS handshake failed: {why}"))
+    })
 }

@@ -1,6 +1,7 @@
 //! Leaves the checks of certificates to rustls, and says which certificate a handshake has failed with, and why.
 
 use std::cell::Cell;
+use std::error::Error as StdError;
 use std::io;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -24,25 +25,35 @@ fn note_rejected(certificate: &[u8]) {
     let _ = REJECTED.try_with(|rejected| rejected.set(Some(describe(certificate))));
 }
 
-/// Runs a handshake, and puts its failure into plain words.
-pub async fn explained<S>(handshake: impl Future<Output = io::Result<S>>) -> io::Result<S> {
+/// Runs `work`, which makes a handshake. If TLS has caused its error, also says in plain words what was wrong.
+///
+/// # Errors
+/// That of `work`.
+pub async fn explained<T, E: StdError + 'static>(
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, (E, Option<String>)> {
     let (result, rejected) =
-        REJECTED.scope(Cell::new(None), async { (handshake.await, REJECTED.with(Cell::take)) }).await;
+        REJECTED.scope(Cell::new(None), async { (work.await, REJECTED.with(Cell::take)) }).await;
     result.map_err(|e| {
-        let why = match (e.get_ref().and_then(|inner| inner.downcast_ref()), rejected) {
-            (Some(Error::InvalidCertificate(e)), Some(certificate)) => {
-                format!("{certificate} {}", rejection(e))
-            }
-            (Some(Error::NoCertificatesPresented), _) => "the client has sent no certificate".to_owned(),
-            (Some(Error::AlertReceived(alert)), _) => format!("the other side has refused it ({alert:?})"),
-            (Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)), _) => {
+        let why = tls_cause(&e).map(|cause| match (cause, rejected) {
+            (Error::InvalidCertificate(e), Some(certificate)) => format!("{certificate} {}", rejection(e)),
+            (Error::NoCertificatesPresented, _) => "the client has sent no certificate".to_owned(),
+            (Error::AlertReceived(alert), _) => format!("the other side has refused it ({alert:?})"),
+            (Error::InvalidMessage(InvalidMessage::InvalidContentType), _) => {
                 "the other side does not use TLS".to_owned()
             }
-            (Some(other), _) => other.to_string(),
-            (None, _) => "the other side has closed the connection; it may not use TLS".to_owned(),
-        };
-        io::Error::new(e.kind(), format!("the TLS handshake failed: {why}"))
+            (other, _) => other.to_string(),
+        });
+        (e, why)
     })
+}
+
+fn tls_cause<'a>(e: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
+    // The `source` of an I/O error skips the error that it wraps.
+    match e.downcast_ref::<io::Error>() {
+        Some(e) => tls_cause(e.get_ref()?),
+        None => e.downcast_ref().or_else(|| tls_cause(e.source()?)),
+    }
 }
 
 /// What is wrong with a certificate, as the rest of a sentence about it.
@@ -64,6 +75,16 @@ pub fn rejection(e: &CertificateError) -> String {
         }
         _ if text.contains("UnsupportedCertVersion") => {
             "is X.509 version 1; issue it with an extension, such as subjectAltName".to_owned()
+        }
+        _ if text.contains("UnsupportedCriticalExtension") => {
+            "has a critical extension that is not supported, such as certificatePolicies, or an issuer has; \
+             issue it without `critical`"
+                .to_owned()
+        }
+        _ if text.contains("UnsupportedSignatureAlgorithm") => {
+            "is signed with an algorithm that is not supported, or an issuer is; \
+             use SHA-256, SHA-384 or SHA-512 with RSA or ECDSA, or Ed25519"
+                .to_owned()
         }
         _ => format!("is rejected: {text}"),
     }

@@ -9,19 +9,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_client::{Plaintext, Transport};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use axum::body::Bytes;
+use chronik_service::http_client::{self, HttpError};
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, StatusCode};
 use rustls::pki_types::CertificateDer;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::net::TcpStream;
 
-use super::tls::OperatorTls;
+use super::tls::{OperatorTls, SERVER_NAME};
 use crate::metrics::Metrics;
 pub use messages::*;
 
@@ -31,7 +28,6 @@ pub const ADMIN_PORT: u16 = 9644;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASE: &str = "/v1/disruption-lease";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-const HEAD_BYTES_MAX: usize = 16 << 10;
 /// How much of an error response is reported.
 const ERROR_BYTES_MAX: usize = 512;
 
@@ -39,7 +35,7 @@ const ERROR_BYTES_MAX: usize = 512;
 #[derive(Debug, Error)]
 pub enum AdminError {
     #[error("cannot connect to {0}: {1}")]
-    Connect(SocketAddr, std::io::Error),
+    Connect(SocketAddr, String),
     #[error("{0} did not respond within {time} s", time = CALL_TIMEOUT.as_secs())]
     Timeout(SocketAddr),
     #[error("the call to {0} failed: {1}")]
@@ -159,6 +155,12 @@ impl Admin {
         expected: &[StatusCode],
     ) -> Result<T, AdminError> {
         let response = tokio::time::timeout(CALL_TIMEOUT, self.exchange(method, path, body)).await;
+        let response = response.map(|response| {
+            response.map_err(|e| match e {
+                HttpError::Connect(why) => AdminError::Connect(self.address, why),
+                other => AdminError::Http(self.address, other.to_string()),
+            })
+        });
         let answer =
             response.unwrap_or(Err(AdminError::Timeout(self.address))).and_then(|(status, bytes)| {
                 if !expected.contains(&status) {
@@ -184,43 +186,16 @@ impl Admin {
         method: Method,
         path: &str,
         body: String,
-    ) -> Result<(StatusCode, Bytes), AdminError> {
-        let failed = |e: &dyn std::fmt::Display| AdminError::Http(self.address, e.to_string());
-        let transport: &dyn Transport = self.tls.as_deref().map_or(&Plaintext, |tls| tls);
-        let host = self.address.to_string();
-        let stream = async { transport.open(&host, TcpStream::connect(self.address).await?).await }.await;
-        let stream = stream.map_err(|e| AdminError::Connect(self.address, e))?;
-        let (mut sender, connection) = http1::Builder::new()
-            .max_buf_size(HEAD_BYTES_MAX)
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(|e| failed(&e))?;
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(HOST, host)
-            .header(AUTHORIZATION, format!("Bearer {}", self.token))
-            .header(CONTENT_TYPE, if path == LEASE { "application/json" } else { "application/yaml" })
-            .body(Full::new(Bytes::from(body)))
-            .map_err(|e| failed(&e))?;
-        let exchange = async {
-            let response = sender.send_request(request).await.map_err(|e| failed(&e))?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            Ok((status, body.map_err(|e| failed(&e))?.to_bytes()))
+    ) -> Result<(StatusCode, Bytes), HttpError> {
+        let url = match self.tls {
+            Some(_) => format!("https://{SERVER_NAME}:{}{path}", self.address.port()),
+            None => format!("http://{}{path}", self.address),
         };
-        // The connection is polled here and not in a separate task, so that nothing outlives the call.
-        let mut connection = std::pin::pin!(connection);
-        let mut exchange = std::pin::pin!(exchange);
-        tokio::select! {
-            biased;
-            response = &mut exchange => response,
-            ended = &mut connection => match ended {
-                // The connection has ended, but the complete response may already have been read.
-                Ok(()) => exchange.await,
-                Err(e) => Err(failed(&e)),
-            },
-        }
+        let client = http_client::internal(self.tls.as_deref().map(OperatorTls::tls));
+        let request = (client.resolve(SERVER_NAME, self.address).build()?.request(method, url))
+            .bearer_auth(&self.token)
+            .header(CONTENT_TYPE, if path == LEASE { "application/json" } else { "application/yaml" });
+        http_client::send(request.body(body), RESPONSE_BYTES_MAX).await
     }
 }
 

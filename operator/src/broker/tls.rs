@@ -8,6 +8,9 @@ use tokio::net::TcpStream;
 
 use crate::certificates::{OPERATOR_FILE, Purpose, text};
 
+/// No certificate has the addresses of pods. The authority signs only this cluster's brokers, so a name that all have will do.
+pub const SERVER_NAME: &str = "localhost";
+
 #[derive(Debug)]
 pub struct OperatorTls(Tls);
 
@@ -28,9 +31,12 @@ impl OperatorTls {
             .map_err(|e| unusable(format!("{e:#}")))
     }
 
-    /// No certificate has the addresses of pods. The authority signs only this cluster's brokers, so a name that all have will do.
+    pub fn tls(&self) -> &Tls {
+        &self.0
+    }
+
     pub async fn connect(&self, stream: TcpStream) -> std::io::Result<TlsStream> {
-        self.0.connect("localhost", stream).await
+        self.0.connect(SERVER_NAME, stream).await
     }
 }
 

@@ -8,7 +8,8 @@ use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::{Api, Client, Config, ResourceExt as _};
+use kube::core::NamespaceResourceScope;
+use kube::{Api, Client, Config, Resource, ResourceExt as _};
 use serde_json::Value;
 
 use super::output::{complain, list};
@@ -97,8 +98,8 @@ impl Target {
 }
 
 async fn server_time(client: &Client) -> Result<Timestamp> {
-    let response = client.send(hyper::Request::get("/version").body(Vec::new().into())?).await?;
-    let date = response.headers().get(hyper::header::DATE);
+    let response = client.send(axum::http::Request::get("/version").body(Vec::new().into())?).await?;
+    let date = response.headers().get(axum::http::header::DATE);
     Ok(date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok()).unwrap_or_else(Timestamp::now))
 }
 
@@ -125,7 +126,7 @@ pub fn explain(error: kube::Error) -> anyhow::Error {
             anyhow!("Kubernetes does not accept your credentials: log in again, or choose another --context")
         }
         403 if message.contains(" cannot ") => anyhow!(
-            "{message}; reading needs the role `view` in the namespace, restart and scale need `edit`"
+            "{message}; reading needs the role `view` in the namespace, restart, scale and recover need `edit`"
         ),
         // The answer for a missing object names it.
         404 if status.details.as_ref().is_none_or(|details| details.name.is_empty()) => {
@@ -137,29 +138,34 @@ pub fn explain(error: kube::Error) -> anyhow::Error {
     }
 }
 
+pub fn manager() -> PatchParams {
+    PatchParams { field_manager: Some("kubectl-chronik".into()), ..PatchParams::default() }
+}
+
 impl Found {
+    /// The objects of a kind in the cluster's namespace.
+    pub fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> Api<K> {
+        Api::default_namespaced(self.client.clone())
+    }
+
     pub async fn read_again(&self) -> kube::Result<ChronikCluster> {
-        Api::default_namespaced(self.client.clone()).get(&self.cluster.name_any()).await
+        self.api().get(&self.cluster.name_any()).await
     }
 
     /// Applies a JSON patch, which leaves fields alone that this version does not know.
     pub async fn patch(&self, operations: Value, dry_run: bool) -> Result<ChronikCluster> {
         let patch = Patch::<()>::Json(serde_json::from_value(operations)?);
-        let params =
-            PatchParams { dry_run, field_manager: Some("kubectl-chronik".into()), ..PatchParams::default() };
-        let clusters = Api::default_namespaced(self.client.clone());
-        clusters.patch(&self.cluster.name_any(), &params, &patch).await.map_err(explain)
+        let params = PatchParams { dry_run, ..manager() };
+        self.api().patch(&self.cluster.name_any(), &params, &patch).await.map_err(explain)
     }
 
     pub async fn events(&self) -> Result<Vec<Event>> {
         let own = format!("involvedObject.uid={}", self.cluster.uid().unwrap_or_default());
-        let events = Api::default_namespaced(self.client.clone());
-        Ok(events.list(&ListParams::default().fields(&own)).await.map_err(explain)?.items)
+        Ok(self.api().list(&ListParams::default().fields(&own)).await.map_err(explain)?.items)
     }
 
     /// The ChronikTopics in the namespace, also those of other clusters.
     pub async fn topics(&self) -> Result<Vec<ChronikTopic>> {
-        let topics = Api::default_namespaced(self.client.clone());
-        Ok(topics.list(&ListParams::default()).await.map_err(explain)?.items)
+        Ok(self.api().list(&ListParams::default()).await.map_err(explain)?.items)
     }
 }

@@ -82,7 +82,8 @@ pub fn next(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result
 /// It stays the same, so that setting a password again fails no login that is under way. In base 36, it looks like the salts that
 /// the brokers invent for unknown users.
 pub fn salt(secret: &Secret) -> Vec<u8> {
-    let hash = ring::digest::digest(&ring::digest::SHA256, secret.uid().unwrap_or_default().as_bytes());
+    let hash =
+        aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, secret.uid().unwrap_or_default().as_bytes());
     base36(std::array::from_fn(|at| hash.as_ref()[at])).into_bytes()
 }
 

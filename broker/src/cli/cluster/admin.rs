@@ -2,23 +2,21 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
-use chronik_client::{Broker, Client, Transport};
+use chronik_client::{Broker, Client};
+use chronik_service::http_client;
 use clap::Args;
-use hyper::header::{AUTHORIZATION, HOST};
-use hyper::{Method, Request, StatusCode};
+use reqwest::header::AUTHORIZATION;
+use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::admin::{Failure, read_token};
 use crate::cli::ClientConfig;
-use crate::net::http;
 
 const CALL_LIMIT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -40,7 +38,8 @@ pub struct AdminOptions {
 pub struct AdminServer {
     address: String,
     token: Option<Vec<u8>>,
-    transport: Arc<dyn Transport>,
+    scheme: &'static str,
+    http: reqwest::Client,
 }
 
 impl AdminOptions {
@@ -61,9 +60,14 @@ impl AdminOptions {
         let check = async |url: String| {
             let (scheme, address) =
                 url.trim_end_matches('/').split_once("://").unwrap_or(("http", url.trim_end_matches('/')));
-            let transport =
-                config.transport(!scheme.eq_ignore_ascii_case("http")).map_err(anyhow::Error::msg)?;
-            let server = AdminServer { address: address.to_owned(), token: token.clone(), transport };
+            let tls = config.tls(!scheme.eq_ignore_ascii_case("http")).map_err(anyhow::Error::msg)?;
+            let server = AdminServer {
+                address: address.to_owned(),
+                token: token.clone(),
+                scheme: if tls.is_some() { "https" } else { "http" },
+                // The server closes idle connections, and a change must not be sent on one that it is closing.
+                http: http_client::internal(tls.as_deref()).pool_max_idle_per_host(0).build()?,
+            };
             // A loopback address may be that of another cluster, on this machine.
             let found: Value = server.get("/v1/identity").await?;
             ensure!(
@@ -129,12 +133,11 @@ impl AdminServer {
     }
 
     async fn exchange(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Bytes)> {
-        let stream = self.transport.open(&self.address, TcpStream::connect(&self.address).await?).await?;
-        let mut request = Request::builder().method(method).uri(path).header(HOST, &self.address);
+        let mut request = self.http.request(method, format!("{}://{}{path}", self.scheme, self.address));
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, [b"Bearer ", &token[..]].concat());
         }
-        http::exchange(stream, request.body(body.into())?, RESPONSE_BYTES_MAX).await
+        Ok(http_client::send(request.body(body), RESPONSE_BYTES_MAX).await?)
     }
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use chronik_client::{Client, Partition};
 use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use clap::{ArgGroup, Args};
-use hyper::Method;
+use reqwest::Method;
 
 use super::admin::AdminOptions;
 use crate::admin::{GiveUpRequest, GiveUpResponse, PartitionName};

@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use chronik_client::{Client, readable};
 use chronik_core::controller::Operation;
 use clap::Args;
-use hyper::Method;
+use reqwest::Method;
 
 use super::admin::{AdminOptions, AdminServer};
 use super::plan::{ROWS_MAX, print_rest};

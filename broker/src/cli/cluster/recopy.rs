@@ -5,7 +5,7 @@ use std::io::Write;
 use anyhow::{Result, ensure};
 use chronik_client::Client;
 use clap::Args;
-use hyper::Method;
+use reqwest::Method;
 
 use super::admin::AdminOptions;
 use super::progress::Meter;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
+use aws_lc_rs::{digest, pbkdf2};
 use chronik_client::{ResponseError, SaltedPassword};
 use chronik_core::security::acl::{Acl, Filter, PatternFilter};
 use chronik_core::security::quota::{Entity, Kind};
 use chronik_core::security::users::{self, ScramMechanism};
-use ring::{digest, pbkdf2};
 
 use super::{CHANGE_TIMEOUT, Kafka, KafkaError, READ_TIMEOUT, call};
 
