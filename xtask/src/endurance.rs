@@ -115,7 +115,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     courses.push(course("Chronik", args, &program, Server::chronik(&program, &at, &settings)?, &at)?);
     if let Some(jars) = &jars {
         let at = dir.join("kafka");
-        courses.push(course("Kafka 4.3.1", args, &program, Server::kafka(jars, &at, &every)?, &at)?);
+        courses.push(course("Kafka 4.4.0", args, &program, Server::kafka(jars, &at, &every)?, &at)?);
     }
     println!("\n{}\n", machine(&disk));
     println!("{}", judge::table(&courses));

@@ -32,7 +32,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let of_chronik = [&both[..], &args.place.set].concat();
     let mut judge = Command::new("java");
     judge.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]);
-    judge.arg(format!("{}/*", jars.display())).arg(root.join("xtask/kafka/Mirror.java"));
+    let mirror_maker = servers::fetch_mirror_maker(root, &target)?;
+    judge.arg(format!("{}/*", mirror_maker.display())).arg(root.join("xtask/kafka/Mirror.java"));
     let complaint = "MirrorMaker has not copied everything";
     servers::compare(&dir, (&jars, &both), (&program, &of_chronik), judge, complaint)
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
 /// The Kafka release whose schemas are read.
-const KAFKA_CLIENTS: &str = "org.apache.kafka:kafka-clients:4.3.1";
+const KAFKA_CLIENTS: &str = "org.apache.kafka:kafka-clients:4.4.0";
 const OUTPUT: &str = "broker/core/src/wire/guard/shapes.rs";
 
 /// The size in memory of a decoded value: `StrBytes` and `Bytes`, `Vec`, `BTreeMap`.

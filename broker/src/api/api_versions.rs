@@ -5,17 +5,19 @@ use chronik_core::controller::FEATURE_NAME;
 use chronik_core::metadata::record::{CLIENT_METRICS_LEVEL, FEATURE_LEVEL};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
-use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
+use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
+use kafka_protocol::protocol::StrBytes;
 
+use super::newest::{Unchanged, VersionsQuery};
 use super::{Api, Close, Reply, Request, TABLE, text};
 
-pub const API: Api = Api { key: ApiKey::ApiVersions, min: 0, max: 4, serve: super::Serve::Call(serve) };
+pub const API: Api = Api { key: ApiKey::ApiVersions, min: 0, max: 5, serve: super::Serve::Call(serve) };
 
 /// A feature, its lowest supported level in Kafka, and its level. Those of Kafka are fixed for each version of Chronik.
 type Feature = (&'static str, i16, i16);
-/// What tools take for the version of the cluster: Kafka 4.3 (`4.3-IV0`). In Kafka, it is also the format of
+/// What tools take for the version of the cluster: Kafka 4.4 (`4.4-IV2`). In Kafka, it is also the format of
 /// the metadata; Chronik's own has another number.
-const METADATA_VERSION: Feature = ("metadata.version", 7, 30);
+const METADATA_VERSION: Feature = ("metadata.version", 7, 33);
 /// Level 1 enables the consumer protocol (KIP-848). As in Kafka, `group.coordinator.rebalance.protocols` does
 /// not change it.
 const GROUP_VERSION: Feature = ("group.version", 0, 1);
@@ -29,21 +31,42 @@ const ELR_VERSION: Feature = ("eligible.leader.replicas.version", 0, 1);
 pub(super) const LEVEL_0_FROM: i16 = 4;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let body: ApiVersionsRequest = request.decode()?;
-    let mut response = ApiVersionsResponse::default();
-    if request.head.version >= 3 {
-        let (name, version) = (body.client_software_name, body.client_software_version);
-        if !is_software(&name) || !is_software(&version) {
-            request.broker.metrics.error(ApiKey::ApiVersions as i16, ResponseError::InvalidRequest.code());
-            return request.reply(&response.with_error_code(ResponseError::InvalidRequest.code()));
+    let query: VersionsQuery = request.decode()?;
+    let response = match check(&request, query) {
+        Ok(()) => {
+            let level = request.broker.metadata.image().feature_level();
+            let response = ApiVersionsResponse::default().with_api_keys(advertised(level).map(row).collect());
+            with_features(response, request.head.version, level)
         }
-        // Only the first name and version of a connection are kept.
-        let _ = request.conn.software.set((name, version));
+        Err(e) => {
+            request.broker.metrics.error(ApiKey::ApiVersions as i16, e.code());
+            ApiVersionsResponse::default().with_error_code(e.code())
+        }
+    };
+    request.reply(&Unchanged(response))
+}
+
+/// Checks whom the client means to reach, and keeps its name and version.
+fn check(request: &Request, query: VersionsQuery) -> Result<(), ResponseError> {
+    if request.head.version < 3 {
+        return Ok(());
     }
-    let level = request.broker.metadata.image().feature_level();
-    response.api_keys = advertised(level).map(row).collect();
-    let response = with_features(response, request.head.version, level);
-    request.reply(&response)
+    let (name, version) = (query.request.client_software_name, query.request.client_software_version);
+    if !is_software(&name) || !is_software(&version) || query.cluster_id.is_some() != query.node_id.is_some()
+    {
+        return Err(ResponseError::InvalidRequest);
+    }
+    let broker = &request.broker;
+    // On Kubernetes, the address of one broker may soon be that of another.
+    let is_another = |(cluster, node): (StrBytes, i32)| {
+        *cluster != *broker.metadata.image().cluster_id() || node != broker.config.broker_id.0
+    };
+    if query.cluster_id.zip(query.node_id).is_some_and(is_another) {
+        return Err(ResponseError::RebootstrapRequired);
+    }
+    // Only the first name and version of a connection are kept.
+    let _ = request.conn.software.set((name, version));
+    Ok(())
 }
 
 /// The response to an unsupported version of ApiVersions: version 0, with the supported versions, so that the
@@ -109,7 +132,7 @@ fn is_software(text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::protocol::StrBytes;
+    use kafka_protocol::messages::ApiVersionsRequest;
 
     fn client(name: &'static str, version: &'static str) -> ApiVersionsRequest {
         ApiVersionsRequest::default()
@@ -144,7 +167,7 @@ mod tests {
             let supported: Vec<_> =
                 supported.map(|f| (f.name.as_str(), f.min_version, f.max_version)).collect();
             let all = [
-                ("metadata.version", 7, 30),
+                ("metadata.version", 7, 33),
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
                 ("eligible.leader.replicas.version", 0, 1),
@@ -155,7 +178,7 @@ mod tests {
             let finalized: Vec<_> =
                 finalized.map(|f| (f.name.as_str(), f.min_version_level, f.max_version_level)).collect();
             let levels = [
-                ("metadata.version", 30, 30),
+                ("metadata.version", 33, 33),
                 ("group.version", 1, 1),
                 ("transaction.version", 2, 2),
                 ("eligible.leader.replicas.version", 1, 1),
@@ -171,8 +194,8 @@ mod tests {
         let fixture = Fixture::new().await;
         let frame =
             fixture.call_raw(ApiKey::ApiVersions as i16, 99, bytes::Bytes::from_static(b"\xff\xff")).await;
-        // Size, correlation id, error, one key: 18 from 0 to 4.
-        let expected = [0, 0, 0, 16, 0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4];
+        // Size, correlation id, error, one key: 18 from 0 to 5.
+        let expected = [0, 0, 0, 16, 0, 0, 0, 7, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5];
         assert_eq!(frame.unwrap(), expected);
     }
 

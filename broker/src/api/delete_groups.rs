@@ -7,13 +7,14 @@ use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{ApiKey, DeleteGroupsRequest, DeleteGroupsResponse};
 
 use super::access::{Operation, Resource};
+use super::newest::{DeletedGroups, Unchanged};
 use super::{Api, Close, Reply, Request};
 use crate::coordinator;
 
-pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 2, serve: super::Serve::Call(serve) };
+pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 3, serve: super::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (body, access) = request.open::<DeleteGroupsRequest>()?;
+    let (Unchanged(body), access) = request.open::<Unchanged<DeleteGroupsRequest>>()?;
     let coordinator = &request.broker.groups;
     let mut seen = BTreeSet::new();
     let pending: Vec<_> = body
@@ -45,6 +46,6 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             broker.metrics.error(API.key as i16, result.error_code);
             results.push(result);
         }
-        DeleteGroupsResponse::default().with_results(results)
+        DeletedGroups(DeleteGroupsResponse::default().with_results(results))
     })
 }

@@ -88,6 +88,7 @@ use kafka_protocol::protocol::StrBytes;
 use crate::partition::BoxFuture;
 pub use access::Access;
 pub use context::{Broker, Identity};
+pub use newest::Unchanged;
 pub use request::{
     Close, ConnectionInfo, Frame, FrameError, Reply, Request, RequestHead, RequestPermit, Responder,
 };

@@ -1,17 +1,26 @@
 //! Versions of messages that the codec crate (kafka-protocol 0.18) lacks, decoded and encoded here for the
 //! difference.
 
+use std::collections::HashMap;
+
 use anyhow::{Context, Result, bail};
+use bytes::BytesMut;
+use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
+use kafka_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
 use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
 use kafka_protocol::messages::{
-    DescribeLogDirsResponse, GroupId, OffsetCommitRequest, OffsetFetchRequest, WriteTxnMarkersRequest,
+    ApiVersionsRequest, DeleteGroupsResponse, DescribeLogDirsResponse, GroupId, OffsetCommitRequest,
+    OffsetFetchRequest, TopicName, TransactionalId, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    WriteTxnMarkersRequest,
 };
 use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
-use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message, StrBytes, VersionRange};
 use uuid::Uuid;
 
 /// A message whose newest versions are encoded like the last one that the crate knows.
@@ -92,6 +101,146 @@ impl Decodable for WithTopicIds<OffsetFetchRequest> {
     }
 }
 
+/// From this version on, TxnOffsetCommit has the ids of topics instead of their names (KIP-1319).
+pub const TXN_TOPIC_IDS: i16 = 6;
+
+/// A TxnOffsetCommit request. If its version has ids, these are in the order of its topics, whose names are empty.
+pub struct TxnOffsets(pub TxnOffsetCommitRequest, pub Vec<Uuid>);
+
+impl Decodable for TxnOffsets {
+    fn decode<B: ByteBuf>(buf: &mut B, version: i16) -> Result<Self> {
+        if version < TXN_TOPIC_IDS {
+            return Ok(TxnOffsets(TxnOffsetCommitRequest::decode(buf, version)?, Vec::new()));
+        }
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(TransactionalId(string(buf)?))
+            .with_group_id(GroupId(string(buf)?))
+            .with_producer_id(buf.try_get_i64()?.into())
+            .with_producer_epoch(buf.try_get_i16()?)
+            .with_generation_id(buf.try_get_i32()?)
+            .with_member_id(string(buf)?)
+            .with_group_instance_id(string_or_null(buf)?);
+        let topics = array(buf, |buf| {
+            let id = Uuid::from_u128(buf.try_get_u128()?);
+            let partitions =
+                array(buf, |buf| TxnOffsetCommitRequestPartition::decode(buf, TXN_TOPIC_IDS - 1))?;
+            end(buf, (TxnOffsetCommitRequestTopic::default().with_partitions(partitions), id))
+        })?;
+        let (topics, ids) = topics.into_iter().unzip();
+        end(buf, TxnOffsets(request.with_topics(topics), ids))
+    }
+}
+
+/// A TxnOffsetCommit response, and the id of each topic if its version has ids.
+pub struct TxnOffsetResults(pub TxnOffsetCommitResponse, pub HashMap<TopicName, Uuid>);
+
+impl Encodable for TxnOffsetResults {
+    fn encode<B: ByteBufMut>(&self, buf: &mut B, version: i16) -> Result<()> {
+        let TxnOffsetResults(response, ids) = self;
+        if version < TXN_TOPIC_IDS {
+            return response.encode(buf, version);
+        }
+        buf.put_i32(response.throttle_time_ms);
+        put_length(buf, response.topics.len());
+        for topic in &response.topics {
+            buf.put_u128(ids.get(&topic.name).context("a topic has no id")?.as_u128());
+            put_length(buf, topic.partitions.len());
+            topic.partitions.iter().try_for_each(|partition| partition.encode(buf, TXN_TOPIC_IDS - 1))?;
+            buf.put_u8(NO_TAGS);
+        }
+        buf.put_u8(NO_TAGS);
+        Ok(())
+    }
+
+    fn compute_size(&self, version: i16) -> Result<usize> {
+        if version < TXN_TOPIC_IDS { self.0.compute_size(version) } else { encoded_size(self, version) }
+    }
+}
+
+impl HeaderVersion for TxnOffsetResults {
+    fn header_version(version: i16) -> i16 {
+        TxnOffsetCommitResponse::header_version(version)
+    }
+}
+
+/// An ApiVersions request. Since version 5, it may name the broker that the client means to reach (KIP-1242).
+pub struct VersionsQuery {
+    pub request: ApiVersionsRequest,
+    pub cluster_id: Option<StrBytes>,
+    pub node_id: Option<i32>,
+}
+
+impl Decodable for VersionsQuery {
+    fn decode<B: ByteBuf>(buf: &mut B, version: i16) -> Result<Self> {
+        if version < 5 {
+            return Ok(VersionsQuery {
+                request: Decodable::decode(buf, version)?,
+                cluster_id: None,
+                node_id: None,
+            });
+        }
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(string(buf)?)
+            .with_client_software_version(string(buf)?);
+        let (cluster_id, node_id) = (string_or_null(buf)?, Some(buf.try_get_i32()?).filter(|id| *id != -1));
+        end(buf, VersionsQuery { request, cluster_id, node_id })
+    }
+}
+
+/// A DeleteGroups response. Since version 3, each result may have a message. Kafka has one only for streams groups.
+pub struct DeletedGroups(pub DeleteGroupsResponse);
+
+const DELETION_MESSAGES: i16 = 3;
+
+impl Encodable for DeletedGroups {
+    fn encode<B: ByteBufMut>(&self, buf: &mut B, version: i16) -> Result<()> {
+        if version < DELETION_MESSAGES {
+            return self.0.encode(buf, version);
+        }
+        buf.put_i32(self.0.throttle_time_ms);
+        put_length(buf, self.0.results.len());
+        for result in &self.0.results {
+            // The zero that ends it in the older version stands for a message that is null.
+            result.encode(buf, DELETION_MESSAGES - 1)?;
+            buf.put_u8(NO_TAGS);
+        }
+        buf.put_u8(NO_TAGS);
+        Ok(())
+    }
+
+    fn compute_size(&self, version: i16) -> Result<usize> {
+        encoded_size(self, version)
+    }
+}
+
+impl Decodable for DeletedGroups {
+    fn decode<B: ByteBuf>(buf: &mut B, version: i16) -> Result<Self> {
+        if version < DELETION_MESSAGES {
+            return DeleteGroupsResponse::decode(buf, version).map(DeletedGroups);
+        }
+        let response = DeleteGroupsResponse::default().with_throttle_time_ms(buf.try_get_i32()?);
+        let results = array(buf, |buf| {
+            let result = DeletableGroupResult::default()
+                .with_group_id(GroupId(string(buf)?))
+                .with_error_code(buf.try_get_i16()?);
+            let _message = string_or_null(buf)?;
+            end(buf, result)
+        })?;
+        end(buf, DeletedGroups(response.with_results(results)))
+    }
+}
+
+impl Message for DeletedGroups {
+    const VERSIONS: VersionRange = VersionRange { min: 0, max: DELETION_MESSAGES };
+    const DEPRECATED_VERSIONS: Option<VersionRange> = None;
+}
+
+impl HeaderVersion for DeletedGroups {
+    fn header_version(version: i16) -> i16 {
+        DeleteGroupsResponse::header_version(version)
+    }
+}
+
 /// The markers of a WriteTxnMarkers request. Each has the version of its transaction since version 2
 /// (KIP-1228).
 pub struct Markers(pub Vec<(WritableTxnMarker, i8)>);
@@ -146,6 +295,24 @@ impl HeaderVersion for LogDir {
     fn header_version(version: i16) -> i16 {
         DescribeLogDirsResponse::header_version(version)
     }
+}
+
+/// Ends a struct.
+const NO_TAGS: u8 = 0;
+
+fn encoded_size(message: &impl Encodable, version: i16) -> Result<usize> {
+    let mut bytes = BytesMut::new();
+    message.encode(&mut bytes, version).map(|()| bytes.len())
+}
+
+/// Begins an array.
+fn put_length<B: ByteBufMut>(buf: &mut B, length: usize) {
+    let mut rest = length + 1;
+    while rest >= 0x80 {
+        buf.put_u8(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    buf.put_u8(rest as u8);
 }
 
 /// Reads the tagged fields that end a struct. These versions know none.

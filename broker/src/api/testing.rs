@@ -732,8 +732,14 @@ impl PartitionReader for FakePartition {
 fn the_table_is_what_can_be_decoded() {
     /// Versions that the codec crate lacks, added by [`super::newest`]. Of OffsetCommit and OffsetFetch it
     /// has the responses.
-    const ADDED: [(ApiKey, i16); 3] =
-        [(ApiKey::ListOffsets, 11), (ApiKey::WriteTxnMarkers, 2), (ApiKey::DescribeLogDirs, 5)];
+    const ADDED: [(ApiKey, i16); 6] = [
+        (ApiKey::ListOffsets, 11),
+        (ApiKey::WriteTxnMarkers, 2),
+        (ApiKey::DescribeLogDirs, 5),
+        (ApiKey::ApiVersions, 5),
+        (ApiKey::TxnOffsetCommit, 6),
+        (ApiKey::DeleteGroups, 3),
+    ];
     for api in super::TABLE {
         let decodable = ApiKey::valid_versions(&api.key);
         let added = ADDED.into_iter().find_map(|(key, max)| (key == api.key).then_some(max));

@@ -4,6 +4,7 @@
 //! partition. From version 5 on, the partition is added to it (KIP-890). Like OffsetCommit, it keeps its
 //! permit until the response is ready.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use chronik_core::group::{Answer, Call};
@@ -17,15 +18,17 @@ use kafka_protocol::messages::txn_offset_commit_response::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 use kafka_protocol::messages::{ApiKey, TopicName, TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+use uuid::Uuid;
 
 use super::access::{Access, Operation, Resource};
+use super::newest::{TXN_TOPIC_IDS, TxnOffsetResults, TxnOffsets};
 use super::offset_commit::{add_rejected, readable};
-use super::{Api, Broker, Close, Reply, Request, text};
+use super::{Api, Broker, Close, Reply, Request, name_of, text};
 use crate::coordinator;
 use crate::txn::patience::{PATIENCE, until_complete};
 use crate::txn::verifier::{IfMissing, TransactionPartition};
 
-pub const API: Api = Api { key: ApiKey::TxnOffsetCommit, min: 0, max: 5, serve: super::Serve::Call(serve) };
+pub const API: Api = Api { key: ApiKey::TxnOffsetCommit, min: 0, max: 6, serve: super::Serve::Call(serve) };
 
 /// From this version on, clients can handle COORDINATOR_LOAD_IN_PROGRESS.
 const KNOWS_LOADING: i16 = 2;
@@ -35,17 +38,19 @@ const KNOWS_ABORTABLE: i16 = 4;
 const ADDS: i16 = 5;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (mut body, access) = request.open::<TxnOffsetCommitRequest>()?;
+    let (TxnOffsets(mut body, ids), access) = request.open()?;
+    let image = request.broker.metadata.image();
+    let ids = name_topics(&image, &mut body.topics, ids);
     let admitted = access
         .check(Operation::Write, Resource::TransactionalId(&body.transactional_id))
         .and_then(|()| access.check(Operation::Read, Resource::Group(&body.group_id)));
     if let Err(e) = admitted {
         request.broker.metrics.error(API.key as i16, e.code());
         let topics = body.topics.iter().map(|topic| failed(topic, e.code())).collect();
-        return request.reply(&TxnOffsetCommitResponse::default().with_topics(topics));
+        return request.reply(&TxnOffsetResults(TxnOffsetCommitResponse::default().with_topics(topics), ids));
     }
     let version = request.head.version;
-    let unknown = take_unknown(&access, &request.broker.metadata.image(), &mut body.topics);
+    let unknown = take_unknown(&access, &image, &mut body.topics, version >= TXN_TOPIC_IDS);
     let broker = request.broker.clone();
     request.later(async move {
         let requested: Vec<_> = body.topics.iter().map(|topic| failed(topic, 0)).collect();
@@ -69,8 +74,22 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
             broker.metrics.error(API.key as i16, partition.error_code);
         }
-        response
+        TxnOffsetResults(response, ids)
     })
+}
+
+/// Gives the topics the names of these ids, and returns the id of each name. An unknown id gets a name that no topic can have.
+fn name_topics(
+    image: &MetadataImage,
+    topics: &mut [TxnOffsetCommitRequestTopic],
+    ids: Vec<Uuid>,
+) -> HashMap<TopicName, Uuid> {
+    let named = topics.iter_mut().zip(ids).map(|(topic, id)| {
+        let known = Some(name_of(image, id)).filter(|name| !name.is_empty());
+        topic.name = known.unwrap_or_else(|| TopicName(text(format!("<{id}>"))));
+        (topic.name.clone(), id)
+    });
+    named.collect()
 }
 
 async fn commit(
@@ -120,7 +139,7 @@ async fn commit(
     let patience = if version >= ADDS { PATIENCE } else { Duration::ZERO };
     let verification = until_complete(patience, verify).await?;
     let group_id = body.group_id.clone();
-    let call = Call::TxnOffsetCommit(body, verification.unwrap_or(Verified::Not));
+    let call = Call::TxnOffsetCommit(body, verification.unwrap_or(Verified::Not), version);
     coordinator::answer(broker.groups.call(&group_id, call), |answer| match answer {
         Answer::TxnOffsetCommit(response) => Some(response),
         _ => None,
@@ -133,10 +152,14 @@ fn take_unknown(
     access: &Access,
     image: &MetadataImage,
     topics: &mut Vec<TxnOffsetCommitRequestTopic>,
+    by_id: bool,
 ) -> Vec<TxnOffsetCommitResponseTopic> {
     let mut unknown = Vec::new();
     for topic in topics.iter_mut() {
-        let (known, error) = readable(access, image, &topic.name);
+        let (known, error) = match image.topic(&topic.name) {
+            None if by_id => (None, ResponseError::UnknownTopicId),
+            _ => readable(access, image, &topic.name),
+        };
         let mut gone = topic.clone();
         gone.partitions.retain(|p| known.is_none_or(|t| t.partition(p.partition_index).is_none()));
         topic.partitions.retain(|p| known.is_some_and(|t| t.partition(p.partition_index).is_some()));

@@ -1,4 +1,4 @@
-//! What the broker keys of Apache Kafka mean here, as far as [`KEYS`](super::KEYS) lacks them: those of Kafka 4.3, and those of
+//! What the broker keys of Apache Kafka mean here, as far as [`KEYS`](super::KEYS) lacks them: those of Kafka 4.4, and those of
 //! 2.x and 3.x that configuration files still contain.
 
 use super::keys::find;
@@ -174,6 +174,13 @@ const TABLE: &[(&str, Meaning)] = &[
         Asks { nothing: &["false"], instead: "there are no share groups; remove the key" },
     ),
     (
+        "sasl.oauthbearer.allow.unverified.audience sasl.oauthbearer.allow.unverified.issuer",
+        Asks {
+            nothing: &["false"],
+            instead: "tokens are always checked; set sasl.oauthbearer.expected.issuer and sasl.oauthbearer.expected.audience",
+        },
+    ),
+    (
         "transaction.two.phase.commit.enable",
         Asks { nothing: &["false"], instead: "there is no two-phase commit; remove the key" },
     ),
@@ -232,29 +239,34 @@ const TABLE: &[(&str, Meaning)] = &[
     // There are no share groups, and no streams groups.
     (
         "
-        group.share.assignment.interval.ms group.share.assignors group.share.delivery.count.limit
-        group.share.heartbeat.interval.ms group.share.initialize.retry.interval.ms
-        group.share.max.assignment.interval.ms group.share.max.delivery.count.limit group.share.max.groups
-        group.share.max.heartbeat.interval.ms group.share.max.partition.max.record.locks
-        group.share.max.record.lock.duration.ms group.share.max.session.timeout.ms
-        group.share.max.share.sessions group.share.max.size group.share.min.assignment.interval.ms
-        group.share.min.delivery.count.limit group.share.min.heartbeat.interval.ms
-        group.share.min.partition.max.record.locks group.share.min.record.lock.duration.ms
-        group.share.min.session.timeout.ms group.share.partition.max.record.locks
-        group.share.persister.class.name group.share.record.lock.duration.ms group.share.session.timeout.ms
-        group.streams.assignment.interval.ms group.streams.heartbeat.interval.ms
+        errors.deadletterqueue.auto.create.topics.enable errors.deadletterqueue.topic.name.prefix
+        group.share.assignment.interval.ms group.share.assignor.offload.enable group.share.assignors
+        group.share.delivery.count.limit group.share.dlq.manager.class.name group.share.heartbeat.interval.ms
+        group.share.initialize.retry.interval.ms group.share.max.assignment.interval.ms
+        group.share.max.delivery.count.limit group.share.max.groups group.share.max.heartbeat.interval.ms
+        group.share.max.partition.max.record.locks group.share.max.record.lock.duration.ms
+        group.share.max.session.timeout.ms group.share.max.share.sessions group.share.max.size
+        group.share.min.assignment.interval.ms group.share.min.delivery.count.limit
+        group.share.min.heartbeat.interval.ms group.share.min.partition.max.record.locks
+        group.share.min.record.lock.duration.ms group.share.min.session.timeout.ms
+        group.share.partition.max.record.locks group.share.persister.class.name group.share.record.lock.duration.ms
+        group.share.session.timeout.ms group.streams.acceptable.recovery.lag group.streams.assignment.interval.ms
+        group.streams.assignor.offload.enable group.streams.assignors group.streams.heartbeat.interval.ms
         group.streams.initial.rebalance.delay.ms group.streams.max.assignment.interval.ms
         group.streams.max.heartbeat.interval.ms group.streams.max.session.timeout.ms group.streams.max.size
-        group.streams.max.standby.replicas group.streams.min.assignment.interval.ms
-        group.streams.min.heartbeat.interval.ms group.streams.min.session.timeout.ms
-        group.streams.num.standby.replicas group.streams.session.timeout.ms share.coordinator.append.linger.ms
-        share.coordinator.cached.buffer.max.bytes share.coordinator.cold.partition.snapshot.interval.ms
-        share.coordinator.load.buffer.size share.coordinator.snapshot.update.records.per.snapshot
-        share.coordinator.state.topic.compression.codec share.coordinator.state.topic.min.isr
-        share.coordinator.state.topic.num.partitions share.coordinator.state.topic.prune.interval.ms
-        share.coordinator.state.topic.replication.factor share.coordinator.state.topic.segment.bytes
-        share.coordinator.threads share.coordinator.write.timeout.ms share.fetch.max.fetch.records
-        share.fetch.purgatory.purge.interval.requests
+        group.streams.max.standby.replicas group.streams.max.warmup.replicas
+        group.streams.min.assignment.interval.ms group.streams.min.heartbeat.interval.ms
+        group.streams.min.session.timeout.ms group.streams.min.task.offset.interval.ms
+        group.streams.num.standby.replicas group.streams.num.warmup.replicas
+        group.streams.rack.aware.assignment.tags group.streams.session.timeout.ms
+        group.streams.task.offset.interval.ms group.streams.topology.description.plugin.class
+        share.coordinator.append.linger.ms share.coordinator.cached.buffer.max.bytes
+        share.coordinator.cold.partition.snapshot.interval.ms share.coordinator.load.buffer.size
+        share.coordinator.snapshot.update.records.per.snapshot share.coordinator.state.topic.compression.codec
+        share.coordinator.state.topic.min.isr share.coordinator.state.topic.num.partitions
+        share.coordinator.state.topic.prune.interval.ms share.coordinator.state.topic.replication.factor
+        share.coordinator.state.topic.segment.bytes share.coordinator.threads share.coordinator.write.timeout.ms
+        share.fetch.max.fetch.records share.fetch.purgatory.purge.interval.requests
         ",
         NoEffect,
     ),
@@ -298,6 +310,7 @@ const TABLE: &[(&str, Meaning)] = &[
         delegation.token.expiry.check.interval.ms delegation.token.expiry.time.ms delegation.token.master.key
         delegation.token.max.lifetime.ms delegation.token.secret.key
         delete.records.purgatory.purge.interval.requests early.start.listeners eligible.leader.replicas.enable
+        group.consumer.assignor.offload.enable
         fetch.purgatory.purge.interval.requests follower.fetch.last.tiered.offset.enable
         group.coordinator.append.linger.ms group.coordinator.background.threads
         group.coordinator.cached.buffer.max.bytes group.coordinator.new.enable group.coordinator.threads

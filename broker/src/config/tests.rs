@@ -143,7 +143,7 @@ fn keys_of_clients_are_named_as_without_effect() {
     assert!(properties("log.dirs=/tmp/k\nmax.partition.fetch.byte=1\n").is_err());
 }
 
-/// Every broker key of Kafka 4.3.1, with its default if it has one.
+/// Every broker key of Kafka 4.4.0, with its default if it has one.
 const OF_KAFKA: &str = include_str!("kafka_broker_keys.txt");
 
 #[test]

@@ -88,7 +88,7 @@ impl Machine for Shard {
 
     fn transactional(call: &Call) -> Option<Transactional> {
         match call {
-            Call::TxnOffsetCommit(request, verified) => {
+            Call::TxnOffsetCommit(request, verified, _) => {
                 let origin = Origin {
                     producer_id: ProducerId(request.producer_id.0),
                     producer_epoch: ProducerEpoch(request.producer_epoch),

@@ -335,7 +335,7 @@ pub(super) fn txn_commit_of(group: &str, producer: i64, partition: i32, offset: 
         .with_producer_id(producer.into())
         .with_producer_epoch(2)
         .with_topics(vec![topic]);
-    Call::TxnOffsetCommit(request, Verified::Own)
+    Call::TxnOffsetCommit(request, Verified::Own, 5)
 }
 
 pub(super) fn marker(producer: i64, commit: bool) -> EndMarker {

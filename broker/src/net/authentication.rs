@@ -155,7 +155,7 @@ impl<'a> Session<'a> {
             }
             (Ok(ApiKey::ApiVersions), State::Exchanging { .. }) if is_served => {
                 let why = "a request ApiVersions after SaslHandshake".to_owned();
-                let response = |code| ApiVersionsResponse::default().with_error_code(code);
+                let response = |code| api::Unchanged(ApiVersionsResponse::default().with_error_code(code));
                 respond(request, Some((ResponseError::IllegalSaslState, why)), response)
             }
             (Ok(ApiKey::SaslHandshake), _) if is_served => self.handshake(request),

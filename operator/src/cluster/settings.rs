@@ -6,7 +6,7 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 47] = [
+pub const LIVE_SETTINGS: [&str; 50] = [
     "chronik.compaction.replica.wait.ms",
     "chronik.metrics.lag.series.max",
     "chronik.reassignment.bytes.per.second",
@@ -39,6 +39,8 @@ pub const LIVE_SETTINGS: [&str; 47] = [
     "log.message.timestamp.before.max.ms",
     "log.message.timestamp.type",
     "log.preallocate",
+    "log.remote.copy.lag.bytes",
+    "log.remote.copy.lag.ms",
     "log.retention.bytes",
     "log.retention.check.interval.ms",
     "log.retention.ms",
@@ -49,6 +51,7 @@ pub const LIVE_SETTINGS: [&str; 47] = [
     "max.connection.creation.rate",
     "max.connections",
     "max.connections.per.ip",
+    "max.decompressed.message.bytes",
     "message.max.bytes",
     "min.insync.replicas",
     "producer.id.expiration.ms",
@@ -79,7 +82,7 @@ pub const BUILT_IN_PROFILES: [(&str, [&str; 7]); 4] = [
     ("ultra", ["hybrid", "5000", "50000", "50000000", "100000", "134217728", "durable"]),
 ];
 
-const DATA_DIR: &str = "/var/lib/chronik/data";
+pub const DATA_DIR: &str = "/var/lib/chronik/data";
 const WAL_DIR: &str = "/var/lib/chronik-wal/wal";
 const SHUTDOWN: &str = "chronik.shutdown.timeout.ms";
 

@@ -68,10 +68,10 @@ pub const CLUSTER: usize = 3;
 pub const ROWS: [Row; 33] = [
     row("pipelined", "Chronik, pipelined (profile high)", Target::Chronik("high"), 128, 3),
     row("previous", "previous Chronik, pipelined", Target::Previous("high"), 128, 3),
-    row("kafka", "Kafka 4.3.1 as it ships (no flush)", Target::Kafka(false), 128, 3),
+    row("kafka", "Kafka 4.4.0 as it ships (no flush)", Target::Kafka(false), 128, 3),
     row("floor", "floor: receive, write, flush, answer", Target::Floor, 128, 3),
     row("fixed", "Chronik, fixed 100 ms", Target::Chronik("bench-fixed"), 128, 3),
-    row("kafka-flush", "Kafka 4.3.1, flush.messages=1", Target::Kafka(true), 128, 3),
+    row("kafka-flush", "Kafka 4.4.0, flush.messages=1", Target::Kafka(true), 128, 3),
     row("hybrid", "Chronik, hybrid", Target::Chronik("bench-hybrid"), 128, 3),
     row("adaptive", "Chronik, adaptive", Target::Chronik("bench-adaptive"), 128, 3),
     row("thresholds", "Chronik, adaptive, old thresholds", Target::Chronik("bench-thresholds"), 128, 3),
@@ -83,7 +83,7 @@ pub const ROWS: [Row; 33] = [
     row("lone-floor", "floor, one producer", Target::Floor, 1, 1),
     cluster("cluster", "128 producers: Chronik", Target::Chronik("high"), Load::Loop(128)),
     cluster("cluster-previous", "128 producers: previous Chronik", Target::Previous("high"), Load::Loop(128)),
-    cluster("cluster-kafka", "128 producers: Kafka 4.3.1", Target::Kafka(false), Load::Loop(128)),
+    cluster("cluster-kafka", "128 producers: Kafka 4.4.0", Target::Kafka(false), Load::Loop(128)),
     cluster("cluster-lone", "one producer: Chronik", Target::Chronik("high"), Load::Loop(1)),
     cluster(
         "cluster-lone-previous",
@@ -91,7 +91,7 @@ pub const ROWS: [Row; 33] = [
         Target::Previous("high"),
         Load::Loop(1),
     ),
-    cluster("cluster-lone-kafka", "one producer: Kafka 4.3.1", Target::Kafka(false), Load::Loop(1)),
+    cluster("cluster-lone-kafka", "one producer: Kafka 4.4.0", Target::Kafka(false), Load::Loop(1)),
     cluster("cluster-batches", "big batches: Chronik", Target::Chronik("high"), Load::Batches),
     cluster(
         "cluster-batches-previous",
@@ -99,16 +99,16 @@ pub const ROWS: [Row; 33] = [
         Target::Previous("high"),
         Load::Batches,
     ),
-    cluster("cluster-batches-kafka", "big batches: Kafka 4.3.1", Target::Kafka(false), Load::Batches),
+    cluster("cluster-batches-kafka", "big batches: Kafka 4.4.0", Target::Kafka(false), Load::Batches),
     cluster("cluster-read", "reading: Chronik", Target::Chronik("high"), Load::Read),
     cluster("cluster-read-previous", "reading: previous Chronik", Target::Previous("high"), Load::Read),
-    cluster("cluster-read-kafka", "reading: Kafka 4.3.1", Target::Kafka(false), Load::Read),
+    cluster("cluster-read-kafka", "reading: Kafka 4.4.0", Target::Kafka(false), Load::Read),
     secured("tls", "128 producers: Chronik", Target::Chronik("high"), Load::Loop(128)),
-    secured("tls-kafka", "128 producers: Kafka 4.3.1", Target::Kafka(false), Load::Loop(128)),
+    secured("tls-kafka", "128 producers: Kafka 4.4.0", Target::Kafka(false), Load::Loop(128)),
     secured("tls-batches", "big batches: Chronik", Target::Chronik("high"), Load::Batches),
-    secured("tls-batches-kafka", "big batches: Kafka 4.3.1", Target::Kafka(false), Load::Batches),
+    secured("tls-batches-kafka", "big batches: Kafka 4.4.0", Target::Kafka(false), Load::Batches),
     secured("scram", "connections: Chronik", Target::Chronik("high"), Load::Connections),
-    secured("scram-kafka", "connections: Kafka 4.3.1", Target::Kafka(false), Load::Connections),
+    secured("scram-kafka", "connections: Kafka 4.4.0", Target::Kafka(false), Load::Connections),
 ];
 
 /// Settings for Chronik that define the WAL profiles of the rows.

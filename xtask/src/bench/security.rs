@@ -160,7 +160,7 @@ pub fn table(results: &Results) -> String {
     }
     let (chronik, kafka) = (results.chronik_connection_bytes, results.kafka_connection_bytes);
     let mut memory = vec![["an idle connection", "to Kafka", "bytes"].map(str::to_owned).to_vec()];
-    for (title, bytes) in [("Chronik, resident", chronik), ("Kafka 4.3.1, live heap", kafka)] {
+    for (title, bytes) in [("Chronik, resident", chronik), ("Kafka 4.4.0, live heap", kafka)] {
         memory.push(vec![
             title.to_owned(),
             ratio(bytes.zip(kafka).map(|(a, b)| a / b)),

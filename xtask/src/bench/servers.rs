@@ -309,7 +309,7 @@ pub fn side_by_side(
 ) -> Result<Vec<(&'static str, Server)>> {
     let mut brokers = vec![("Chronik", Server::chronik(program, &dir.join("chronik"), settings)?)];
     if kafka {
-        brokers.push(("Kafka 4.3.1", Server::kafka(jars, &dir.join("kafka"), &[])?));
+        brokers.push(("Kafka 4.4.0", Server::kafka(jars, &dir.join("kafka"), &[])?));
     }
     for (name, broker) in &mut brokers {
         broker.wait().context(*name)?;
@@ -386,15 +386,29 @@ pub fn compare(
 /// # Errors
 /// When Maven fails.
 pub fn fetch_kafka(root: &Path, target: &Path) -> Result<PathBuf> {
-    let jars = target.join("bench/kafka-4.3.1");
+    fetch(root, target, "4.4.0", &[])
+}
+
+/// The same for MirrorMaker 2. It is a client, and need not have the version of the brokers.
+///
+/// # Errors
+/// When Maven fails.
+pub fn fetch_mirror_maker(root: &Path, target: &Path) -> Result<PathBuf> {
+    fetch(root, target, "4.3.1", &["--activate-profiles", "mirror"])
+}
+
+fn fetch(root: &Path, target: &Path, version: &str, options: &[&str]) -> Result<PathBuf> {
+    let jars = target.join(format!("bench/kafka-{version}"));
     let pom = root.join("xtask/kafka/pom.xml");
     // This file is written after all jars have been copied. It contains the list of dependencies.
     let (stamp, list) = (jars.join("complete"), fs::read_to_string(&pom)?);
     if !fs::read_to_string(&stamp).is_ok_and(|copied| copied == list) {
-        eprintln!("fetching Apache Kafka 4.3.1 from Maven Central");
+        eprintln!("fetching Apache Kafka {version} from Maven Central");
         let status = Command::new("mvn")
             .args(["--quiet", "--batch-mode", "--file"])
             .arg(pom)
+            .args(options)
+            .arg(format!("-Dkafka.version={version}"))
             .arg("dependency:copy-dependencies")
             .arg(format!("-DoutputDirectory={}", jars.display()))
             .status()

@@ -75,7 +75,7 @@ pub enum Call {
     OffsetCommit(OffsetCommitRequest, i16),
     /// With the result of the transaction coordinator's verification. The caller must check first that the
     /// partition's log accepts the batch.
-    TxnOffsetCommit(TxnOffsetCommitRequest, Verified),
+    TxnOffsetCommit(TxnOffsetCommitRequest, Verified, i16),
     /// Ends a producer's transaction in this partition. The caller must check first that the partition's log accepts
     /// the marker.
     Marker(EndMarker),
@@ -315,9 +315,9 @@ impl Shard {
             Call::OffsetCommit(request, version) => {
                 Answer::OffsetCommit(offsets::commit(&mut ctx, groups, offsets, &request, version))
             }
-            Call::TxnOffsetCommit(request, _) => {
-                Answer::TxnOffsetCommit(offsets::commit_in_transaction(&mut ctx, groups, offsets, &request))
-            }
+            Call::TxnOffsetCommit(request, _, version) => Answer::TxnOffsetCommit(
+                offsets::commit_in_transaction(&mut ctx, groups, offsets, &request, version),
+            ),
             Call::Marker(marker) => {
                 offsets.end(marker.producer_id, marker.commit);
                 ctx.step.marker = Some(marker);

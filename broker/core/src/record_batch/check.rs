@@ -259,6 +259,23 @@ pub fn check_decompressed(
     Ok(BatchSummary { max_timestamp, stamp, ..*batch })
 }
 
+/// Checks that none of these decompressed records has more than `max` bytes after its length.
+///
+/// # Errors
+/// For the first one that has, or that is malformed.
+pub fn check_record_sizes(batch: &BatchSummary, records: &[u8], max: i32) -> Result<(), BatchError> {
+    let mut cursor = Cursor(records);
+    for index in 0..batch.header.record_count {
+        let fail = |error| BatchError::Record { index, error };
+        let size = cursor.clone().varint().map_err(fail)?;
+        if size > max {
+            return Err(BatchError::RecordTooLarge { index, size, max });
+        }
+        cursor.record().map_err(fail)?;
+    }
+    Ok(())
+}
+
 const INVALID_RECORDS_MAX: usize = 10_000;
 
 /// The records because of which [`check_produced`] has rejected a batch, each with its error (KIP-467). Empty if the

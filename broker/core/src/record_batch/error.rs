@@ -30,6 +30,9 @@ pub enum BatchError {
     /// Larger than `max.message.bytes`.
     #[error("the record batch has {size} bytes, max.message.bytes is {max}")]
     TooLarge { size: usize, max: usize },
+    /// A record of a compressed batch is larger than `max.decompressed.message.bytes`.
+    #[error("record {index} has {size} bytes, max.decompressed.message.bytes is {max}")]
+    RecordTooLarge { index: i32, size: i32, max: i32 },
     /// More than one batch, or extra bytes. Kafka drops an incomplete batch at the end; we reject it.
     #[error("{0} bytes follow the one record batch that a partition's produce data may hold")]
     TrailingBytes(usize),
@@ -118,6 +121,7 @@ impl BatchError {
             | BatchError::NotOfCodec(_)
             | BatchError::Producer { .. }
             | BatchError::NoKey(_)
+            | BatchError::RecordTooLarge { .. }
             | BatchError::Record { .. } => ResponseError::InvalidRecord,
         }
     }

@@ -26,7 +26,8 @@ mod tests;
 pub use batches::{Batches, Crc};
 pub use builder::{BatchBuilder, empty_batch};
 pub use check::{
-    BatchLimits, BatchSummary, Origin, Stamp, Verified, check_decompressed, check_produced, invalid_records,
+    BatchLimits, BatchSummary, Origin, Stamp, Verified, check_decompressed, check_produced,
+    check_record_sizes, invalid_records,
 };
 pub use error::{BatchError, RecordError};
 pub use header::{BatchHeader, Compression, HEADER_LEN, MAGIC, NO_TIMESTAMP, TimestampType};

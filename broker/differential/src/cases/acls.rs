@@ -243,7 +243,8 @@ fn of_transactions(user: &str) -> Vec<Case> {
     let records =
         json!({"producer": "$pid", "epoch": "$epoch", "sequence": 0, "attributes": 0x10, "count": 1});
     let produce = |topic| json_with(produce_request(topic, 1, &records), &json!({"TransactionalId": id}));
-    let offsets = topics(|name, _| json!({"Name": name, "Partitions": [{"CommittedOffset": 1}]}));
+    let offsets =
+        topics(|name, id| json!({"Name": name, "TopicId": id, "Partitions": [{"CommittedOffset": 1}]}));
     let with = |fields: Value| json_with(initialized(&id), &fields);
     vec![
         case("FindCoordinator", "a transaction", json!({"Key": id, "KeyType": 1})),

@@ -64,9 +64,11 @@ fn commit(pair: &mut Pair<'_>, group: &str, member: &str, epoch: i32) -> Result<
     let producer = format!("{group}-{member}-{epoch}");
     init_producer(pair, 4, &producer)?;
     let in_transaction = json!({
-        "GroupId": group, "GenerationId": epoch, "MemberId": member,
-        "Topics": [{"Name": TOPIC, "Partitions": [{"PartitionIndex": 0, "CommittedOffset": 4}]}],
+        "GroupId": group, "GenerationIdOrMemberEpoch": epoch, "MemberId": member,
+        "Topics": [{"Name": TOPIC, "TopicId": format!("${TOPIC}"), "Partitions": [{"PartitionIndex": 0, "CommittedOffset": 4}]}],
     });
-    pair.ask("TxnOffsetCommit", 5, json_with(initialized(&producer), &in_transaction))?;
+    for version in [5, 6] {
+        pair.ask("TxnOffsetCommit", version, json_with(initialized(&producer), &in_transaction))?;
+    }
     Ok(())
 }

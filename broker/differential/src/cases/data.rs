@@ -12,12 +12,46 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { api: "Produce", name: "idempotent", run: idempotent },
     Scenario { api: "Produce", name: "batches", run: batches },
     Scenario { api: "Produce", name: "acks=0", run: unanswered },
+    Scenario { api: "Produce", name: "large records, compressed", run: decompressed },
+    Scenario { api: "ApiVersions", name: "intended broker", run: intended_broker },
     Scenario { api: "Fetch", name: "session", run: session },
     Scenario { api: "DeleteRecords", name: "deleted", run: deleted },
 ];
 
 pub fn cases() -> Vec<Case> {
     [metadata(), fetch(), list_offsets(), others()].into_iter().flatten().collect()
+}
+
+fn intended_broker(pair: &mut Pair<'_>, v: i16) -> Result<()> {
+    let cluster = pair.ask("DescribeCluster", 0, json!({}))?;
+    pair.save("cluster", &cluster, "/ClusterId");
+    pair.save("broker", &cluster, "/Brokers/0/BrokerId");
+    for cluster in [json!("$cluster"), json!("another"), json!(null)] {
+        for broker in [json!("$broker"), json!(77), json!(-1)] {
+            let body = json!({"ClientSoftwareName": "a", "ClientSoftwareVersion": "1", "ClusterId": cluster, "NodeId": broker});
+            pair.ask("ApiVersions", v, body)?;
+        }
+    }
+    Ok(())
+}
+
+/// Limits around the size of the records.
+fn decompressed(pair: &mut Pair<'_>, v: i16) -> Result<()> {
+    // Each needs a topic, and the version makes no difference.
+    if v < pair.nearest_version("Produce", i16::MAX)? {
+        return Ok(());
+    }
+    for max in [1, 16, 17, 18, 19, 20, 1000] {
+        let topic = format!("decompressed-{max}");
+        let configs = json!([{"Name": "max.decompressed.message.bytes", "Value": max.to_string()}]);
+        let new = json!({"Name": topic, "NumPartitions": 1, "ReplicationFactor": 1, "Configs": configs});
+        pair.ask("CreateTopics", 4, json!({"Topics": [new], "timeoutMs": 30_000}))?;
+        super::fixture::wait_for_topic(pair, &topic)?;
+        for codec in ["none", "gzip"] {
+            super::fixture::produce(pair, &topic, 0, &json!({"codec": codec, "count": 2}))?;
+        }
+    }
+    Ok(())
 }
 
 fn metadata() -> Vec<Case> {

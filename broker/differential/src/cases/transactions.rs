@@ -82,7 +82,7 @@ pub fn cases() -> Vec<Case> {
 }
 
 fn txn_offsets(who: &Value, group: &str) -> Value {
-    let offsets = json!({"GroupId": group, "Topics": [{"Name": "plain", "Partitions": [
+    let offsets = json!({"GroupId": group, "Topics": [{"Name": "plain", "TopicId": "$plain", "Partitions": [
         {"PartitionIndex": 0, "CommittedOffset": 4, "CommittedLeaderEpoch": 0, "CommittedMetadata": "m"},
     ]}]});
     json_with(who.clone(), &offsets)
@@ -256,10 +256,10 @@ fn offsets(pair: &mut Pair<'_>, v: i16) -> Result<()> {
     pair.ask("TxnOffsetCommit", v, txn_offsets(&initialized(&id), &group))?;
     pair.ask("DescribeTransactions", 0, json!({"TransactionalIds": [id]}))?;
     pair.ask("OffsetFetch", 9, fetch(false))?;
-    let strange = json!({"GenerationId": 3, "MemberId": "nobody"});
+    let strange = json!({"GenerationIdOrMemberEpoch": 3, "MemberId": "nobody"});
     pair.ask("TxnOffsetCommit", v, json_with(txn_offsets(&initialized(&id), &group), &strange))?;
-    let unknown =
-        json!([{"Name": "nobody-knows", "Partitions": [{"PartitionIndex": 0, "CommittedOffset": 1}]}]);
+    pair.ask("TxnOffsetCommit", v, json_with(txn_offsets(&initialized(&id), "no-such-group"), &strange))?;
+    let unknown = json!([{"Name": "nobody-knows", "TopicId": "7".repeat(32), "Partitions": [{"PartitionIndex": 0, "CommittedOffset": 1}]}]);
     pair.ask(
         "TxnOffsetCommit",
         v,

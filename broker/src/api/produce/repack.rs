@@ -1,12 +1,12 @@
 //! Batches whose records the broker has to look at, or to compress in another way: those of a topic with a compression
 //! of its own (`compression.type`), and compressed ones for a compacted topic, where every record needs a key and the
-//! cleaner must be able to read them.
+//! cleaner must be able to read them, or for a topic with `max.decompressed.message.bytes`.
 
 use bytes::Bytes;
 use chronik_client::compression::{Codec, DECOMPRESSED_BYTES_MAX, decompress_up_to};
 use chronik_core::metadata::config::StoredCompression;
 use chronik_core::record_batch::{
-    BatchError, BatchLimits, BatchSummary, Compression, HEADER_LEN, check_decompressed,
+    BatchError, BatchLimits, BatchSummary, Compression, HEADER_LEN, check_decompressed, check_record_sizes,
 };
 use kafka_protocol::error::ResponseError;
 use tokio::sync::Semaphore;
@@ -23,7 +23,9 @@ pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
     let config = &checked.settings.topic;
     let codec = checked.summary.compression;
     let wanted = config.compression.filter(|wanted| wanted.codec != codec);
-    if wanted.is_none() && (codec == Compression::None || !config.cleanup.compact) {
+    let record_bytes_max = config.max_decompressed_bytes;
+    let needs_records = config.cleanup.compact || record_bytes_max.is_some();
+    if wanted.is_none() && (codec == Compression::None || !needs_records) {
         return Ok(checked);
     }
     for shares in [1, SHARES] {
@@ -32,7 +34,7 @@ pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
         let (summary, body, limits) = (checked.summary, checked.body.clone(), checked.limits);
         let partition = checked.partition.clone();
         let work = move || {
-            let repacked = repack(&summary, &body, &limits, wanted, bytes_max);
+            let repacked = repack(&summary, &body, &limits, wanted, bytes_max, record_bytes_max);
             let repacked = repacked.map_err(|unfit| match unfit {
                 Unfit::TooLarge => None,
                 Unfit::Batch(e, batch) => Some(Rejection::of_batch(&partition, e, &batch, &limits)),
@@ -74,6 +76,7 @@ fn repack(
     limits: &BatchLimits,
     wanted: Option<StoredCompression>,
     bytes_max: u64,
+    record_bytes_max: Option<i32>,
 ) -> Result<(BatchSummary, Bytes), Unfit> {
     let unreadable = |e: std::io::Error| Unfit::Records(e.to_string());
     let records = decompress_up_to(bytes_max, summary.header.attributes, &body.slice(HEADER_LEN..));
@@ -81,6 +84,9 @@ fn repack(
         std::io::ErrorKind::FileTooLarge => Unfit::TooLarge,
         _ => unreadable(e),
     })?;
+    if let Some(max) = record_bytes_max.filter(|_| summary.compression != Compression::None) {
+        check_record_sizes(summary, &records, max).map_err(|e| Unfit::Batch(e, body.clone()))?;
+    }
     let summary = match summary.compression {
         Compression::None => *summary,
         _ => check_decompressed(summary, &records, limits).map_err(|e| {
@@ -172,7 +178,7 @@ mod tests {
             for (from, into) in CODECS.iter().flat_map(|from| CODECS.iter().map(move |into| (*from, *into))) {
                 let sent = batch(from);
                 let summary = check_produced(&sent, &limits).unwrap();
-                let (new, body) = repack(&summary, &sent, &limits, to(into), 1 << 20).unwrap();
+                let (new, body) = repack(&summary, &sent, &limits, to(into), 1 << 20, None).unwrap();
                 assert_eq!((new.compression, new.size), (into, body.len()), "{from:?} to {into:?}");
                 // It would be accepted again, with the same result.
                 assert_eq!(check_produced(&body, &limits).unwrap(), new, "{from:?} to {into:?}");
@@ -194,7 +200,7 @@ mod tests {
             wrong[35..43].copy_from_slice(&(NOW - 7).to_be_bytes());
             let wrong = with_checksum(wrong);
             let summary = check_produced(&wrong, &limits()).unwrap();
-            let (new, _) = repack(&summary, &wrong, &limits(), to(Compression::Zstd), 1 << 20).unwrap();
+            let (new, _) = repack(&summary, &wrong, &limits(), to(Compression::Zstd), 1 << 20, None).unwrap();
             assert_eq!(
                 (new.max_timestamp, new.stamp),
                 (NOW + 900, Stamp::MaxTimestamp(NOW + 900)),
@@ -207,7 +213,7 @@ mod tests {
     fn records_are_checked_as_if_they_were_sent_uncompressed() {
         let refused = |body: &Bytes, limits: &BatchLimits, wanted, bytes_max| {
             let summary = check_produced(body, limits).unwrap();
-            repack(&summary, body, limits, wanted, bytes_max).unwrap_err()
+            repack(&summary, body, limits, wanted, bytes_max, None).unwrap_err()
         };
         let gzip = batch(Compression::Gzip);
         let keyed = BatchLimits { needs_keys: true, ..limits() };
@@ -237,7 +243,7 @@ mod tests {
         for (max, fits) in [(plain, true), (plain - 1, false)] {
             let limits = BatchLimits { max_message_bytes: max, ..limits() };
             let summary = check_produced(&zstd, &limits).unwrap();
-            let done = repack(&summary, &zstd, &limits, to(Compression::None), 1 << 20);
+            let done = repack(&summary, &zstd, &limits, to(Compression::None), 1 << 20, None);
             assert_eq!(
                 done.err(),
                 (!fits).then(|| Unfit::Batch(BatchError::TooLarge { size: plain, max }, zstd.clone()))
@@ -250,7 +256,7 @@ mod tests {
         let limits = BatchLimits { timestamp_type: TimestampType::LogAppendTime, ..limits() };
         let sent = batch(Compression::None);
         let summary = check_produced(&sent, &limits).unwrap();
-        let (new, body) = repack(&summary, &sent, &limits, to(Compression::Snappy), 1 << 20).unwrap();
+        let (new, body) = repack(&summary, &sent, &limits, to(Compression::Snappy), 1 << 20, None).unwrap();
         let mut expected = body.to_vec();
         patch_log_append_time(&mut expected, NOW).unwrap();
         let mut stored = body.to_vec();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, ProduceResponse};
 use kafka_protocol::protocol::Decodable;
 
-use crate::api::{Frame, RequestHead, is_served};
+use crate::api::{Frame, RequestHead, Unchanged, is_served};
 
 /// The first version whose response has the field.
 fn first_version(api: ApiKey) -> i16 {
@@ -52,8 +52,8 @@ pub fn write(api: ApiKey, head: &RequestHead, mut frame: Frame, pause: Duration)
             return head.frame(&response.with_throttle_time_ms(ms)).ok();
         }
         ApiKey::ApiVersions => {
-            let response = ApiVersionsResponse::decode(&mut body, version).ok()?;
-            return head.frame(&response.with_throttle_time_ms(ms)).ok();
+            let Unchanged(response) = Unchanged::<ApiVersionsResponse>::decode(&mut body, version).ok()?;
+            return head.frame(&Unchanged(response.with_throttle_time_ms(ms))).ok();
         }
         // Behind the error code.
         ApiKey::OffsetDelete => start + 2,

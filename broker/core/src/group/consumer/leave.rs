@@ -7,7 +7,7 @@ use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeart
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, own};
-use super::super::record::{ConsumerRecord, CurrentValue, MemberState, PartitionEpochs};
+use super::super::record::{ConsumerRecord, CurrentValue, MemberState, PartitionEpochs, TargetEpochValue};
 use super::super::timers::Timer;
 use super::super::{Group, Groups};
 use super::heartbeat::not_consumer;
@@ -88,8 +88,12 @@ impl ConsumerGroup {
             }
         }
         let updated = UpdatedGroup { group: self, without: members, member: None, regexes };
-        let (_, record) = next_epoch(self.epoch, updated.metadata_hash(ctx.image));
+        let (epoch, record) = next_epoch(self.epoch, updated.metadata_hash(ctx.image));
         records.push(record);
+        // An empty group has its assignment, so the next member need not wait for the interval between two.
+        if members.len() == self.members.len() {
+            records.push(ConsumerRecord::TargetEpoch(Some(TargetEpochValue { epoch, timestamp_ms: 0 })));
+        }
         self.commit(ctx, records);
     }
 

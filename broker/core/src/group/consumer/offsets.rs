@@ -59,12 +59,7 @@ impl ConsumerGroup {
         if !classic && version.is_some_and(|version| version < WITH_MEMBER_EPOCH) {
             return Err(ResponseError::UnsupportedVersion);
         }
-        // Producers do not know STALE_MEMBER_EPOCH: they would give up instead of aborting their transaction.
-        let error = if classic || version.is_none() {
-            ResponseError::IllegalGeneration
-        } else {
-            ResponseError::StaleMemberEpoch
-        };
+        let error = if classic { ResponseError::IllegalGeneration } else { ResponseError::StaleMemberEpoch };
         let current = &member.current;
         if epoch == current.epoch {
             Ok(CommitCheck::All)

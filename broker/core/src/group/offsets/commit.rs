@@ -92,6 +92,7 @@ pub(in super::super) fn commit_in_transaction(
     groups: &mut Groups,
     offsets: &mut Offsets,
     request: &TxnOffsetCommitRequest,
+    version: i16,
 ) -> TxnOffsetCommitResponse {
     let producer = ProducerId(request.producer_id.0);
     let topics: Vec<_> = request.topics.iter().map(plain).collect();
@@ -101,7 +102,13 @@ pub(in super::super) fn commit_in_transaction(
         expire_timestamp_ms: None,
         topics: &topics,
     };
-    let checked = check_transactional_commit(ctx, groups, request, &topics);
+    // Older producers know neither error (KIP-1319): they would give up instead of aborting their transaction.
+    let checked = check_transactional_commit(ctx, groups, request, &topics).map_err(|e| match e {
+        ResponseError::GroupIdNotFound | ResponseError::StaleMemberEpoch if version < 6 => {
+            ResponseError::IllegalGeneration
+        }
+        e => e,
+    });
     let stored = checked.and_then(|()| commit.store(ctx, groups, offsets));
     if !ctx.step.records.is_empty() {
         ctx.step.producer = Some((producer, ProducerEpoch(request.producer_epoch)));
@@ -127,7 +134,7 @@ fn check_transactional_commit(
             check_all(ctx, &check, topics)
         }
         None if generation < 0 => Ok(()),
-        None => Err(ResponseError::IllegalGeneration),
+        None => Err(ResponseError::GroupIdNotFound),
     }
 }
 

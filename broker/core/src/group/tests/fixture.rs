@@ -340,7 +340,7 @@ impl Fixture {
 
     /// Returns the error of each partition.
     pub fn txn_commit(&mut self, request: TxnOffsetCommitRequest) -> Vec<i16> {
-        let ticket = self.call(Call::TxnOffsetCommit(request, Verified::Own));
+        let ticket = self.call(Call::TxnOffsetCommit(request, Verified::Own, 5));
         match self.answer(ticket) {
             Answer::TxnOffsetCommit(response) => {
                 let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);

@@ -25,6 +25,8 @@ pub struct TopicConfig {
     pub wal_profile_name: Arc<str>,
     pub wal_profile: Arc<WalProfile>,
     pub max_message_bytes: i32,
+    /// The largest record in a compressed batch, if there is a limit.
+    pub max_decompressed_bytes: Option<i32>,
     /// `None`: batches are stored as their producers have compressed them.
     pub compression: Option<StoredCompression>,
     /// `flush.messages` or `flush.ms` is set: no record is acknowledged before it is flushed, whatever the profile says.
@@ -212,6 +214,13 @@ impl<'a> Resolver<'a> {
     /// The effective configuration of the topic of this name, whether it exists or not.
     pub fn topic(&mut self, name: &str) -> Arc<TopicConfig> {
         match self.image.config(&ConfigResource::Topic(name.to_string())) {
+            // As in Kafka. A coordinator that has forgotten a transaction blocks the consumers of topics that have lost nothing.
+            Some(own)
+                if name == crate::metadata::image::TRANSACTIONS_TOPIC
+                    && !own.contains_key(UNCLEAN_ELECTION) =>
+            {
+                Arc::new(TopicConfig { unclean_election: false, ..self.resolve(Some(own)) })
+            }
             Some(own) => Arc::new(self.resolve(Some(own))),
             None => {
                 let default = self.plain.take().unwrap_or_else(|| Arc::new(self.resolve(None)));
@@ -241,6 +250,8 @@ impl<'a> Resolver<'a> {
             wal_profile_name,
             wal_profile,
             max_message_bytes: int("max.message.bytes"),
+            max_decompressed_bytes: Some(int("max.decompressed.message.bytes"))
+                .filter(|max| *max < super::table::RECORD_BYTES_MAX),
             compression: codec.map(|codec| StoredCompression {
                 codec,
                 level: int(&format!("compression.{}.level", text("compression.type"))),

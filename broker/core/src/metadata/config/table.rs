@@ -59,7 +59,7 @@ impl Check {
             Check::Number { min, max } => {
                 let no_number = || bad(format!("Not a number of type {}", number_type(max)));
                 let n: i64 = value.parse().map_err(|_| no_number())?;
-                if max == INT_MAX && i32::try_from(n).is_err() {
+                if number_type(max) == "INT" && i32::try_from(n).is_err() {
                     return Err(no_number());
                 }
                 if n < min {
@@ -202,6 +202,9 @@ const CLEANUP: Check = Check::SomeOf(&["compact", "delete"]);
 const RETENTION: Check = Check::Number { min: -1, max: i64::MAX };
 /// -1: no limit, -2: that of the whole log.
 const LOCAL_RETENTION: Check = Check::Number { min: -2, max: i64::MAX };
+/// The largest array of Java, which stands for no limit.
+pub(super) const RECORD_BYTES_MAX: i32 = i32::MAX - 8;
+const RECORD_BYTES: Check = Check::Number { min: 1, max: RECORD_BYTES_MAX as i64 };
 const INDEX_BYTES: Check = Check::Number { min: 4, max: INT_MAX };
 const POSITIVE_INT: Check = Check::Number { min: 1, max: INT_MAX };
 const POSITIVE_LONG: Check = Check::Number { min: 1, max: i64::MAX };
@@ -213,7 +216,7 @@ const REBALANCE_PROTOCOLS: Check = Check::InOrder { words: &["classic", "consume
 pub const DELETION_PROTECTION: &str = "chronik.deletion.protection";
 
 /// Every supported topic setting, by name.
-pub const TOPIC_SETTINGS: [TopicSetting; 37] = [
+pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
     TopicSetting {
         name: DELETION_PROTECTION,
         kind: ConfigKind::Boolean,
@@ -269,6 +272,13 @@ pub const TOPIC_SETTINGS: [TopicSetting; 37] = [
         fallback: Fallback::Broker("log.cleaner.delete.retention.ms"),
         check: NOT_NEGATIVE_LONG,
         doc: "How long a compacted topic keeps a tombstone after the cleaner first processed it, in milliseconds. A consumer that reads the log from the start must finish within this time to see every deletion.",
+    },
+    TopicSetting {
+        name: "errors.deadletterqueue.group.enable",
+        kind: ConfigKind::Boolean,
+        fallback: Fallback::Default("false"),
+        check: Check::Bool,
+        doc: "Whether share groups may write undeliverable records to this topic. Without effect: there are no share groups.",
     },
     TopicSetting {
         name: "file.delete.delay.ms",
@@ -332,6 +342,13 @@ pub const TOPIC_SETTINGS: [TopicSetting; 37] = [
         fallback: Fallback::Broker("log.cleaner.max.compaction.lag.ms"),
         check: POSITIVE_LONG,
         doc: "The maximum time a record may stay uncompacted, in milliseconds. After it, the log is compacted whatever min.cleanable.dirty.ratio says.",
+    },
+    TopicSetting {
+        name: "max.decompressed.message.bytes",
+        kind: ConfigKind::Int,
+        fallback: Fallback::Broker("max.decompressed.message.bytes"),
+        check: RECORD_BYTES,
+        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, the broker decompresses each batch to check that.",
     },
     TopicSetting {
         name: "max.message.bytes",
@@ -402,6 +419,20 @@ pub const TOPIC_SETTINGS: [TopicSetting; 37] = [
         fallback: Fallback::Broker("log.preallocate"),
         check: Check::Bool,
         doc: "Whether Kafka preallocates segment files. Without effect: the write-ahead log, to which records are written first, is always preallocated.",
+    },
+    TopicSetting {
+        name: "remote.copy.lag.bytes",
+        kind: ConfigKind::Long,
+        fallback: Fallback::Broker("log.remote.copy.lag.bytes"),
+        check: RETENTION,
+        doc: "How far copying to tiered storage may lag behind, in bytes. Without effect: there is no tiered storage.",
+    },
+    TopicSetting {
+        name: "remote.copy.lag.ms",
+        kind: ConfigKind::Long,
+        fallback: Fallback::Broker("log.remote.copy.lag.ms"),
+        check: RETENTION,
+        doc: "How far copying to tiered storage may lag behind, in milliseconds. Without effect: there is no tiered storage.",
     },
     TopicSetting {
         name: "remote.log.copy.disable",
@@ -476,7 +507,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 37] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 84] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 87] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -894,6 +925,22 @@ pub const BROKER_SETTINGS: [BrokerSetting; 84] = [
         doc: "Whether Kafka preallocates segment files. Without effect: the write-ahead log, to which records are written first, is always preallocated.",
     },
     BrokerSetting {
+        name: "log.remote.copy.lag.bytes",
+        kind: ConfigKind::Long,
+        default: "-1",
+        update: Update::Dynamic,
+        check: RETENTION,
+        doc: "How far copying to tiered storage may lag behind, in bytes. Without effect: there is no tiered storage.",
+    },
+    BrokerSetting {
+        name: "log.remote.copy.lag.ms",
+        kind: ConfigKind::Long,
+        default: "0",
+        update: Update::Dynamic,
+        check: RETENTION,
+        doc: "How far copying to tiered storage may lag behind, in milliseconds. Without effect: there is no tiered storage.",
+    },
+    BrokerSetting {
         name: "log.retention.bytes",
         kind: ConfigKind::Long,
         default: "-1",
@@ -972,6 +1019,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 84] = [
         update: Update::Dynamic,
         check: POSITIVE_INT,
         doc: "The maximum number of open connections from one IP address. Further connections are closed immediately.",
+    },
+    BrokerSetting {
+        name: "max.decompressed.message.bytes",
+        kind: ConfigKind::Int,
+        default: "2147483639",
+        update: Update::Dynamic,
+        check: RECORD_BYTES,
+        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, the broker decompresses each batch to check that.",
     },
     BrokerSetting {
         name: "message.max.bytes",
@@ -1219,7 +1274,7 @@ mod tests {
         assert!(BROKER_SETTINGS.iter().all(|s| !unsupported::BROKER_SETTINGS.contains(&s.name)));
     }
 
-    /// Of Kafka 4.3.1, as its DescribeConfigs lists them for a topic, with their defaults.
+    /// Of Kafka 4.4.0, as its DescribeConfigs lists them for a topic, with their defaults.
     const OF_KAFKA: &str = include_str!("kafka_topic_settings.txt");
 
     #[test]

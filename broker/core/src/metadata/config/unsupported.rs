@@ -19,8 +19,10 @@ pub const BROKER_SETTINGS: [&str; 13] = [
 ];
 
 /// Consumer group settings.
-pub const GROUP_SETTINGS: [&str; 18] = [
+pub const GROUP_SETTINGS: [&str; 24] = [
     "consumer.assignor.offload.enable",
+    "errors.deadletterqueue.copy.record.enable",
+    "errors.deadletterqueue.topic.name",
     "share.assignment.interval.ms",
     "share.assignor.offload.enable",
     "share.auto.offset.reset",
@@ -31,11 +33,15 @@ pub const GROUP_SETTINGS: [&str; 18] = [
     "share.record.lock.duration.ms",
     "share.renew.acknowledge.enable",
     "share.session.timeout.ms",
+    "streams.acceptable.recovery.lag",
     "streams.assignment.interval.ms",
+    "streams.assignor.name",
     "streams.assignor.offload.enable",
     "streams.heartbeat.interval.ms",
     "streams.initial.rebalance.delay.ms",
     "streams.num.standby.replicas",
+    "streams.num.warmup.replicas",
+    "streams.rack.aware.assignment.tags",
     "streams.session.timeout.ms",
     "streams.task.offset.interval.ms",
 ];

@@ -173,7 +173,7 @@ impl Call {
     /// A batch like the one that the call would write for a producer, with the state of its verification.
     pub(super) fn transactional(&self) -> Option<(Bytes, Verified)> {
         match self {
-            Call::Group(group::Call::TxnOffsetCommit(request, verified)) => {
+            Call::Group(group::Call::TxnOffsetCommit(request, verified, _)) => {
                 let epoch = ProducerEpoch(request.producer_epoch);
                 let batch = BatchBuilder::new().producer(ProducerId(request.producer_id.0), epoch, -1);
                 Some((batch.transactional().record(0, Some(b""), None).build().into(), *verified))
@@ -197,7 +197,7 @@ impl Call {
                     partitions.map(|p| one(&request.group_id, p.partition_index, p.committed_offset));
                 commits.collect()
             }
-            Call::Group(group::Call::TxnOffsetCommit(request, _)) => {
+            Call::Group(group::Call::TxnOffsetCommit(request, ..)) => {
                 let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
                 let commits =
                     partitions.map(|p| one(&request.group_id, p.partition_index, p.committed_offset));

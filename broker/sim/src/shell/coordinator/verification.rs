@@ -94,7 +94,7 @@ impl Broker {
         let TransactionalOffsets { tp, request, producer, transaction, .. } = *offsets;
         let info = BatchInfo { transaction: Some((transaction, producer)), ..BatchInfo::default() };
         let verified = if self.settings.bugs.zombie_accepted { Verified::Own } else { verified };
-        let call = Call::Group(group::Call::TxnOffsetCommit(request, verified));
+        let call = Call::Group(group::Call::TxnOffsetCommit(request, verified, 5));
         self.call(env, tp, call, Requester::Client(from), info)
     }
 }

@@ -83,7 +83,7 @@ fn it_is_removed_if_it_does_not_return_in_time() {
     fixture.advance(44_999);
     assert_eq!(fixture.describe_consumers().members.len(), 1);
     fixture.advance(1);
-    assert_eq!(fixture.epochs(), ("Empty".to_string(), 3, 2));
+    assert_eq!(fixture.epochs(), ("Empty".to_string(), 3, 3));
 }
 
 #[test]
