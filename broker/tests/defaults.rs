@@ -87,3 +87,46 @@ async fn lost_records_are_given_up_by_a_person_or_by_the_setting() -> Result<()>
     ensure!(has("only on four") && !has("on both"), "{file:?}");
     Ok(())
 }
+
+/// The two replicas lead in turn, so that the first comparison of their logs does not show all that differs.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_records_that_the_leader_lacks_are_set_aside_before_a_replica_is_copied_anew() -> Result<()> {
+    let mut cluster = Cluster::new(5, "log.retention.check.interval.ms: 50\n")?;
+    cluster.voters(&[1, 2, 3, 4, 5]).await?;
+    // The name is too long for a directory with more in it.
+    let name = &"t".repeat(249);
+    // Its segments are closed at once, and could have been compacted.
+    let settings = [
+        ("unclean.leader.election.enable", "true"),
+        ("cleanup.policy", "compact"),
+        ("segment.ms", "1"),
+        ("min.compaction.lag.ms", "3600000"),
+    ];
+    create(&cluster, name, &[4, 5], &settings).await?;
+    append(&cluster, name, "on both").await?;
+    cluster.kill(5);
+    for (leader, values) in
+        [(4, &["first", "second", "third"][..]), (5, &["other"]), (4, &["last"]), (5, &["later"])]
+    {
+        if values[0] != "first" {
+            cluster.kill(9 - leader);
+            cluster.start(leader)?;
+        }
+        in_sync(&cluster, name, &[leader.into()]).await?;
+        for value in values {
+            append(&cluster, name, value).await?;
+        }
+    }
+    cluster.start(4)?;
+    in_sync(&cluster, name, &[4, 5]).await?;
+    let mut saved = String::new();
+    for id in [4, 5] {
+        for dir in std::fs::read_dir(cluster.dir(id).join("data/set-aside")).into_iter().flatten() {
+            for file in std::fs::read_dir(dir?.path())? {
+                saved += &String::from_utf8_lossy(&std::fs::read(file?.path())?);
+            }
+        }
+    }
+    ensure!(["first", "second", "third", "last"].iter().all(|value| saved.contains(value)), "{saved:?}");
+    Ok(())
+}

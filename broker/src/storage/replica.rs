@@ -29,6 +29,7 @@ use chronik_core::replication::{
 };
 use chronik_core::wal::format::EntryKind;
 
+use self::set_aside::Divergence;
 use super::news::News;
 use super::partition::{Partition, State};
 use super::waiting::{Unconfirmed, Waiter};
@@ -109,7 +110,7 @@ pub(super) struct Assignment {
     /// does not lead, in whichever epoch it is elected.
     successor: Option<(BrokerId, BrokerEpoch)>,
     /// In this epoch, the leader lacks the records from this offset on, which are being saved. Meanwhile, this replica asks nothing.
-    to_set_aside: Option<(LeaderEpoch, Offset)>,
+    to_set_aside: Option<Divergence>,
     /// The queues of the brokers that are notified when records become durable.
     subscribers: Vec<Arc<News>>,
 }
@@ -159,7 +160,7 @@ impl Partition {
             let still_counts = [links.me, NO_LEADER].contains(&image.leader)
                 && image.unclean_epoch == last.image.unclean_epoch;
             next.successor = last.successor.filter(|_| still_counts);
-            next.to_set_aside = last.to_set_aside.filter(|(epoch, _)| *epoch == image.leader_epoch);
+            next.to_set_aside = last.to_set_aside.filter(|found| found.epoch == image.leader_epoch);
             (next.role, next.subscribers) = (last.role, last.subscribers);
         }
         self.take_role(assignment.insert(next));
@@ -403,7 +404,9 @@ impl Partition {
                 if self.settings().topic.unclean_election
                     && links.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL =>
             {
-                (*role, *to_set_aside) = (Role::None, Some((image.leader_epoch, end)));
+                let common_end = Follower::common_end(&answer.found, end, &state.log);
+                (*role, *to_set_aside) =
+                    (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end }));
                 links.set_aside.add(self.id);
                 Ok(Appended::Mismatch)
             }

@@ -18,13 +18,24 @@ pub(super) fn best_replica(p: &PartitionImage, may_lead: impl Fn(BrokerId) -> bo
     running.min_by_key(|id| (!p.is_candidate(*id), !p.original().contains(id)))
 }
 
+/// The replicas that stay if a move ends early: one that it has added may have all records.
+fn kept_replicas(p: &PartitionImage) -> Vec<BrokerId> {
+    p.replicas.iter().copied().filter(|id| p.original().contains(id) || p.is_candidate(*id)).collect()
+}
+
 /// The records that make `leader` the only replica in sync, whatever it has. `p` may have new replicas.
 pub(super) fn elect_uncleanly(
     image: &MetadataImage,
     (topic, number, current): Located<'_>,
-    p: PartitionImage,
+    mut p: PartitionImage,
     leader: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
+    // The move would count as complete, and delete the records that the leader lacks.
+    if !p.is_candidate(leader) && p.removing().any(|id| p.is_candidate(id)) {
+        let kept = kept_replicas(&p);
+        p.replicas.retain(|id| kept.contains(id) || *id == leader);
+        p.reassignment = None;
+    }
     let unclean = unclean_election(image, (topic, number, current)).filter(|_| !current.is_candidate(leader));
     let next = PartitionImage { leader, isr: vec![leader], elr: Vec::new(), ..p };
     Ok(unclean.into_iter().chain(partition_change(topic, number, current, next, false)?).collect())
@@ -42,7 +53,9 @@ pub(super) fn elect_where_enabled<'a>(
         return Ok(records);
     }
     let offline = partitions.filter(|(topic, _, p)| p.leader == NO_LEADER && topic.config.unclean_election);
-    let elected = offline.filter_map(|located| Some((located, best_replica(located.2, &may_lead)?)));
+    // A replica that is being added may have next to nothing. Only a person chooses that.
+    let best = |p: &PartitionImage| best_replica(p, |id| may_lead(id) && kept_replicas(p).contains(&id));
+    let elected = offline.filter_map(|located| Some((located, best(located.2)?)));
     for (located, leader) in elected.take(PART / 2) {
         records.extend(elect_uncleanly(image, located, located.2.clone(), leader)?);
     }
@@ -83,9 +96,10 @@ fn give_up_one<'a>(
         return elect_uncleanly(image, located, p.clone(), leader);
     }
     // A broker that loses its replica deletes it if it returns. The others keep their records.
-    let leaving = p.original().iter().copied().min_by_key(|id| (Some(*id) != lost, p.is_candidate(*id)));
-    let replicas = leaving.and_then(|leaving| layout.replace(&topic.name, p.original(), leaving));
-    let leader = replicas.iter().flatten().copied().find(|id| !p.original().contains(id));
+    let kept = kept_replicas(p);
+    let leaving = kept.iter().copied().min_by_key(|id| (Some(*id) != lost, p.is_candidate(*id)));
+    let replicas = leaving.and_then(|leaving| layout.replace(&topic.name, &kept, leaving));
+    let leader = replicas.iter().flatten().copied().find(|id| !kept.contains(id));
     let Some((replicas, leader)) = replicas.zip(leader) else {
         let why = "No other broker can take it: add or uncordon one.";
         return reject(ResponseError::EligibleLeadersNotAvailable, why);
@@ -104,6 +118,7 @@ mod tests {
     use crate::ids::{DiskUuid, Uuid};
     use crate::metadata::ConfigResource;
     use crate::metadata::config::UNCLEAN_ELECTION;
+    use crate::metadata::image::TRANSACTIONS_TOPIC;
 
     /// Only broker 1 has all records, and has stopped.
     fn offline(cluster: &MetadataImage, replicas: &[i32]) -> MetadataImage {
@@ -139,12 +154,43 @@ mod tests {
     }
 
     #[test]
+    fn no_unclean_election_completes_a_move_away_from_the_only_full_copy() {
+        let enabled =
+            |image| settled(&with_setting(image, ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true"));
+        let copying = reassigned(&offline(&brokers(2), &[1]), &[2]);
+        assert_eq!(partition(&enabled(&copying)).leader, NO_LEADER);
+        assert_eq!(shown(&settled(&given_up(&copying).unwrap())), "on 21, in sync 2, led by 2");
+        let shrinking = reassigned(&offline(&brokers(2), &[1, 2]), &[2]);
+        assert_eq!(shown(&enabled(&shrinking)), "on 21, in sync 2, led by 2");
+    }
+
+    #[test]
+    fn transactions_follow_only_their_own_setting() {
+        let image = with_setting(&brokers(2), ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true");
+        let image = replicated(&image, TRANSACTIONS_TOPIC, &[1, 2], 1);
+        let is_enabled =
+            |image: &MetadataImage| image.topic(TRANSACTIONS_TOPIC).unwrap().config.unclean_election;
+        assert!(!is_enabled(&image));
+        let own = ConfigResource::Topic(TRANSACTIONS_TOPIC.to_string());
+        assert!(is_enabled(&with_setting(&image, own, UNCLEAN_ELECTION, "true")));
+    }
+
+    #[test]
     fn giving_up_one_broker_costs_no_other_its_replica() {
         let image = stopped(&in_sync(&replicated(&brokers(3), "t", &[1, 2], 1), &[1]), 2);
         let image = stopped(&image, 1);
         assert_eq!(given_up_for(&image, Some(2)), Err(ResponseError::ElectionNotNeeded), "broker 1 has all");
         assert_eq!(shown(&given_up_for(&image, Some(1)).unwrap()), "on 32, in sync 3, led by 3");
         assert_eq!(shown(&given_up(&image).unwrap()), "on 13, in sync 3, led by 3");
+    }
+
+    #[test]
+    fn giving_up_during_a_move_keeps_an_added_replica_that_has_all_records() {
+        let moving = reassigned(&replicated(&brokers(4), "t", &[1], 1), &[2, 3]);
+        let image = [3, 1, 2].iter().fold(in_sync(&moving, &[1, 2]), |image, id| stopped(&image, *id));
+        assert!(partition(&image).is_candidate(BrokerId(2)));
+        assert_eq!(shown(&given_up(&image).unwrap()), "on 24, in sync 4, led by 4");
+        assert_eq!(shown(&given_up_for(&image, Some(2)).unwrap()), "on 41, in sync 4, led by 4");
     }
 
     #[test]

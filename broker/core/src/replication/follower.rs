@@ -156,6 +156,14 @@ impl Follower {
         Ok(Step::Truncate(end))
     }
 
+    /// How far the logs are known to be the same, if this answer has led to a cut at `end`. An answer about an epoch that this log
+    /// lacks gives only an upper bound, and the next one may be lower.
+    pub fn common_end(found: &Found, end: Offset, log: &PartitionLog) -> Offset {
+        let Found::Diverges { epoch, .. } = found else { return end };
+        let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());
+        if own.is_some_and(|(own, _)| own == *epoch) { end } else { log.log_start() }
+    }
+
     /// Checks that the records from `end` on, which the leader lacks, were never committed.
     fn check_cut(&self, end: Offset, log: &PartitionLog) -> Result<(), FollowError> {
         let (high_watermark, last) = (log.high_watermark(), log.log_end() - 1);
