@@ -81,6 +81,22 @@ tests:
               summary: A certificate of listener OUTSIDE in shop/main expires in less than 14 days, or has expired.
               description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
 
+  - name: an audit log that loses lines once
+    interval: 1m
+    input_series:
+      - series: chronik_audit_lost_lines_total{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 0+0x10 7+0x30
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ChronikAuditLinesLost }
+      - eval_time: 12m
+        alertname: ChronikAuditLinesLost
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
+            exp_annotations:
+              summary: The audit log of main-1 in shop/main is incomplete.
+              description: Lines came faster than they could be written. If a write has failed, the broker's log says why.
+      - { eval_time: 30m, alertname: ChronikAuditLinesLost }
+
   - name: clusters of one name have their own namespaces, not the operator's
     interval: 1m
     input_series:

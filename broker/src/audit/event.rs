@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-const TEXT_CHARS_MAX: usize = 512;
+pub const TEXT_CHARS_MAX: usize = 512;
 const DETAILS_BYTES_MAX: usize = 64 << 10;
 /// Everybody can cause a failure.
 const FAILURE_DETAILS_BYTES_MAX: usize = 1 << 10;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use chronik_core::ids::BrokerId;
 use serde_json::json;
 
-pub use event::{Actor, Event, Kind, Outcome};
+pub use event::{Actor, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use flood::{Admission, Flood};
 pub use output::{AuditConfig, Destination};
 

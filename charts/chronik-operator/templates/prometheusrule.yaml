@@ -155,6 +155,13 @@ spec:
           annotations:
             summary: "A certificate of listener {{ "{{ $labels.listener }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} expires in less than {{ .Values.metrics.prometheusRule.certificateDays }} days, or has expired."
             description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
+        - alert: ChronikAuditLinesLost
+          expr: sum by (namespace, broker_cluster, pod) (increase(chronik_audit_lost_lines_total[15m])) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: "The audit log of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} is incomplete."
+            description: Lines came faster than they could be written. If a write has failed, the broker's log says why.
         - alert: ChronikPartitionsFenced
           expr: chronik_partitions_fenced > 0
           labels:

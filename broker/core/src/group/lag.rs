@@ -129,7 +129,8 @@ impl Shard {
         for (id, group) in &self.groups {
             let topics = || self.offsets.of(id).into_iter().flatten();
             let series: usize = topics().map(|(_, partitions)| SERIES * (1 + partitions.len())).sum();
-            let Some(left) = budget.left.checked_sub(1 + series) else {
+            // Each series repeats the id, which may have 32 kB.
+            let Some(left) = budget.left.checked_sub((1 + series) * (1 + id.len() / 256)) else {
                 budget.omitted += 1;
                 continue;
             };

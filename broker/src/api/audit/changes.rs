@@ -14,8 +14,8 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::*;
 use serde_json::{Value, json};
 
-use super::{Change, Describe};
-use crate::api::newest::Markers;
+use super::{Change, Changes, Describe, short};
+use crate::api::newest::{DeletedGroups, Markers, Unchanged};
 
 /// `None` for APIs that only read, and for the daily work of producers and consumers.
 pub(super) fn of(api: ApiKey) -> Option<Describe> {
@@ -89,7 +89,7 @@ fn configured(resource_type: i8, name: &str, details: Value, code: i16) -> Chang
     Change::new(resource_type, name, details, code)
 }
 
-fn create_topics(request: CreateTopicsRequest, response: CreateTopicsResponse) -> Vec<Change> {
+fn create_topics(request: CreateTopicsRequest, response: CreateTopicsResponse) -> Changes {
     let code = codes(response.topics.iter().map(|topic| (&topic.name, topic.error_code)), 0);
     let changes = applied(&request.topics, request.validate_only).map(|topic| {
         let code = code(&topic.name);
@@ -105,7 +105,7 @@ fn create_topics(request: CreateTopicsRequest, response: CreateTopicsResponse) -
     changes.collect()
 }
 
-fn delete_topics(_: DeleteTopicsRequest, response: DeleteTopicsResponse) -> Vec<Change> {
+fn delete_topics(_: DeleteTopicsRequest, response: DeleteTopicsResponse) -> Changes {
     let changes = response.responses.iter().map(|topic| {
         let details =
             if topic.topic_id.is_nil() { Value::Null } else { json!({ "topicId": topic.topic_id }) };
@@ -114,7 +114,7 @@ fn delete_topics(_: DeleteTopicsRequest, response: DeleteTopicsResponse) -> Vec<
     changes.collect()
 }
 
-fn create_partitions(request: CreatePartitionsRequest, response: CreatePartitionsResponse) -> Vec<Change> {
+fn create_partitions(request: CreatePartitionsRequest, response: CreatePartitionsResponse) -> Changes {
     let code = codes(response.results.iter().map(|topic| (&topic.name, topic.error_code)), 0);
     applied(&request.topics, request.validate_only)
         .map(|topic| {
@@ -123,21 +123,22 @@ fn create_partitions(request: CreatePartitionsRequest, response: CreatePartition
         .collect()
 }
 
-fn delete_records(request: DeleteRecordsRequest, response: DeleteRecordsResponse) -> Vec<Change> {
+fn delete_records(request: DeleteRecordsRequest, response: DeleteRecordsResponse) -> Changes {
     let results = response.topics.iter();
     let code = codes(
-        results.flat_map(|t| t.partitions.iter().map(|p| ((&t.name, p.partition_index), p.error_code))),
+        results
+            .flat_map(|t| t.partitions.iter().map(|p| ((short(&t.name), p.partition_index), p.error_code))),
         0,
     );
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.name, p)));
     let changes = partitions.map(|(topic, p)| {
         let details = json!({ "partition": p.partition_index, "before": p.offset });
-        Change::new("Topic", topic, details, code((topic, p.partition_index)))
+        Change::new("Topic", topic, details, code((short(topic), p.partition_index)))
     });
     changes.collect()
 }
 
-fn alter_configs(request: AlterConfigsRequest, response: AlterConfigsResponse) -> Vec<Change> {
+fn alter_configs(request: AlterConfigsRequest, response: AlterConfigsResponse) -> Changes {
     let changes =
         applied(&request.resources, request.validate_only).zip(&response.responses).map(|(of, result)| {
             let (kind, code) = (of.resource_type, result.error_code);
@@ -154,7 +155,7 @@ fn alter_configs(request: AlterConfigsRequest, response: AlterConfigsResponse) -
 fn incremental_alter_configs(
     request: IncrementalAlterConfigsRequest,
     response: IncrementalAlterConfigsResponse,
-) -> Vec<Change> {
+) -> Changes {
     let changes =
         applied(&request.resources, request.validate_only).zip(&response.responses).map(|(of, result)| {
             let (kind, code, mut details) = (of.resource_type, result.error_code, json!({}));
@@ -191,7 +192,7 @@ fn acl(
     Change::new("Acl", name.unwrap_or_default(), details, code)
 }
 
-fn create_acls(request: CreateAclsRequest, response: CreateAclsResponse) -> Vec<Change> {
+fn create_acls(request: CreateAclsRequest, response: CreateAclsResponse) -> Changes {
     let changes = request.creations.iter().zip(&response.results).map(|(a, result)| {
         let texts = [&a.resource_name, &a.principal, &a.host].map(|text| Some(text.as_str()));
         acl(
@@ -204,8 +205,8 @@ fn create_acls(request: CreateAclsRequest, response: CreateAclsResponse) -> Vec<
 }
 
 /// The rules that were deleted, and the filters that have failed.
-fn delete_acls(request: DeleteAclsRequest, response: DeleteAclsResponse) -> Vec<Change> {
-    let mut changes = Vec::new();
+fn delete_acls(request: DeleteAclsRequest, response: DeleteAclsResponse) -> Changes {
+    let mut changes = Changes::default();
     for (f, result) in request.filters.iter().zip(&response.filter_results) {
         if result.error_code != 0 {
             let texts = [&f.resource_name_filter, &f.principal_filter, &f.host_filter].map(Option::as_deref);
@@ -220,7 +221,7 @@ fn delete_acls(request: DeleteAclsRequest, response: DeleteAclsResponse) -> Vec<
     changes
 }
 
-fn alter_quotas(request: AlterClientQuotasRequest, response: AlterClientQuotasResponse) -> Vec<Change> {
+fn alter_quotas(request: AlterClientQuotasRequest, response: AlterClientQuotasResponse) -> Changes {
     fn entity<'a>(parts: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> String {
         let mut parts: Vec<_> =
             parts.map(|(kind, name)| format!("{kind}={}", name.unwrap_or("<default>"))).collect();
@@ -246,7 +247,7 @@ fn alter_quotas(request: AlterClientQuotasRequest, response: AlterClientQuotasRe
 fn alter_users(
     request: AlterUserScramCredentialsRequest,
     response: AlterUserScramCredentialsResponse,
-) -> Vec<Change> {
+) -> Changes {
     let code = codes(response.results.iter().map(|result| (&result.user, result.error_code)), 0);
     let deleted = request.deletions.iter().map(|old| (&old.name, "delete", old.mechanism));
     let set = request.upsertions.iter().map(|new| (&new.name, "set", new.mechanism));
@@ -257,7 +258,7 @@ fn alter_users(
     changes.collect()
 }
 
-fn delete_groups(_: DeleteGroupsRequest, response: DeleteGroupsResponse) -> Vec<Change> {
+fn delete_groups(_: Unchanged<DeleteGroupsRequest>, DeletedGroups(response): DeletedGroups) -> Changes {
     response
         .results
         .iter()
@@ -265,21 +266,23 @@ fn delete_groups(_: DeleteGroupsRequest, response: DeleteGroupsResponse) -> Vec<
         .collect()
 }
 
-fn delete_offsets(request: OffsetDeleteRequest, response: OffsetDeleteResponse) -> Vec<Change> {
+fn delete_offsets(request: OffsetDeleteRequest, response: OffsetDeleteResponse) -> Changes {
     let change = |details, code| Change::new("Group", &request.group_id, details, code);
     if response.error_code != 0 {
-        return vec![change(Value::Null, response.error_code)];
+        return Changes::from_iter([change(Value::Null, response.error_code)]);
     }
     let partitions = response.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (t.name.as_str(), p)));
     partitions
-        .map(|(topic, p)| change(json!({ "topic": topic, "partition": p.partition_index }), p.error_code))
+        .map(|(topic, p)| {
+            change(json!({ "topic": short(topic), "partition": p.partition_index }), p.error_code)
+        })
         .collect()
 }
 
-fn write_markers(Markers(requested): Markers, response: WriteTxnMarkersResponse) -> Vec<Change> {
+fn write_markers(Markers(requested): Markers, response: WriteTxnMarkersResponse) -> Changes {
     let commits: HashMap<_, _> =
         requested.iter().map(|(marker, _)| (marker.producer_id.0, marker.transaction_result)).collect();
-    let mut changes = Vec::new();
+    let mut changes = Changes::default();
     for marker in &response.markers {
         let producer = marker.producer_id.0;
         for (topic, p) in marker.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.name, p))) {
@@ -290,15 +293,15 @@ fn write_markers(Markers(requested): Markers, response: WriteTxnMarkersResponse)
     changes
 }
 
-fn elect_leaders(request: ElectLeadersRequest, response: ElectLeadersResponse) -> Vec<Change> {
+fn elect_leaders(request: ElectLeadersRequest, response: ElectLeadersResponse) -> Changes {
     let election = named(ElectionType::from_wire(request.election_type));
     if response.error_code != 0 && request.topic_partitions.is_none() {
-        return vec![Change::new(
+        return Changes::from_iter([Change::new(
             "Cluster",
             CLUSTER_NAME,
             json!({ "election": election }),
             response.error_code,
-        )];
+        )]);
     }
     let topics = response.replica_election_results.iter();
     let changes = topics.flat_map(|t| t.partition_result.iter().map(|p| (&t.topic, p))).map(|(topic, p)| {
@@ -315,20 +318,20 @@ fn elect_leaders(request: ElectLeadersRequest, response: ElectLeadersResponse) -
 fn reassign(
     request: AlterPartitionReassignmentsRequest,
     response: AlterPartitionReassignmentsResponse,
-) -> Vec<Change> {
+) -> Changes {
     let results = response.responses.iter();
-    let results =
-        results.flat_map(|t| t.partitions.iter().map(|p| ((&t.name, p.partition_index), p.error_code)));
+    let results = results
+        .flat_map(|t| t.partitions.iter().map(|p| ((short(&t.name), p.partition_index), p.error_code)));
     let code = codes(results, response.error_code);
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.name, p)));
     let changes = partitions.map(|(topic, p)| {
         let details = json!({ "partition": p.partition_index, "replicas": p.replicas.as_deref().map(ids) });
-        Change::new("Topic", topic, details, code((topic, p.partition_index)))
+        Change::new("Topic", topic, details, code((short(topic), p.partition_index)))
     });
     changes.collect()
 }
 
-fn update_features(request: UpdateFeaturesRequest, response: UpdateFeaturesResponse) -> Vec<Change> {
+fn update_features(request: UpdateFeaturesRequest, response: UpdateFeaturesResponse) -> Changes {
     applied(&request.feature_updates, request.validate_only)
         .map(|to| {
             Change::new("Feature", &to.feature, json!({ "level": to.max_version_level }), response.error_code)
@@ -336,18 +339,18 @@ fn update_features(request: UpdateFeaturesRequest, response: UpdateFeaturesRespo
         .collect()
 }
 
-fn of_broker(id: i32, code: i16) -> Vec<Change> {
-    vec![Change::new("Broker", &id.to_string(), Value::Null, code)]
+fn of_broker(id: i32, code: i16) -> Changes {
+    Changes::from_iter([Change::new("Broker", &id.to_string(), Value::Null, code)])
 }
 
-fn unregister_broker(request: UnregisterBrokerRequest, response: UnregisterBrokerResponse) -> Vec<Change> {
+fn unregister_broker(request: UnregisterBrokerRequest, response: UnregisterBrokerResponse) -> Changes {
     of_broker(request.broker_id.0, response.error_code)
 }
 
-fn add_voter(request: AddRaftVoterRequest, response: AddRaftVoterResponse) -> Vec<Change> {
+fn add_voter(request: AddRaftVoterRequest, response: AddRaftVoterResponse) -> Changes {
     of_broker(request.voter_id, response.error_code)
 }
 
-fn remove_voter(request: RemoveRaftVoterRequest, response: RemoveRaftVoterResponse) -> Vec<Change> {
+fn remove_voter(request: RemoveRaftVoterRequest, response: RemoveRaftVoterResponse) -> Changes {
     of_broker(request.voter_id, response.error_code)
 }

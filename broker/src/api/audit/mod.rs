@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use super::newest::Unchanged;
 use super::{Close, ConnectionInfo, Frame, Reply, Request, RequestHead, name};
-use crate::audit::{Actor, AuditLog, Event, Kind, Outcome};
+use crate::audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
 
 /// After these, the controller or the replicas may still carry out the change.
 const UNDECIDED: [ResponseError; 3] =
@@ -31,6 +31,38 @@ const UNDECIDED: [ResponseError; 3] =
 pub(super) fn actor(conn: &ConnectionInfo, client_id: Option<&str>) -> Actor {
     let (principal, client_id) = (Some(format!("User:{}", conn.user())), client_id.map(str::to_owned));
     Actor { principal, client_id, ..Actor::at(conn.peer.ip(), &conn.listener) }
+}
+
+/// As much of a name as a line shows, and one more character to show that it is cut. A request may repeat it for each partition.
+fn short(name: &str) -> &str {
+    name.char_indices().nth(TEXT_CHARS_MAX + 1).map_or(name, |(end, _)| &name[..end])
+}
+
+/// The changes of one request, as many as would fit into the queue of the audit log.
+#[derive(Default)]
+struct Changes {
+    first: Vec<Change>,
+    more: usize,
+}
+
+impl Changes {
+    const MAX: usize = 100_000;
+
+    fn push(&mut self, change: Change) {
+        if self.first.len() < Changes::MAX { self.first.push(change) } else { self.more += 1 }
+    }
+
+    fn extend(&mut self, changes: impl IntoIterator<Item = Change>) {
+        changes.into_iter().for_each(|change| self.push(change));
+    }
+}
+
+impl FromIterator<Change> for Changes {
+    fn from_iter<I: IntoIterator<Item = Change>>(all: I) -> Changes {
+        let mut changes = Changes::default();
+        changes.extend(all);
+        changes
+    }
 }
 
 /// What a client has requested for one resource, and the error code that it got.
@@ -43,7 +75,7 @@ struct Change {
 
 impl Change {
     fn new(resource_type: &'static str, resource: &str, details: Value, code: i16) -> Change {
-        Change { resource_type, resource: resource.to_owned(), details, code }
+        Change { resource_type, resource: short(resource).to_owned(), details, code }
     }
 
     fn event(self, actor: &Actor, api: ApiKey) -> Event {
@@ -85,13 +117,13 @@ struct Exchange {
     response: Bytes,
 }
 
-type Describe = fn(Exchange) -> Result<Vec<Change>>;
+type Describe = fn(Exchange) -> Result<Changes>;
 
 impl Exchange {
     fn read<Q: Decodable, R: Decodable + HeaderVersion + Message>(
         mut self,
-        describe: fn(Q, R) -> Vec<Change>,
-    ) -> Result<Vec<Change>> {
+        describe: fn(Q, R) -> Changes,
+    ) -> Result<Changes> {
         let _size = self.response.try_get_i32()?;
         ResponseHeader::decode(&mut self.response, R::header_version(self.version))?;
         let Unchanged(response) = Unchanged::<R>::decode(&mut self.response, self.version)?;
@@ -142,8 +174,14 @@ impl Pending {
         let actor = actor(&self.conn, self.head.client_id.as_deref());
         let response = response.map(|frame| frame.pieces.concat().into()).unwrap_or_default();
         match (self.describe)(Exchange { version: self.head.version, request: self.body.clone(), response }) {
-            Ok(changes) => {
-                changes.into_iter().for_each(|change| self.log.record(|| change.event(&actor, self.api)))
+            Ok(Changes { first, more }) => {
+                if more > 0 {
+                    let why = format!("{more} changes of this request are not listed");
+                    self.log.record(|| {
+                        Event::new(Kind::Change, actor.clone(), name(self.api)).ended(Outcome::Unknown, &why)
+                    });
+                }
+                first.into_iter().for_each(|change| self.log.record(|| change.event(&actor, self.api)))
             }
             Err(_) => self.log.record(|| {
                 Event::new(Kind::Change, actor, name(self.api))

@@ -29,8 +29,8 @@ async fn check<Q: kafka_protocol::protocol::Request>(fixture: &Fixture, request:
         let response = settle(fixture.start(version, &request).await).await.unwrap().pieces.concat().into();
         let changes =
             changes::of(api.key).unwrap()(Exchange { version, request: body.freeze(), response }).unwrap();
-        assert_eq!(changes.len(), expected.len(), "{:?} {version}", api.key);
-        for (change, expected) in changes.iter().zip(expected) {
+        assert_eq!(changes.first.len(), expected.len(), "{:?} {version}", api.key);
+        for (change, expected) in changes.first.iter().zip(expected) {
             let (head, details) = expected.rsplit_once(' ').unwrap();
             assert_eq!(format!("{} {}", change.resource_type, change.resource), head);
             assert_eq!(change.details, serde_json::from_str::<Value>(details).unwrap());
