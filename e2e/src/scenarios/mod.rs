@@ -13,6 +13,7 @@ mod operations;
 mod passthrough;
 mod pools;
 mod profiles;
+mod recovery;
 mod refusals;
 mod seccomp;
 mod securing;
@@ -73,7 +74,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 19] = [
+pub const ALL: [Scenario; 20] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -85,6 +86,7 @@ pub const ALL: [Scenario; 19] = [
     scenario!(deletion, "deleting in every order; old volumes serve old records"),
     scenario!(security, "TLS, passwords and ACLs; strangers; new certificates under load"),
     scenario!(operations, "three brokers by helm: restarts, scaling and lost nodes, under load"),
+    scenario!(recovery, "a new broker takes the node of an old one; two of three nodes are lost"),
     scenario!(growth, "one broker becomes three, and its topics get replicas; all pods deleted at once"),
     scenario!(pools, "roles and WAL volumes; a pool replaces another"),
     scenario!(waiting, "maintenance windows, too few brokers, and the kubectl plugin"),

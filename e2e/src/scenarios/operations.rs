@@ -1,15 +1,15 @@
 //! Three brokers on three nodes are restarted, scaled, killed, drained and rebuilt under load.
 
 use anyhow::{Context, Result, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{Figures, install};
-use crate::stage::api::{items, text};
+use crate::stage::api::text;
 use crate::stage::cluster::{Change, Cluster, LIMIT};
 use crate::stage::load::LoadSpec;
 use crate::stage::traffic::Traffic;
 use crate::stage::wait::until;
-use crate::stage::{Stage, kafka, nodes};
+use crate::stage::{Stage, kafka};
 
 const NAMESPACE: &str = "e2e-operations";
 /// For further brokers, and for those whose node is lost.
@@ -159,7 +159,7 @@ impl Step<'_> {
 
     /// Kills the active controller, whose loss costs most.
     async fn kill(&self) -> Result<()> {
-        let broker = self.broker("quorum", "controller").await?;
+        let broker = self.cluster.broker("quorum", "controller").await?;
         let (pod, mut others) = (text(&broker, "/pod"), self.cluster.instances().await?);
         let killed = others.remove(pod).context("the controller has no pod")?;
         self.cluster.kill(&killed.0)?;
@@ -175,7 +175,8 @@ impl Step<'_> {
 
     /// The broker waits for its node, where its volume is. Meanwhile, no other one can be evicted.
     async fn drain(&self) -> Result<()> {
-        let (drained, next) = (self.broker("node", "n2").await?, self.broker("node", "n3").await?);
+        let (drained, next) =
+            (self.cluster.broker("node", "n2").await?, self.cluster.broker("node", "n3").await?);
         let mut others = self.cluster.instances().await?;
         let evicted = others.remove_entry(text(&drained, "/pod")).into_iter().collect();
         self.stage.kubectl(&["drain", "n2", "--ignore-daemonsets"]).await?;
@@ -186,7 +187,7 @@ impl Step<'_> {
         self.stage.rejected(&["create", "--raw", &path], &eviction, "disruption budget").await?;
         self.stage.kubectl(&["uncordon", "n2"]).await?;
         self.cluster.wait_rolled(&evicted).await?;
-        let returned = self.broker("node", "n2").await?;
+        let returned = self.cluster.broker("node", "n2").await?;
         ensure!(returned["diskUUID"] == drained["diskUUID"], "{drained} became {returned}");
         self.cluster.still_runs(&others).await
     }
@@ -198,7 +199,7 @@ impl Step<'_> {
             Loss::Deleted => ("n2", SPARE_NODES[0]),
             Loss::Tainted => ("n3", SPARE_NODES[1]),
         };
-        let lost = self.broker("node", node).await?;
+        let lost = self.cluster.broker("node", node).await?;
         let (pod, mut others) = (text(&lost, "/pod"), cluster.instances().await?);
         others.remove(pod);
         let claim = format!("data-{pod}");
@@ -208,9 +209,7 @@ impl Step<'_> {
             anyhow::Ok(found["metadata"]["uid"] == uid && found["metadata"]["deletionTimestamp"].is_null())
         };
         stage.volume(spare).await?;
-        stage.bed.set_wire(nodes::number(node)?, "down")?;
-        stage.kill_node(nodes::number(node)?)?;
-        std::fs::remove_dir_all(cluster.directory(&claim).await?)?;
+        cluster.lose_node(node).await?;
 
         stage.wait_condition(NAMESPACE, cluster.name, "Ready", "False", "NodeNotReady", LIMIT).await?;
         // This takes longer than `onNodeLost.after`.
@@ -228,7 +227,7 @@ impl Step<'_> {
         .await?;
 
         cluster.wait_settled_on(0..3).await?;
-        let rebuilt = self.broker("node", &format!("n{spare}")).await?;
+        let rebuilt = self.cluster.broker("node", &format!("n{spare}")).await?;
         ensure!(
             rebuilt["id"] == lost["id"] && rebuilt["diskUUID"] != lost["diskUUID"],
             "{lost} became {rebuilt}"
@@ -238,15 +237,5 @@ impl Step<'_> {
         // If another scenario needs the node, it registers again, without the taint.
         stage.delete("", "node", node, LIMIT).await?;
         cluster.still_runs(&others).await
-    }
-
-    /// The status of the broker that has this value in a field.
-    async fn broker(&self, field: &str, value: &str) -> Result<Value> {
-        until(format!("a broker with {field} {value}"), LIMIT, || async {
-            let object = self.cluster.object().await?;
-            let found = items(&object, "/status/brokers").iter().find(|broker| broker[field] == value);
-            found.cloned().with_context(|| format!("the brokers are {}", object["status"]["brokers"]))
-        })
-        .await
     }
 }

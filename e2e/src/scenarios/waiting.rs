@@ -8,17 +8,14 @@ use super::Figures;
 use crate::client::smoke::produce_consume;
 use crate::stage::cluster::{Cluster, LIMIT};
 use crate::stage::traffic::{TOPICS, Traffic};
-use crate::stage::wait::{s, until};
+use crate::stage::wait::s;
 use crate::stage::{Stage, manifest};
 
 const NAMESPACE: &str = "e2e-waiting";
 const CLUSTER: &str = "patient";
 
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
-    let plugin = stage.bed.bin().join("kubectl-chronik");
-    if !plugin.is_symlink() {
-        std::os::unix::fs::symlink(std::env::current_exe()?.with_file_name("chronik-operator"), plugin)?;
-    }
+    stage.ensure_plugin()?;
     let cluster = Cluster { stage, namespace: NAMESPACE, name: CLUSTER };
     let mut three = manifest::cluster(NAMESPACE, CLUSTER);
     three["spec"]["pools"][0]["replicas"] = json!(3);
@@ -26,7 +23,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.volumes("local", &[1, 2, 3]).await?;
     cluster.create(&three).await?;
     cluster.wait_ready().await?;
-    prints(cluster, &["chronik", "status", CLUSTER], &["3/3", "n1", "n2", "n3", "controller"]).await?;
+    cluster.prints(&["chronik", "status", CLUSTER], &["3/3", "n1", "n2", "n3", "controller"]).await?;
 
     let mut traffic = Traffic::start(cluster, 3).await?;
     traffic.step("too few brokers requested, and taken back", too_few(cluster, figures)).await?;
@@ -45,7 +42,8 @@ fn window(begins_in_hours: i64) -> Value {
 /// Two brokers cannot hold three replicas.
 async fn too_few(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
     let before = cluster.instances().await?;
-    prints(cluster, &["chronik", "scale", CLUSTER, "--replicas=4"], &["3 -> 4", "Nothing was changed"])
+    cluster
+        .prints(&["chronik", "scale", CLUSTER, "--replicas=4"], &["3 -> 4", "Nothing was changed"])
         .await?;
     let refusal = cluster.kubectl(&["chronik", "scale", CLUSTER, "--replicas=2", "--execute"]).await;
     let names_topic = |error: &anyhow::Error| TOPICS.iter().any(|topic| error.to_string().contains(topic));
@@ -70,7 +68,7 @@ async fn restart(cluster: Cluster<'_>) -> Result<()> {
         cluster.kubectl(&["chronik", "restart", CLUSTER, "--wait"]).await?;
         cluster.instances().await
     };
-    let lease = prints(cluster, &["chronik", "lease", CLUSTER], &["chronik-operator"]);
+    let lease = cluster.prints(&["chronik", "lease", CLUSTER], &["chronik-operator"]);
     let (after, (), ()) = tokio::try_join!(restart, lease, cluster.wait_rolled(&before))?;
     cluster.still_runs(&after).await.context("--wait ended too early")
 }
@@ -92,18 +90,8 @@ async fn postponed(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
 /// Waits until every place where users look names the operation and this cause. Returns what the status says.
 async fn explained(cluster: Cluster<'_>, operation: &str, cause: &str) -> Result<String> {
     let causes = cluster.wait_operation(operation, cause).await?;
-    prints(cluster, &["get", "chronikcluster", CLUSTER], &[operation, cause]).await?;
-    prints(cluster, &["chronik", "why", CLUSTER], &[cause]).await?;
-    prints(cluster, &["events", "--for", &format!("chronikcluster/{CLUSTER}")], &[cause]).await?;
+    cluster.prints(&["get", "chronikcluster", CLUSTER], &[operation, cause]).await?;
+    cluster.prints(&["chronik", "why", CLUSTER], &[cause]).await?;
+    cluster.prints(&["events", "--for", &format!("chronikcluster/{CLUSTER}")], &[cause]).await?;
     Ok(causes)
-}
-
-/// Waits until a command of kubectl prints all these texts.
-async fn prints(cluster: Cluster<'_>, command: &[&str], texts: &[&str]) -> Result<()> {
-    until(format!("kubectl {} prints {texts:?}", command.join(" ")), LIMIT, || async {
-        let printed = cluster.kubectl(command).await?;
-        ensure!(texts.iter().all(|text| printed.contains(text)), "it prints\n{printed}");
-        Ok(())
-    })
-    .await
 }

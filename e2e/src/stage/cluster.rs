@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::api::{condition, items, number, text};
 use super::wait::{s, until};
-use super::{BROKER_IMAGE, Stage, kafka, manifest};
+use super::{BROKER_IMAGE, Stage, kafka, manifest, nodes};
 use crate::bed::process::signal;
 
 /// Time limit for an operation on several brokers, on a busy machine.
@@ -75,6 +75,16 @@ impl Cluster<'_> {
     /// Runs kubectl in its namespace.
     pub async fn kubectl(&self, args: &[&str]) -> Result<String> {
         self.stage.kubectl(&[args, &["-n", self.namespace]].concat()).await
+    }
+
+    /// Waits until a command of kubectl prints all these texts.
+    pub async fn prints(&self, command: &[&str], texts: &[&str]) -> Result<()> {
+        until(format!("kubectl {} prints {texts:?}", command.join(" ")), LIMIT, || async {
+            let printed = self.kubectl(command).await?;
+            ensure!(texts.iter().all(|text| printed.contains(text)), "it prints\n{printed}");
+            Ok(())
+        })
+        .await
     }
 
     /// The ChronikCluster.
@@ -155,6 +165,24 @@ impl Cluster<'_> {
         ensure!(!processes.is_empty(), "no process of the pod {pod_uid} found");
         processes.into_iter().for_each(|pid| signal(pid, Signal::KILL));
         Ok(())
+    }
+
+    /// The status of the broker that has this value in a field.
+    pub async fn broker(&self, field: &str, value: &str) -> Result<Value> {
+        until(format!("a broker with {field} {value}"), LIMIT, || async {
+            let object = self.object().await?;
+            let found = items(&object, "/status/brokers").iter().find(|broker| broker[field] == value);
+            found.cloned().with_context(|| format!("the brokers are {}", object["status"]["brokers"]))
+        })
+        .await
+    }
+
+    /// The node dies without a word, and the disk of its broker with it.
+    pub async fn lose_node(&self, node: &str) -> Result<()> {
+        let claim = format!("data-{}", text(&self.broker("node", node).await?, "/pod"));
+        self.stage.bed.set_wire(nodes::number(node)?, "down")?;
+        self.stage.kill_node(nodes::number(node)?)?;
+        Ok(std::fs::remove_dir_all(self.directory(&claim).await?)?)
     }
 
     /// Waits until each of these pods has a successor, with the image of the spec. Returns the first successors.

@@ -102,6 +102,15 @@ impl Stage {
         output_of("kubectl", args, run("kubectl", args, Some(input)).await?)
     }
 
+    /// Makes `kubectl chronik` available.
+    pub fn ensure_plugin(&self) -> Result<()> {
+        let plugin = self.bed.bin().join("kubectl-chronik");
+        if !plugin.is_symlink() {
+            std::os::unix::fs::symlink(std::env::current_exe()?.with_file_name("chronik-operator"), plugin)?;
+        }
+        Ok(())
+    }
+
     /// One value of a Secret.
     pub async fn secret(&self, namespace: &str, name: &str, key: &str) -> Result<String> {
         decode_base64(text(&self.api.get("secret", namespace, name).await?, &format!("/data/{key}")))

@@ -69,6 +69,20 @@ impl Facts {
         self.newest_view().map(|(_, view)| view)
     }
 
+    pub fn responds(&self, id: i32) -> bool {
+        self.answers.get(&id).is_some_and(|answers| answers.identity.is_some())
+    }
+
+    /// Whether most voters respond. Without them nobody can be fenced, so the metadata does not show what is down.
+    pub fn has_quorum(&self) -> bool {
+        self.view().is_some_and(|view| {
+            let voters = || view.brokers.iter().filter(|broker| broker.voter);
+            // The first version did not report voters, and had only one.
+            voters().next().is_none()
+                || voters().filter(|v| self.responds(v.id)).count() * 2 > voters().count()
+        })
+    }
+
     /// The registration of a broker.
     pub fn member(&self, id: i32) -> Option<&ClusterBroker> {
         self.view()?.brokers.iter().find(|broker| broker.id == id)

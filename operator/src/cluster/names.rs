@@ -40,6 +40,9 @@ pub const RELOAD: &str = "chronik.io/reload";
 /// On the ChronikCluster: requests, which the operator removes when it has taken them up.
 pub const RENEW: &str = "chronik.io/renew-certificates";
 pub const REPLACE_KEYS: &str = "chronik.io/replace-keys";
+/// On the ChronikCluster: pauses it while `kubectl chronik recover` has stopped the brokers. Unlike `spec.paused`, no GitOps tool takes
+/// it back.
+pub const RECOVERING: &str = "chronik.io/recovering";
 /// On Services: the kind of the object with the same name that leads to it, Ingress or Route. So those need not be listed.
 pub const EXPOSED_BY: &str = "chronik.io/exposed-by";
 /// On claims and Secrets: the keys that come from the spec, so that they can be removed again.
@@ -62,6 +65,8 @@ pub const CONFIG_FILE: &str = "broker.yaml";
 pub const CONFIG_DIR: &str = "/etc/chronik/config";
 /// The directory with the certificates.
 pub const TLS_DIR: &str = "/etc/chronik/certificates";
+/// The directory with the token of the brokers' ServiceAccount, which they show to Kubernetes' own issuer.
+pub const ISSUER_TOKEN_DIR: &str = "/etc/chronik/issuer";
 /// The key in the token's Secret.
 pub const TOKEN_KEY: &str = "token";
 

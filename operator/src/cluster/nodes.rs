@@ -1,20 +1,30 @@
 //! Whether the node of a local volume is lost, and whether another one can take its broker. This judges objects, never the
 //! scheduler's messages.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{
-    Node, NodeSelector, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Taint, Toleration,
+    Node, NodeSelector, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Pod, Taint,
+    Toleration,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 
-use super::facts::{Facts, PodFacts};
-use super::names::Names;
+use super::facts::{Facts, NotRunning, PodFacts};
+use super::names::{self, Names};
 use super::storage::millis;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{AntiAffinity, Pool};
 
 /// With this taint, a person says that a node is shut down for good.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+/// The next step for a node that is not ready.
+pub fn how_to_give_up(node: &str) -> String {
+    format!(
+        "start the node again or, if it is shut down for good, delete its Node object or run: kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute"
+    )
+}
 
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&String> {
     claim.spec.as_ref()?.volume_name.as_ref()
@@ -56,6 +66,48 @@ fn pinned<'a>(facts: &'a Facts, claim: &str) -> Option<(&'a NodeSelector, &'a St
 
 fn affinity(volume: &PersistentVolume) -> Option<&NodeSelector> {
     volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()
+}
+
+/// If the pod of a broker cannot be scheduled because other brokers are on all nodes that have its volumes and fit its pool: those.
+pub fn displaced_by(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    pool: &Pool,
+    broker: i32,
+) -> Vec<i32> {
+    let pod = |pool: &Pool, id: i32| facts.pods.get(&names.pod(&pool.name, id)).map(PodFacts::of);
+    if !matches!(pod(pool, broker).and_then(|pod| pod.not_running), Some(NotRunning::Unschedulable(_))) {
+        return Vec::new();
+    }
+    let reaches = |node: &Node, claim: &String| {
+        let volume = facts.claims.get(claim).and_then(|claim| facts.volumes.get(volume_name(claim)?));
+        volume.is_some_and(|volume| affinity(volume).is_none_or(|selector| selects(selector, node)))
+    };
+    let fits =
+        |node: &Node| accepts(node, pool) && names.claims(pool, broker).iter().all(|c| reaches(node, c));
+    let brokers = names::brokers(cluster);
+    let node_of = |pool: &Pool, id: i32| Some((pod(pool, id)?.node?, id));
+    let occupants: BTreeMap<String, i32> =
+        brokers.iter().filter_map(|(id, pool)| node_of(pool, *id)).collect();
+    let fitting = facts.nodes.iter().filter(|(_, node)| fits(node));
+    let others: Option<Vec<i32>> = fitting.map(|(name, _)| occupants.get(name).copied()).collect();
+    // Brokers that share nodes compete for processors and memory, but so does every other pod.
+    let is_certain =
+        |others: &Vec<i32>| others.len() == 1 || pool.anti_affinity != Some(AntiAffinity::Preferred);
+    others.filter(is_certain).unwrap_or_default()
+}
+
+/// Whether a pod keeps other brokers from its node, although its pool now lets them share nodes.
+pub fn blocks_needlessly(names: &Names, pool: &Pool, pod: &Pod) -> bool {
+    let apart = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.pod_anti_affinity.as_ref());
+    let mut rules = apart
+        .into_iter()
+        .flat_map(|apart| apart.required_during_scheduling_ignored_during_execution.iter().flatten());
+    pool.anti_affinity == Some(AntiAffinity::Preferred)
+        && rules.any(|rule| {
+            rule.label_selector.as_ref().is_some_and(|of| of.match_labels == Some(names.selector()))
+        })
 }
 
 /// Why no node can take a broker with new volumes. Free processors and memory are not checked.
@@ -118,7 +170,7 @@ fn accepts(node: &Node, pool: &Pool) -> bool {
         })
 }
 
-fn is_ready(node: &Node) -> bool {
+pub fn is_ready(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
@@ -211,6 +263,23 @@ mod tests {
             assert!(!is_lost(key, Some(node("True", Some(OUT_OF_SERVICE)))));
         }
         assert!(!is_lost("topology.kubernetes.io/zone", None));
+    }
+
+    #[test]
+    fn a_broker_is_displaced_only_by_one_on_a_node_that_it_could_use() {
+        let mut cluster = small();
+        cluster.spec.pools[0].replicas = 2;
+        let names = Names::of(&cluster, "cluster.local");
+        let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False"}]}});
+        let found = |host: &str, taint| {
+            let mut facts = facts(volume(HOST, host, "10Gi"), Some(node("True", taint)));
+            facts.pods.insert("demo-main-0".into(), from_value(pending.clone()).unwrap());
+            facts.pods.insert("demo-main-1".into(), pod(container(json!({"running": {}}))));
+            displaced_by(&cluster, &names, &facts, &cluster.spec.pools[0], 0)
+        };
+        assert_eq!(found("n1", None), [1]);
+        assert!(found("n2", None).is_empty());
+        assert!(found("n1", Some("node.kubernetes.io/unschedulable")).is_empty());
     }
 
     #[test]

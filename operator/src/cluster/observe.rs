@@ -111,6 +111,12 @@ impl Observed<'_> {
             id,
             no_address: listeners
                 .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err()),
+            is_node_down: node.is_some_and(|node| !nodes::is_ready(node)),
+            displaced_by: nodes::displaced_by(self.cluster, names, facts, pool, id),
+            will_share_node: facts
+                .pods
+                .get(&pod_name)
+                .is_some_and(|pod| nodes::blocks_needlessly(names, pool, pod)),
             pod,
             pod_name,
             controller: facts.view().is_some_and(|view| view.controller_id == Some(id)),
@@ -189,7 +195,7 @@ async fn ask_about(admin: &Admin, broker: &mut Broker) {
     if let Some(what) = decommission.or(broker.is_draining().then_some(Maintenance::Drain)) {
         broker.progress = Some(admin.progress(broker.id, what).await.map_err(|e| e.to_string()));
     }
-    if broker.lost.is_some() {
+    if broker.lost.is_some() && broker.member.is_some() {
         broker.disk_loss = Some(admin.disk_loss_safe(broker.id).await.map_err(|e| e.to_string()));
     }
 }

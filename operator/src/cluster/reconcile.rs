@@ -25,6 +25,7 @@ use super::members::{self, Members};
 use super::names::{self, CONFIG_FILE, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
 use super::observe::Observed;
 use super::plan::{self, ConfigVerdict, Decision, Lease};
+use super::probe::Probe;
 use super::security::{self, PeerTls};
 use super::status::{self, Blocker};
 use super::{
@@ -53,12 +54,11 @@ impl From<kube::Error> for ReconcileError {
 }
 
 /// When to reconcile again, if nothing changes before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requeue {
     /// The cluster does not match its spec yet.
     After(Duration),
-    /// The cluster matches its spec: reconcile at the resync interval.
-    Resync,
+    /// The cluster matches its spec: reconcile at the resync interval, or when the probe finds that a broker is down.
+    Resync(Probe),
     /// The cluster was deleted, or is being deleted.
     Never,
 }
@@ -125,6 +125,7 @@ async fn reconcile_cluster(
     names: Names,
 ) -> Result<Requeue, ReconcileError> {
     let read_at = Instant::now();
+    cluster.spec.paused |= cluster.annotations().contains_key(names::RECOVERING);
     let mut facts = fetch::objects(ctx, &cluster, &names).await?;
     let members = members::resolve(&mut cluster, &names, &facts);
     let security = security::maintain(ctx, &cluster, &names, &mut facts).await?;
@@ -332,7 +333,7 @@ impl Reconciler<'_> {
             self.outcome.lease = Actor::new(self.ctx, self.observed(), lease).lease_status();
             return Ok(());
         }
-        let disruptable = plan::disruptable(&brokers, &decision) && !matches!(lease, Lease::Taken(_));
+        let disruptable = self.is_disruptable(&brokers, &decision) && !matches!(lease, Lease::Taken(_));
         let objects = self.with_budget(objects, disruptable);
         self.outcome.applied = self.apply().all(&objects, &plan, self.withholds_config()).await;
         self.report_applied().await;
@@ -358,9 +359,13 @@ impl Reconciler<'_> {
         let (image, mut applied) = (self.image(), apply::Outcome::default());
         let brokers = self.observed().brokers(&image, "", &self.outcome.refused).await;
         let budget =
-            build::disruption_budget(&self.input(&image, plan::disruptable(&brokers, &Decision::Nothing)));
+            build::disruption_budget(&self.input(&image, self.is_disruptable(&brokers, &Decision::Nothing)));
         self.apply().apply_optional(&mut applied, budget.as_ref()).await;
         self.outcome.applied = applied;
+    }
+
+    fn is_disruptable(&self, brokers: &[plan::Broker], decision: &Decision) -> bool {
+        plan::disruptable(brokers, decision, self.cluster.spec.rollout.unavoidable)
     }
 
     /// Whether Kubernetes did not create a pod at the last reconciliation, and would create it now.
@@ -386,6 +391,7 @@ impl Reconciler<'_> {
             on_node_lost: &spec.on_node_lost,
             lease,
             feature_level: self.facts.view().map(|view| view.feature_level),
+            has_quorum: self.facts.has_quorum(),
         })
     }
 
@@ -574,7 +580,7 @@ impl Reconciler<'_> {
         };
         let stuck = conditions::is_true(&status.conditions, "Degraded") && idle;
         Ok(match (settled, stuck) {
-            (true, _) => Requeue::Resync,
+            (true, _) => Requeue::Resync(Probe::new(&self.ctx.metrics, &self.facts)),
             (false, true) => Requeue::After(POLL_INTERVAL * 5),
             (false, false) => Requeue::After(POLL_INTERVAL),
         })

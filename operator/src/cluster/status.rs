@@ -5,6 +5,7 @@ mod problems;
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use kube::ResourceExt;
 
 use crate::crd::cluster::{
     BrokerStatus, ChronikClusterStatus, Engine, LeaseStatus, Listener, ListenerStatus, Pool, SecurityStatus,
@@ -133,9 +134,9 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
         Some(node) => ("Unreachable", Some(format!("node {node} is lost"))),
         None => phase(input, id, pod.as_ref(), answers),
     };
-    let member = input.facts.member(id);
+    let (member, has_quorum) = (input.facts.member(id), input.facts.has_quorum());
     let quorum = member.map(|member| match input.facts.view().and_then(|view| view.controller_id) {
-        Some(controller) if controller == id => "controller",
+        Some(controller) if controller == id && has_quorum && input.facts.responds(id) => "controller",
         _ if member.voter => "voter",
         _ => "observer",
     });
@@ -154,7 +155,9 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
         version: identity.map(|identity| identity.version.clone()),
         phase: phase.to_string(),
         message,
-        under_replicated: answers.and_then(|a| Some(a.cluster.as_ref()?.partitions.under_replicated)),
+        under_replicated: answers
+            .filter(|_| has_quorum)
+            .and_then(|a| Some(a.cluster.as_ref()?.partitions.under_replicated)),
         config_hash: identity.map(|identity| identity.config_hash.clone()),
     }
 }
@@ -176,6 +179,17 @@ fn phase(
         Some(NotRunning::Unschedulable(why)) => ("Pending", Some(why.clone())),
         Some(NotRunning::Waiting(why)) => ("Pending", Some(why.clone())),
         Some(NotRunning::Image(why) | NotRunning::Failing(why)) => ("Failing", Some(why.clone())),
+        // Kubernetes takes far longer to notice a dead node.
+        None if pod.ready && input.facts.member(id).is_some_and(|member| member.fenced) => {
+            ("Unreachable", Some("the other brokers have lost contact with it".to_string()))
+        }
+        None if pod.ready
+            && answers.is_some()
+            && input.facts.view().is_some()
+            && !input.facts.responds(id) =>
+        {
+            ("Unreachable", Some("it does not respond to the operator".to_string()))
+        }
         None if pod.ready => ("Ready", None),
         None => {
             let own = answers.and_then(|a| a.readiness.as_ref()).map(|r| r.reasons.join("; "));
@@ -202,12 +216,8 @@ fn available(input: &Input<'_>) -> (bool, Why) {
         }
     });
     let down: Vec<Why> = down.collect();
-    // Without a majority nobody can be fenced, so the metadata does not show what is offline.
-    let voters = || cluster.brokers.iter().filter(|broker| broker.voter);
-    let responding = voters()
-        .filter(|voter| input.facts.answers.get(&voter.id).is_some_and(|answers| answers.identity.is_some()));
-    let has_quorum = responding.count() * 2 > voters().count();
-    let others_serve = down.len() < brokers.len() && has_quorum && cluster.partitions.offline == 0;
+    let others_serve =
+        down.len() < brokers.len() && input.facts.has_quorum() && cluster.partitions.offline == 0;
     match (down.into_iter().next(), producers_rejected(input)) {
         (Some(why), _) if !others_serve => (false, why),
         (_, Some(why)) => (false, ("ProducersRejected", why)),
@@ -284,7 +294,11 @@ fn config_applied(input: &Input<'_>) -> (bool, Why) {
 }
 
 fn paused(input: &Input<'_>) -> Why {
-    if input.cluster.spec.paused {
+    if input.cluster.annotations().contains_key(names::RECOVERING) {
+        let why =
+            "the brokers are stopped for `kubectl chronik recover`; if that was interrupted, run it again";
+        ("Recovering", why.to_string())
+    } else if input.cluster.spec.paused {
         ("Paused", "the operator makes no changes until spec.paused is false".to_string())
     } else {
         ("Running", "the operator applies changes of the spec".to_string())

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use futures::channel::mpsc::{self, UnboundedSender};
 use futures::stream::select_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
@@ -16,6 +17,7 @@ use kube::runtime::utils::Backoff;
 use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 
 use crate::context::{Context, scoped};
 use crate::crd::ChronikCluster;
@@ -33,11 +35,14 @@ struct State {
     ctx: Arc<Context>,
     /// Number of consecutive failures, by cluster.
     failures: Mutex<BTreeMap<String, u32>>,
+    /// The tasks that watch the brokers of settled clusters. They end when they are dropped.
+    probes: Mutex<BTreeMap<String, JoinSet<()>>>,
+    /// Where they report a change.
+    changed: UnboundedSender<ObjectRef<ChronikCluster>>,
 }
 
 /// Reconciles `ChronikCluster` objects. Never returns, and may be dropped at any time.
 pub async fn run(ctx: Arc<Context>) {
-    let state = Arc::new(State { ctx: ctx.clone(), failures: Mutex::default() });
     let scopes: Vec<Option<&str>> = match ctx.options.namespaces.as_slice() {
         [] => vec![None],
         namespaces => namespaces.iter().map(|namespace| Some(namespace.as_str())).collect(),
@@ -45,9 +50,11 @@ pub async fn run(ctx: Arc<Context>) {
     let mut stores = Vec::new();
     let mut streams = Vec::new();
     for scope in scopes {
-        let controller = controller_of(&ctx.client, scope);
+        let (changed, changes) = mpsc::unbounded();
+        let state = State { ctx: ctx.clone(), failures: Mutex::default(), probes: Mutex::default(), changed };
+        let controller = controller_of(&ctx.client, scope).reconcile_on(changes);
         stores.push(controller.store());
-        streams.push(controller.run(reconcile_object, on_error, state.clone()).boxed());
+        streams.push(controller.run(reconcile_object, on_error, Arc::new(state)).boxed());
     }
     let mut results = select_all(streams);
     while let Some(result) = results.next().await {
@@ -103,11 +110,13 @@ fn of_cluster<K: Resource + Clone + Debug + DeserializeOwned>(
 async fn reconcile_object(cluster: Arc<ChronikCluster>, state: Arc<State>) -> Result<Action, ReconcileError> {
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let began = Instant::now();
+    let probes = || state.probes.lock().unwrap_or_else(PoisonError::into_inner);
+    probes().remove(&key(&cluster));
     let outcome = tokio::time::timeout(RECONCILE_TIMEOUT, reconcile(&state.ctx, &namespace, &name)).await;
     let outcome = outcome.unwrap_or(Err(ReconcileError::Timeout(RECONCILE_TIMEOUT)));
     let result = match &outcome {
         Ok(Requeue::After(_)) => "waiting",
-        Ok(Requeue::Resync | Requeue::Never) => "ok",
+        Ok(Requeue::Resync(_) | Requeue::Never) => "ok",
         Err(_) => "error",
     };
     state.ctx.metrics.reconciled("cluster", result, began.elapsed());
@@ -115,7 +124,20 @@ async fn reconcile_object(cluster: Arc<ChronikCluster>, state: Arc<State>) -> Re
     state.failures.lock().unwrap_or_else(PoisonError::into_inner).remove(&key(&cluster));
     Ok(match requeue {
         Requeue::After(time) => Action::requeue(time),
-        Requeue::Resync => Action::requeue(state.ctx.options.resync),
+        Requeue::Resync(probe) => {
+            let (changed, object, resync) =
+                (state.changed.clone(), ObjectRef::from_obj(&*cluster), state.ctx.options.resync);
+            let mut task = JoinSet::new();
+            task.spawn(async move {
+                // A cluster that is deleted is not reconciled again.
+                if tokio::time::timeout(resync, probe.until_change()).await.is_ok() {
+                    let _ = changed.unbounded_send(object);
+                }
+            });
+            probes().retain(|_, task| task.try_join_next().is_none());
+            probes().insert(key(&cluster), task);
+            Action::requeue(resync)
+        }
         Requeue::Never => Action::await_change(),
     })
 }

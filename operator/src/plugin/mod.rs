@@ -1,7 +1,9 @@
-//! `kubectl chronik`: shows and operates clusters through their custom resources and Events. It never calls a broker.
+//! `kubectl chronik`: shows and operates clusters through the Kubernetes API. It never calls a broker.
 
 mod api;
+mod disk_pod;
 mod output;
+mod recover;
 mod restart;
 mod scale;
 mod show;
@@ -39,6 +41,8 @@ pub enum Command {
     Restart(restart::Args),
     /// Show what another number of brokers would mean, and apply it with --execute
     Scale(scale::Args),
+    /// Continue after most voters are lost for good: stop the brokers, show what is lost, and ask
+    Recover(recover::Args),
 }
 
 impl Command {
@@ -72,5 +76,6 @@ async fn execute(command: Command) -> Result<()> {
         }
         Command::Restart(args) => restart::run(&args).await,
         Command::Scale(args) => scale::run(&args).await,
+        Command::Recover(args) => recover::run(&args).await,
     }
 }

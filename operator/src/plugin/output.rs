@@ -7,7 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 
 /// A closed pipe is no error: `scale --execute | head` must still scale.
 pub fn print(text: &str) -> Result<()> {
-    match stdout().write_all(printable(text).as_bytes()) {
+    match stdout().write_all(printable(text).as_bytes()).and_then(|()| stdout().flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written.context("cannot write the output"),
     }

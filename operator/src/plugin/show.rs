@@ -35,9 +35,10 @@ pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
     let mut text =
         format!("Cluster {}: {} brokers ready", cluster.name_any(), or_dash(status.ready.as_ref()));
     // Each broker counts those of the whole cluster.
-    if let Some(count) = status.brokers.iter().filter_map(|broker| broker.under_replicated).max() {
-        text += &format!(", {count} partitions under-replicated");
-    }
+    text += &match status.brokers.iter().filter_map(|broker| broker.under_replicated).max() {
+        Some(count) => format!(", {count} partitions under-replicated"),
+        None => ", state of the partitions unknown".to_string(),
+    };
     for listener in &status.listeners {
         text += &format!(
             "\nListener {}: {}",
@@ -125,10 +126,11 @@ pub fn lease(cluster: &ChronikCluster, now: Timestamp) -> String {
             let renewed = lease.renewed_at.as_ref().map(|at| format!(", renewed {} ago", age(at.0, now)));
             format!("{} holds the disruption lease{}.\n", lease.holder, renewed.unwrap_or_default())
         }
-        None if status.brokers.iter().any(|broker| broker.phase == "Ready") => {
+        None if status.brokers.iter().any(|broker| broker.under_replicated.is_some()) => {
             "Nobody holds the disruption lease.\n".to_string()
         }
-        None => "The holder of the disruption lease is not known: no broker is ready.\n".to_string(),
+        None => "The holder of the disruption lease is not known: the metadata quorum does not respond.\n"
+            .to_string(),
     };
     text + &status.operation.as_ref().map(|current| operation(current, Some(now))).unwrap_or_default()
 }

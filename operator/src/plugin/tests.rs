@@ -223,3 +223,37 @@ fn other_pools_count_by_their_roles_and_growing_is_never_blocked() {
     assert!(scale::plan(&cluster(), &[], None, 3).unwrap().is_none());
     assert!(scale::plan(&cluster(), &[], Some("other"), 4).is_err());
 }
+
+#[test]
+fn without_a_quorum_the_state_of_the_partitions_is_unknown() {
+    let mut cluster = cluster();
+    status_of(&mut cluster).brokers.iter_mut().for_each(|broker| broker.under_replicated = None);
+    assert!(
+        show::status(&cluster, at(0))
+            .starts_with("Cluster c: 3/3 brokers ready, state of the partitions unknown")
+    );
+    assert!(show::lease(&cluster, at(0)).contains("not known"));
+}
+
+#[test]
+fn a_recovery_begins_only_without_a_quorum_and_with_nodes_that_are_given_up() {
+    let mut cluster = cluster();
+    let inspected = |cluster: &ChronikCluster, lost: &[i32]| match recover::to_inspect(cluster, lost) {
+        Ok(brokers) => output::list(brokers.iter().map(|broker| broker.id)),
+        Err(why) => why.to_string(),
+    };
+    assert!(inspected(&cluster, &[11]).contains("broker 10 is its controller"));
+    for broker in &mut status_of(&mut cluster).brokers {
+        (broker.quorum, broker.disk_uuid) = (None, Some("disk".into()));
+    }
+    assert!(inspected(&cluster, &[]).starts_with("no node is lost"));
+    assert!(inspected(&cluster, &[7]).contains("no broker 7"));
+    assert_eq!(inspected(&cluster, &[11, 12]), "10, 11, 12");
+    for broker in &mut status_of(&mut cluster).brokers[..2] {
+        (broker.phase, broker.node) = ("Unreachable".into(), Some(format!("n{}", broker.id)));
+    }
+    status_of(&mut cluster).brokers[0].node_lost_at = from(time(0));
+    assert!(inspected(&cluster, &[]).contains("kubectl taint node n11"));
+    status_of(&mut cluster).brokers[1].node_lost_at = from(time(0));
+    assert_eq!(inspected(&cluster, &[]), "12");
+}

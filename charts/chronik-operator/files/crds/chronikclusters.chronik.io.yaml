@@ -230,6 +230,9 @@ spec:
                               maxLength: 1024
                               pattern: ^https://[^@ ]+$
                               type: string
+                            serviceAccountToken:
+                              description: Send the token of the brokers' ServiceAccount to `jwksUrl`. Kubernetes' own issuer needs that.
+                              type: boolean
                             userClaim:
                               description: 'The claim with the user''s name. Default: `sub`.'
                               maxLength: 256

@@ -6,8 +6,9 @@ use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{
     Capabilities, ConfigMapVolumeSource, Container, ContainerPort, DownwardAPIVolumeFile,
     DownwardAPIVolumeSource, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, ObjectFieldSelector,
-    PodSecurityContext, PodSpec, PodTemplateSpec, Probe, ResourceRequirements, SeccompProfile,
-    SecretVolumeSource, SecurityContext, Volume, VolumeMount,
+    PodSecurityContext, PodSpec, PodTemplateSpec, Probe, ProjectedVolumeSource, ResourceRequirements,
+    SeccompProfile, SecretVolumeSource, SecurityContext, ServiceAccountTokenProjection, Volume, VolumeMount,
+    VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -19,8 +20,8 @@ use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::certificates::brokers_secret;
 use crate::cluster::names::{
     ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA,
-    EXPECTED_BROKERS, PEER_PORT, PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL,
-    has_peer_port,
+    EXPECTED_BROKERS, ISSUER_TOKEN_DIR, PEER_PORT, PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR,
+    TOKEN_KEY, WAL, has_peer_port,
 };
 use crate::cluster::{settings, template};
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
@@ -28,6 +29,7 @@ use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 /// The user and group of the broker's image.
 const USER: i64 = 10001;
 const TLS_VOLUME: &str = "chronik-certificates";
+const ISSUER_TOKEN_VOLUME: &str = "chronik-issuer-token";
 
 pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplateSpec {
     let spec = &input.cluster.spec;
@@ -132,6 +134,7 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
         mount("placement", "/etc/chronik/placement", true),
     ]);
     mounts.extend(input.peer_tls.is_on().then(|| mount(TLS_VOLUME, TLS_DIR, true)));
+    mounts.extend(needs_issuer_token(input).then(|| mount(ISSUER_TOKEN_VOLUME, ISSUER_TOKEN_DIR, true)));
     mounts.extend(custom.volume_mounts.clone());
     let command = ["chronik", "broker", "--config", &format!("{CONFIG_DIR}/{CONFIG_FILE}")];
     Container {
@@ -272,7 +275,30 @@ fn volumes(input: &Input<'_>) -> Vec<Volume> {
             ..volume(TLS_VOLUME)
         });
     }
+    if needs_issuer_token(input) {
+        let token = ServiceAccountTokenProjection {
+            path: TOKEN_KEY.to_string(),
+            expiration_seconds: Some(3600),
+            audience: None,
+        };
+        let sources =
+            vec![VolumeProjection { service_account_token: Some(token), ..VolumeProjection::default() }];
+        volumes.push(Volume {
+            projected: Some(ProjectedVolumeSource {
+                sources: Some(sources),
+                ..ProjectedVolumeSource::default()
+            }),
+            ..volume(ISSUER_TOKEN_VOLUME)
+        });
+    }
     volumes
+}
+
+fn needs_issuer_token(input: &Input<'_>) -> bool {
+    let listeners = input.cluster.spec.listeners.iter();
+    listeners
+        .filter_map(|one| one.authentication.as_ref()?.oauth.as_ref())
+        .any(|oauth| oauth.service_account_token)
 }
 
 fn key(name: &str) -> KeyToPath {

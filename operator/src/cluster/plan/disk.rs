@@ -7,6 +7,8 @@ use super::waiting::{objections, unsettled};
 use super::{Action, Broker, Claim, Decision, Input, LostNode};
 
 pub const KIND: &str = "ReplaceDisk";
+const NO_MAJORITY: &str =
+    "the metadata quorum has no majority: bring nodes or brokers back, or run `kubectl chronik recover`";
 
 pub fn decide(input: &Input<'_>) -> Decision {
     // A broker that leaves needs no new disk.
@@ -54,8 +56,15 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
             "no other broker has its records: bring it back, or give them up with onNodeLost.allowUnreplicatedLoss",
         );
     }
+    let voters = || input.brokers.iter().filter(|other| other.is_voter());
+    let lost_voters = voters().filter(|voter| voter.lost.is_some()).count();
+    if !is_alone && lost_voters > 0 && lost_voters * 2 >= voters().count() {
+        return wait("Blocked", NO_MAJORITY);
+    }
+    // A recovery or a person has removed it from the cluster, which never takes its disk back.
+    let is_given_up = input.has_quorum && broker.has_disk && broker.member.is_none();
     match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
-        Ok(due) if due <= input.now => (),
+        Ok(due) if due <= input.now || is_given_up => (),
         Ok(due) => return wait("Pending", &format!("it has until {due:.0} to come back (onNodeLost.after)")),
         Err(e) => return wait("Blocked", &format!("onNodeLost.after is invalid: {e}")),
     }
@@ -67,21 +76,18 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
     }
     let is_busy = |other: &&Broker| {
         let is_ours = input.last.is_some_and(|last| last.broker_id == other.id && last.has_begun());
-        other.lost.is_none() && !other.joining && !other.leaving && (is_ours || !other.has_disk)
+        let is_awaited =
+            other.lost.is_none() && !other.joining && !other.leaving && !input.is_displaced(other);
+        is_awaited && (is_ours || !other.has_disk)
     };
     if let Some(other) = input.brokers.iter().filter(is_busy).find_map(|other| unsettled(input, other)) {
         return Err(("Pending", other.waits_for));
     }
-    if is_alone || (broker.joining && input.feature_level.is_some()) {
+    if is_alone || is_given_up || (broker.joining && input.feature_level.is_some()) {
         return Ok(());
     }
-    let voters = || input.brokers.iter().filter(|other| other.is_voter());
-    let lost_voters = voters().filter(|voter| voter.lost.is_some()).count();
-    if input.feature_level.is_none() || (lost_voters > 0 && lost_voters * 2 >= voters().count()) {
-        return wait(
-            "Blocked",
-            "the metadata quorum has no majority: bring nodes or brokers back, or see docs/recovery.md",
-        );
+    if input.feature_level.is_none() {
+        return wait("Blocked", NO_MAJORITY);
     }
     match &broker.disk_loss {
         Some(Ok(answer)) => match objections(answer) {
@@ -89,8 +95,9 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
             Some(reasons) => wait(
                 "Blocked",
                 &format!(
-                    "its disk is needed ({}): bring it back, start the other brokers, or delete topics that have no other replica",
-                    reasons.join("; ")
+                    "its disk is needed ({}): bring it back, start the other brokers, or see what is lost with `chronik cluster give-up --broker {}`",
+                    reasons.join("; "),
+                    broker.id
                 ),
             ),
         },

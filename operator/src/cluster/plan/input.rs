@@ -27,6 +27,12 @@ pub struct Broker {
     pub at_risk: Option<String>,
     /// Why its next pod would have to wait for the address of a listener.
     pub no_address: Option<String>,
+    /// Whether the node of its pod is not ready.
+    pub is_node_down: bool,
+    /// While no node takes its pod: the brokers on the nodes that could.
+    pub displaced_by: Vec<i32>,
+    /// Whether its next pod shares its node with other brokers, unlike the current one.
+    pub will_share_node: bool,
     /// Its registration in the cluster.
     pub member: Option<ClusterBroker>,
     /// The progress of its decommission or drain.
@@ -53,6 +59,16 @@ pub struct Broker {
 impl Broker {
     pub fn is_ready(&self) -> bool {
         self.pod.as_ref().is_some_and(|pod| pod.ready && !pod.terminating)
+    }
+
+    /// Whether it has a pod without a node, or is about to get one. That pod takes any node that becomes free.
+    pub fn waits_for_node(&self) -> bool {
+        !self.retired && self.pod.as_ref().is_none_or(|pod| pod.node.is_none() || pod.terminating)
+    }
+
+    /// The other brokers notice a dead node long before Kubernetes does.
+    pub fn is_fenced(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.fenced)
     }
 
     pub fn is_draining(&self) -> bool {
@@ -143,7 +159,16 @@ pub struct Input<'a> {
     pub lease: Lease,
     /// `None` if no broker responds: then it is not known either which brokers are registered.
     pub feature_level: Option<u16>,
+    /// Whether most voters respond. Otherwise, what a broker says about the cluster may be out of date.
+    pub has_quorum: bool,
     /// The topic with the highest replication factor.
     pub widest_topic: Answer<Option<(String, usize)>>,
     pub spread: Answer<Spread>,
+}
+
+impl Input<'_> {
+    /// Whether a broker cannot run before one that leaves has given up its node. Nothing that removes that one may wait for it.
+    pub(super) fn is_displaced(&self, broker: &Broker) -> bool {
+        self.brokers.iter().any(|other| other.leaving && broker.displaced_by.contains(&other.id))
+    }
 }

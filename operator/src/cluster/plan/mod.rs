@@ -17,8 +17,8 @@ mod tests;
 use chronik_client::Move;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::broker::admin::Maintenance;
-use crate::crd::cluster::Operation;
+use crate::broker::admin::{Maintenance, SafetyCheck};
+use crate::crd::cluster::{Operation, Unavoidable};
 
 pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Spread, Wanted};
 pub use roll::{Cause, Delete};
@@ -140,6 +140,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         ));
     }
     let candidates = [
+        scale::evict_joining(input),
         roll::undrain(input, &roll),
         disk::decide(input),
         scale::feature_level(input),
@@ -195,14 +196,19 @@ impl Input<'_> {
     }
 }
 
-/// Whether one broker may be evicted: all are ready, each would get a new pod with its records, none reports that its
-/// restart is unsafe, and no operation is in progress or about to begin.
-pub fn disruptable(brokers: &[Broker], decision: &Decision) -> bool {
+/// Whether one broker may be evicted: all are in service, each would get a new pod with its records, the operator itself would restart
+/// each, and no operation is in progress or about to begin.
+pub fn disruptable(brokers: &[Broker], decision: &Decision, unavoidable: Unavoidable) -> bool {
+    let allows = |answer: &SafetyCheck| {
+        waiting::objections(answer).is_none()
+            && (unavoidable == Unavoidable::Proceed || answer.unavoidable.is_empty())
+    };
     let is_safe = |broker: &Broker| {
         broker.is_ready()
+            && !broker.is_fenced()
             && broker.refused.is_none()
             && broker.at_risk.is_none()
-            && matches!(&broker.pre_restart, Some(Ok(answer)) if waiting::objections(answer).is_none())
+            && matches!(&broker.pre_restart, Some(Ok(answer)) if allows(answer))
     };
     decision.operation().is_none_or(|operation| operation.is_scheduled() || operation.is_blocked())
         && brokers.iter().all(is_safe)

@@ -6,6 +6,7 @@
 //!   unavailable. So a corrected spec always repairs a bad one, even if every broker is down.
 //! - Any other pod has to wait until all other brokers are ready and have caught up, the new configuration is known to
 //!   be valid, and the brokers report that the restart takes no partition offline unnecessarily. Then its broker is drained.
+//! - No running broker is restarted while a pod waits for a node: that pod would take the broker's.
 //! - Volumes are never deleted.
 
 use k8s_openapi::jiff::Timestamp;
@@ -23,10 +24,13 @@ pub enum Cause {
     Image,
     Requested,
     Broken,
+    /// A broker that leaves is on the node of one that stays.
+    Evicted,
 }
 
 impl Cause {
-    pub const ALL: [Cause; 4] = [Cause::Config, Cause::Image, Cause::Requested, Cause::Broken];
+    pub const ALL: [Cause; 5] =
+        [Cause::Config, Cause::Image, Cause::Requested, Cause::Broken, Cause::Evicted];
 
     pub fn label(self) -> &'static str {
         match self {
@@ -34,6 +38,7 @@ impl Cause {
             Cause::Image => "image",
             Cause::Requested => "requested",
             Cause::Broken => "broken",
+            Cause::Evicted => "evicted",
         }
     }
 
@@ -43,6 +48,7 @@ impl Cause {
             Cause::Config | Cause::Image => "Roll",
             Cause::Requested => "Restart",
             Cause::Broken => "Recreate",
+            Cause::Evicted => super::scale::DOWN,
         }
     }
 }
@@ -94,7 +100,10 @@ pub fn decide(input: &Input<'_>) -> Decision {
     if next.forced(input) && !(next.pod.ready && others().any(is_restarting)) {
         return next.replace(input, true, &[]);
     }
-    if let Some(restarted) = restarted {
+    // A new broker without a node may be waiting for this very restart.
+    let is_new = |id: i32| input.brokers.iter().any(|b| b.id == id && b.joining && b.waits_for_node());
+    if let Some(restarted) = restarted.filter(|wait| !wait.operation().is_some_and(|of| is_new(of.broker_id)))
+    {
         return restarted;
     }
     let (kind, id) = (next.cause.operation_type(), next.broker.id);
@@ -104,6 +113,13 @@ pub fn decide(input: &Input<'_>) -> Decision {
     // A new broker may be waiting for this very restart.
     if let Some(broker) = others().filter(|b| !b.joining).find_map(|b| unsettled(input, b)) {
         return input.wait(kind, id, "PreRestart", broker.waits_for);
+    }
+    if let Some(pending) = input.brokers.iter().find(|b| b.waits_for_node() && !next.broker.will_share_node) {
+        let why = format!(
+            "pod {} has no node yet, and could take that of broker {id}: add a node, or lower replicas until the restart is done",
+            pending.pod_name
+        );
+        return input.wait(kind, id, "PreRestart", vec![why]);
     }
     if let Some(leaving) = input.brokers.iter().find(|b| b.is_decommissioning() && next.pod.ready) {
         return input.wait(kind, id, "PreRestart", vec![format!("broker {} is being removed", leaving.id)]);

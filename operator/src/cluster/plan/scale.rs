@@ -4,13 +4,17 @@
 //! that nothing is copied twice. Then each in turn is stopped and unregistered, and its claims are deleted.
 
 use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use k8s_openapi::jiff::SignedDuration;
 
-use super::waiting::{left, pending, unsettled};
-use super::{Action, Broker, Claim, Decision, Input};
+use super::waiting::{left, objections, pending, unsettled};
+use super::{Action, Broker, Cause, Claim, Decision, Delete, Input};
 use crate::broker::admin::Maintenance;
+use crate::cluster::nodes::how_to_give_up;
 
 pub const UP: &str = "ScaleUp";
-const DOWN: &str = "ScaleDown";
+pub const DOWN: &str = "ScaleDown";
+/// If an evicted pod gets the node back, the next attempt waits this long.
+const EVICT_AFTER: SignedDuration = SignedDuration::from_mins(1);
 
 /// A cluster that an older version has founded needs a higher level once it has several brokers.
 pub fn feature_level(input: &Input<'_>) -> Decision {
@@ -53,10 +57,11 @@ pub fn up(input: &Input<'_>) -> Decision {
     }
 }
 
-/// Why not all brokers that stay are in service.
+/// Why not all brokers that stay are in service, apart from those that wait for the node of one that leaves.
 pub fn disturbed(input: &Input<'_>) -> Option<Vec<String>> {
     let drained = input.brokers.iter().find(|b| b.is_draining() && b.is_ready());
-    let down = input.brokers.iter().filter(|b| !b.leaving).find_map(|b| unsettled(input, b));
+    let mut staying = input.brokers.iter().filter(|b| !b.leaving && !input.is_displaced(b));
+    let down = staying.find_map(|b| unsettled(input, b));
     down.map(|broker| broker.waits_for)
         .or(drained.map(|b| vec![format!("broker {} is being restarted", b.id)]))
 }
@@ -83,7 +88,10 @@ pub fn down(input: &Input<'_>) -> Decision {
         return decommission(input, next);
     }
     if let Some(moving) = leaving().find(|b| !is_empty(b)) {
-        return input.wait(DOWN, moving.id, "Decommissioning", pending(moving).unwrap_or_default());
+        let mut why = pending(moving).unwrap_or_default();
+        why.extend(moving.is_fenced().then(|| how_to_empty(input, moving)));
+        let wait = || input.wait(DOWN, moving.id, "Decommissioning", why);
+        return leaving().find_map(|broker| evict(input, broker)).unwrap_or_else(wait);
     }
     match (disturbed(input).filter(|_| last.is_ready()), last.claims.first()) {
         (Some(why), _) => input.wait(DOWN, last.id, "Pending", why),
@@ -92,6 +100,58 @@ pub fn down(input: &Input<'_>) -> Decision {
             input.wait(DOWN, last.id, "Pending", vec![format!("pod {} has no claim yet", last.pod_name)])
         }
     }
+}
+
+/// The next step for a broker that leaves and does not run.
+fn how_to_empty(input: &Input<'_>, broker: &Broker) -> String {
+    let running = input.brokers.iter().find(|b| b.is_ready() && !b.is_fenced());
+    let (id, pod) = (broker.id, running.map_or("POD", |b| &b.pod_name));
+    format!(
+        "broker {id} does not run: if no other has its records, start it, or see what is lost with \
+         `kubectl exec {pod} -- chronik cluster give-up --broker {id}`"
+    )
+}
+
+/// Stops a broker that leaves, if another one needs its node. Its replicas may have no other broker to go to.
+fn evict(input: &Input<'_>, broker: &Broker) -> Option<Decision> {
+    let answer = broker.pre_restart.as_ref()?.as_ref().ok()?;
+    // One that is stopping may still count as in sync.
+    let is_known = |b: &Broker| b.is_ready() || b.member.as_ref().is_none_or(|member| member.fenced);
+    // It cannot start again, so nothing may depend on it.
+    let is_safe = broker.is_ready()
+        && objections(answer).is_none()
+        && answer.unavoidable.is_empty()
+        && input.brokers.iter().all(is_known)
+        && disturbed(input).is_none();
+    free_node(input, broker, DOWN, Cause::Evicted).filter(|_| is_safe)
+}
+
+/// Stops a new broker that cannot join, because it is on the node of one that the quorum needs.
+pub fn evict_joining(input: &Input<'_>) -> Decision {
+    let mut stuck = input.brokers.iter().filter(|b| b.joining && !b.is_ready());
+    stuck.find_map(|broker| free_node(input, broker, UP, Cause::Broken)).unwrap_or(Decision::Nothing)
+}
+
+fn free_node(input: &Input<'_>, broker: &Broker, kind: &str, cause: Cause) -> Option<Decision> {
+    let is_displaced = |b: &&Broker| !b.leaving && !b.joining && b.displaced_by.contains(&broker.id);
+    let displaced = input.brokers.iter().find(is_displaced)?;
+    let pod = broker.pod.as_ref().filter(|pod| !pod.terminating && broker.at_risk.is_none())?;
+    (input.now.duration_since(pod.created?) >= EVICT_AFTER).then(|| {
+        Decision::Delete(Delete {
+            pod: pod.name.clone(),
+            uid: pod.uid.clone(),
+            cause,
+            why: format!("broker {} needs its node", displaced.id),
+            unavoidable: Vec::new(),
+            forced: false,
+            operation: input.operation(
+                kind,
+                broker.id,
+                "Stopping",
+                vec![format!("pod {} is terminating", pod.name)],
+            ),
+        })
+    })
 }
 
 fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
@@ -106,7 +166,16 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
                 "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left and not cordoned: lower its replication factor, or raise replicas of the pool again"
             ),
         ),
-        (_, Some(why)) => input.wait(DOWN, broker.id, "Pending", why),
+        (_, Some(mut why)) => {
+            let is_dead = |b: &&Broker| !b.leaving && b.is_fenced() && !input.is_displaced(b);
+            why.extend(input.brokers.iter().find(is_dead).map(|dead| {
+                format!(
+                    "fewer replicas remove the highest ids, not broker {}: it has to run first, on another node if its own is lost",
+                    dead.id
+                )
+            }));
+            input.wait(DOWN, broker.id, "Pending", why)
+        }
         (Some(Ok(_)), None) => {
             input.act(DOWN, broker.id, "Decommissioning", Action::Begin(Maintenance::Decommission))
         }
@@ -120,7 +189,9 @@ fn remove(input: &Input<'_>, broker: &Broker) -> Decision {
     let wait = |step: &str, why: String| input.wait(DOWN, broker.id, step, vec![why]);
     if let Some(pod) = &broker.pod {
         let node = pod.node.as_ref().map(|node| format!(" on node {node}")).unwrap_or_default();
-        return wait("Stopping", format!("pod {}{node} has not ended yet", pod.name));
+        let mut why = vec![format!("pod {}{node} has not ended yet", pod.name)];
+        why.extend(pod.node.as_deref().filter(|_| broker.is_node_down).map(how_to_give_up));
+        return input.wait(DOWN, broker.id, "Stopping", why);
     }
     // The data claim goes last, since it records that the broker is retired.
     let claims: Vec<Claim> = broker.claims.iter().rev().filter(|claim| !claim.deleting).cloned().collect();

@@ -88,6 +88,12 @@ pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
         let unknown = || vec![format!("pod {name} is not ready")];
         return found("Starting", if waits_for.is_empty() { unknown() } else { waits_for });
     }
+    if broker.is_fenced() {
+        return found(
+            "Starting",
+            vec![format!("the other brokers have lost contact with broker {}", broker.id)],
+        );
+    }
     // Only a broker that was restarted by the operator has to catch up. Others may lag behind for other reasons.
     if input.last.is_none_or(|last| last.broker_id != broker.id || !last.has_begun() || last.is_scaling()) {
         return None;

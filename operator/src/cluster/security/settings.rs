@@ -7,7 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::files::{ADMIN, OPERATOR_NAME, PEER, issuer_file, listener_file};
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::certificates::{Authority, OPERATOR_USER, Purpose, Usage};
-use crate::cluster::names::{PEER_PORT, TLS_DIR};
+use crate::cluster::names::{ISSUER_TOKEN_DIR, PEER_PORT, TLS_DIR, TOKEN_KEY};
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::AuthenticationType;
 
@@ -66,6 +66,9 @@ pub fn add(settings: &mut BTreeMap<String, String>, spec: &ChronikClusterSpec) {
         }
         let Some(oauth) = &authentication.oauth else { continue };
         set("sasl.oauthbearer.jwks.endpoint.url", &oauth.jwks_url);
+        if oauth.service_account_token {
+            set("chronik.oauthbearer.jwks.token.file", &format!("{ISSUER_TOKEN_DIR}/{TOKEN_KEY}"));
+        }
         set("sasl.oauthbearer.expected.issuer", &oauth.issuer);
         set("sasl.oauthbearer.expected.audience", &oauth.audience);
         set("sasl.oauthbearer.sub.claim.name", oauth.user_claim.as_deref().unwrap_or("sub"));
@@ -103,7 +106,8 @@ pub fn problems(spec: &ChronikClusterSpec) -> Vec<String> {
         let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
         let key = of_listener.map_or(&*key, |(_, key)| key);
         key == "super.users"
-            || (key.split('.').any(|part| matches!(part, "ssl" | "sasl")) && !TUNABLE.contains(&key))
+            || (key.split('.').any(|part| matches!(part, "ssl" | "sasl" | "oauthbearer"))
+                && !TUNABLE.contains(&key))
     };
     let owned = spec.config.keys().filter(is_owned);
     let mut problems = Vec::from_iter(owned.map(|key| {

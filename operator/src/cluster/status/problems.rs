@@ -4,7 +4,7 @@ use k8s_openapi::jiff::SignedDuration;
 
 use super::{Blocker, GROWING, Input, POD_REFUSED, Why};
 use crate::cluster::facts::{NotRunning, PodFacts};
-use crate::cluster::nodes::{self, OUT_OF_SERVICE};
+use crate::cluster::nodes;
 use crate::cluster::placement::recorded_disk;
 use crate::cluster::plan::ConfigVerdict;
 use crate::cluster::storage::{self, is_default};
@@ -179,7 +179,8 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
     if let Some(broker) = brokers.iter().find(|b| b.phase != "Ready") {
         let why = broker.message.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
         let what = format!("broker {} is {}{why}", broker.id, broker.phase.to_lowercase());
-        return Some(Problem::passing("Starting", what));
+        let reason = if broker.phase == "Unreachable" { "BrokerUnreachable" } else { "Starting" };
+        return Some(Problem::passing(reason, what));
     }
     if input.revision_unknown || input.applied.sets_changed {
         let why = "waiting for the StatefulSet controller to report which pods are outdated";
@@ -211,10 +212,7 @@ pub fn describe(operation: &crate::crd::cluster::Operation) -> String {
 fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem> {
     let name = &pod.name;
     if let Some(why) = why_node_down(input, pod) {
-        let next_step = format!(
-            "start the node again or, if it is shut down for good, delete its Node object or run: kubectl taint node {} {OUT_OF_SERVICE}=nodeshutdown:NoExecute",
-            pod.node.as_ref()?
-        );
+        let next_step = nodes::how_to_give_up(pod.node.as_ref()?);
         return Some(Problem::severe("NodeNotReady", format!("{name}: {why}; {next_step}")));
     }
     let not_running = pod.not_running.as_ref().filter(|_| !pod.terminating)?;
@@ -235,14 +233,30 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
                 true => "VolumePending",
                 false => "Unschedulable",
             };
-            let next_step = match why.contains("anti-affinity") {
-                true => " Add a node, or let brokers share nodes with antiAffinity: Preferred",
-                false => "",
+            let next_step = match taken_by(input, id) {
+                Some(other) => {
+                    format!(" Broker {other} has taken its node: lower replicas until that one is removed")
+                }
+                _ if why.contains("anti-affinity") => {
+                    " Add a node, or let brokers share nodes with antiAffinity: Preferred".to_string()
+                }
+                _ => String::new(),
             };
             Problem::severe(reason, format!("{name}: {why}{next_step}"))
         })),
         NotRunning::Waiting(_) => volume(),
     }
+}
+
+/// The newer broker on the only node where this one can run.
+fn taken_by(input: &Input<'_>, id: i32) -> Option<i32> {
+    let pool = names::brokers(input.cluster).remove(&id)?;
+    recorded_disk(input.names, input.facts, pool, id)?;
+    let [other] = nodes::displaced_by(input.cluster, input.names, input.facts, pool, id)[..] else {
+        return None;
+    };
+    let is_removable = other > id || names::broker_ids(pool).all(|own| own != other);
+    (is_removable && [id, other].iter().all(|id| input.members.wanted.contains(id))).then_some(other)
 }
 
 /// Why the node of a pod does not run it. Kubernetes still shows the container of a dead node as running.

@@ -539,3 +539,47 @@ fn a_blocked_operation_needs_a_person_and_a_scheduled_one_does_not() {
     assert_eq!(reason(&status("ScaleUp", "Rebalancing"), "Ready"), ("False", "Scaling"));
     assert_eq!(reason(&status("Roll", "Scheduled"), "Ready"), ("True", "Ready"));
 }
+
+/// Three voters with ready pods, of which broker 1 is the controller. Only these respond.
+fn three(responding: &[i32]) -> Scenario {
+    let mut scenario = healthy();
+    scenario.cluster.spec.pools[0].replicas = 3;
+    let (pod, mut answers) = (scenario.facts.pods["demo-main-0"].clone(), scenario.facts.answers[&0].clone());
+    let view = answers.cluster.as_mut().unwrap();
+    view.brokers = (0..3).map(|id| ClusterBroker { id, voter: true, ..ClusterBroker::default() }).collect();
+    view.controller_id = Some(1);
+    for id in 0..3 {
+        scenario.facts.pods.insert(format!("demo-main-{id}"), pod.clone());
+        scenario
+            .facts
+            .answers
+            .insert(id, if responding.contains(&id) { answers.clone() } else { Answers::default() });
+    }
+    scenario
+}
+
+#[test]
+fn a_dead_broker_is_reported_before_kubernetes_notices() {
+    let mut scenario = three(&[0, 1]);
+    let expected = "broker 2 is unreachable: it does not respond to the operator";
+    assert_eq!(condition(&scenario.status(), "Ready"), ("False", "BrokerUnreachable", expected));
+    scenario = three(&[0, 1, 2]);
+    for answers in scenario.facts.answers.values_mut() {
+        answers.cluster.as_mut().unwrap().brokers[2].fenced = true;
+    }
+    let status = scenario.status();
+    assert!(condition(&status, "Ready").2.contains("the other brokers have lost contact"));
+    assert_eq!((status.ready.as_deref(), condition(&status, "Available").0), (Some("2/3"), "True"));
+}
+
+#[test]
+fn without_a_quorum_neither_a_controller_nor_partitions_are_reported() {
+    let reported = |responding: &[i32]| {
+        let brokers = three(responding).status().brokers;
+        (brokers[1].quorum.clone().unwrap(), brokers.iter().filter_map(|b| b.under_replicated).count())
+    };
+    assert_eq!(reported(&[0, 1]), ("controller".to_string(), 2));
+    assert_eq!(reported(&[0, 2]), ("voter".to_string(), 2));
+    assert_eq!(reported(&[0]), ("voter".to_string(), 0));
+    assert_eq!(reported(&[1]), ("voter".to_string(), 0));
+}

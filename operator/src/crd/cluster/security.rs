@@ -118,6 +118,9 @@ pub struct OAuth {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub user_claim: Option<String>,
+    /// Send the token of the brokers' ServiceAccount to `jwksUrl`. Kubernetes' own issuer needs that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub service_account_token: bool,
 }
 
 /// What clients may do.

@@ -77,6 +77,7 @@ fn input<'a>(brokers: &'a [Broker], config_verdict: &'a ConfigVerdict) -> Input<
         on_node_lost: &ON_NODE_LOST,
         lease: Lease::NotNeeded,
         feature_level: Some(3),
+        has_quorum: true,
         widest_topic: Some(Ok(Some(("orders".into(), 3)))),
         spread: None,
     }

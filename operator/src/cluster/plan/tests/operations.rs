@@ -58,14 +58,15 @@ fn changes_wait_for_the_maintenance_window_and_requests_do_not() {
     let brokers = [outdated_broker(0), outdated_broker(1)];
     let closed = Input { windows: &windows, ..with_lease(&brokers) };
     assert_waits(&closed, "Scheduled", "2026-01-01T22:00:00Z");
-    assert!(disruptable(&brokers, &decide(&closed)) && !decide(&closed).keeps_lease());
+    assert!(disruptable(&brokers, &decide(&closed), Unavoidable::Proceed) && !decide(&closed).keeps_lease());
     let restart = Restart { requested_at: Time(now()), broker_ids: vec![1], force: false };
     assert_eq!(action(&Input { restart: Some(&restart), ..closed }).0, 1);
 }
 
 #[test]
 fn an_old_single_broker_is_restarted_for_those_that_join_and_the_level_is_raised() {
-    let joining = Broker { pod: None, joining: true, member: None, ..broker(1) };
+    let mut joining = Broker { joining: true, member: None, ..broker(1) };
+    joining.pod.as_mut().unwrap().ready = false;
     assert_eq!(
         deleted(&decide(&input(&[outdated_broker(0), joining], &ConfigVerdict::Valid))).pod,
         "demo-main-0"
@@ -117,7 +118,10 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
     );
     let mut only_voter = brokers.clone();
     only_voter[0].member.as_mut().unwrap().voter = true;
-    assert_waits(&with_lease(&only_voter), "Blocked", "no majority");
+    assert_waits(&with_lease(&only_voter), "Blocked", "kubectl chronik recover");
+    let recovered = [Broker { member: None, disk_loss: None, ..lost(0, None) }, broker(1)];
+    assert!(is_replaced(&with_lease(&recovered)));
+    assert!(!decide(&Input { has_quorum: false, ..with_lease(&recovered) }).is_step());
     let never = OnNodeLost { replace: false, ..OnNodeLost::default() };
     assert_waits(&Input { on_node_lost: &never, ..with_lease(&brokers) }, "Blocked", "onNodeLost.replace");
     assert_waits(&with_lease(&brokers[..1]), "Blocked", "allowUnreplicatedLoss");
@@ -190,4 +194,48 @@ fn a_bad_change_does_not_spread_and_nothing_holds_up_its_repair() {
     assert_eq!(deleted(&decide(&with_lease(&brokers))).pod, "demo-main-1");
     let brokers = [Broker { no_address: Some("no load balancer".into()), ..outdated_broker(0) }];
     assert_waits(&with_lease(&brokers), "PreRestart", "no load balancer");
+}
+
+#[test]
+fn removing_a_dead_broker_names_the_next_step() {
+    let says = |brokers: &[Broker], words: &str| {
+        let decision = decide(&with_lease(brokers));
+        assert!(waited(&decision).blocked_by.iter().any(|why| why.contains(words)), "{decision:?}");
+    };
+    let mut brokers = [broker(0), broker(1), broker(2), Broker { leaving: true, ..broker(3) }];
+    brokers[1].member.as_mut().unwrap().fenced = true;
+    says(&brokers, "remove the highest ids, not broker 1");
+    brokers[1] = broker(1);
+    brokers[3].member =
+        Some(ClusterBroker { fenced: true, decommissioning: true, ..ClusterBroker::default() });
+    brokers[3].progress = Some(Ok(Progress { pending_count: 1, ..Progress::default() }));
+    says(&brokers, "kubectl exec demo-main-0 -- chronik cluster give-up --broker 3");
+    brokers[3].progress = Some(Ok(Progress { done: true, ..Progress::default() }));
+    (brokers[3].retired, brokers[3].is_node_down) = (true, true);
+    says(&brokers, "kubectl taint node n node.kubernetes.io/out-of-service");
+}
+
+#[test]
+fn a_restart_waits_for_pods_without_a_node_unless_it_makes_room_for_them() {
+    let mut brokers = [outdated_broker(0), Broker { pod: None, joining: true, member: None, ..broker(1) }];
+    assert!(
+        waited(&decide(&with_lease(&brokers))).blocked_by.concat().contains("could take that of broker 0")
+    );
+    brokers[0].will_share_node = true;
+    let recreated =
+        Operation { kind: "Recreate".into(), broker_id: 1, step: "Starting".into(), ..Operation::default() };
+    for last in [None, Some(&recreated)] {
+        assert_eq!(action(&Input { last, ..with_lease(&brokers) }), (0, Action::Begin(Maintenance::Drain)));
+    }
+}
+
+#[test]
+fn a_broker_that_cannot_join_gives_the_node_back_without_a_quorum() {
+    let mut brokers = [Broker { displaced_by: vec![1], ..broker(0) }, Broker { joining: true, ..broker(1) }];
+    brokers.iter_mut().flat_map(|b| &mut b.pod).for_each(|pod| pod.ready = false);
+    let ask =
+        |brokers: &[Broker]| decide(&Input { lease: Lease::Unknown("down".into()), ..with_lease(brokers) });
+    assert_eq!(deleted(&ask(&brokers)).pod, "demo-main-1");
+    brokers[1].pod.as_mut().unwrap().created = Some(now());
+    assert!(!ask(&brokers).is_step(), "it may be about to join");
 }

@@ -16,6 +16,7 @@ enum Event {
     AdvanceReplicas(usize),
     Scale(usize),
     NewImage,
+    AddNode,
     Crash(usize),
     LoseNode(usize),
     NodeReturns(usize),
@@ -31,6 +32,7 @@ fn event() -> impl Strategy<Value = Event> {
         60 => broker().prop_map(Event::AdvanceReplicas),
         3 => (3..=BROKERS_MAX).prop_map(Event::Scale),
         3 => Just(Event::NewImage),
+        1 => Just(Event::AddNode),
         4 => broker().prop_map(Event::Crash),
         3 => broker().prop_map(Event::LoseNode),
         2 => broker().prop_map(Event::NodeReturns),
@@ -57,6 +59,7 @@ impl History {
             Event::AdvanceReplicas(id) => world.advance_replicas(id),
             Event::Scale(replicas) => world.replicas = replicas,
             Event::NewImage => world.version += 1,
+            Event::AddNode => world.nodes += 1,
             Event::Crash(id) => world.crash(id),
             Event::LoseNode(id) => world.set_lost(id, true),
             Event::NodeReturns(id) => world.set_lost(id, false),
@@ -95,6 +98,10 @@ impl History {
 
     fn run(&mut self, events: Vec<Event>) -> Result<(), String> {
         events.into_iter().chain([Event::LeaseExpires]).try_for_each(|event| self.apply(event))?;
+        // Without enough nodes, the user takes the new brokers back.
+        if !self.settle()? && self.world.lacks_nodes() {
+            self.world.replicas = 3;
+        }
         // Only records that are nowhere but on lost nodes are a reason to wait for good.
         if !self.settle()? && self.last.is_some() && self.world.has_offline_partitions() {
             (0..BROKERS_MAX).for_each(|id| self.world.set_lost(id, false));
@@ -124,7 +131,13 @@ fn planted_bugs_are_caught() {
     fn pretend_done(broker: &mut Broker) {
         broker.progress = Some(Ok(Progress { done: true, ..Progress::default() }));
     }
-    let bugs: [(&str, Bug); 7] = [
+    let bugs: [(&str, Bug); 9] = [
+        ("restarted while a pod waits for a node", |b, _| {
+            if b.joining {
+                b.pod.get_or_insert_with(|| pod(b.id, "new")).node = Some(String::new());
+            }
+        }),
+        ("never ends", |b, _| b.displaced_by.clear()),
         ("below min ISR", |b, _| {
             if !b.is_decommissioning() {
                 b.pre_restart = Some(Ok(safe()));
@@ -132,8 +145,8 @@ fn planted_bugs_are_caught() {
             }
         }),
         ("two brokers down", |b, _| {
-            if b.pod.is_none() && !b.leaving {
-                b.joining = true;
+            if b.pod.is_none() && !b.leaving && b.is_draining() {
+                (b.joining, b.pod) = (true, Some(PodFacts { ready: false, ..pod(b.id, "new") }));
             }
         }),
         ("retired with replicas", |b, _| {

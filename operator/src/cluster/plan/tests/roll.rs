@@ -187,7 +187,7 @@ fn a_pod_is_kept_if_kubernetes_would_not_create_the_next_one() {
         let decision = decide(&ask);
         assert_eq!(waited(&decision).blocked_by, [refused.clone().unwrap()]);
         assert_eq!(waited(&decision).step, "PreRestart");
-        assert!(!disruptable(&brokers, &Decision::Nothing));
+        assert!(!disruptable(&brokers, &Decision::Nothing, Unavoidable::Proceed));
     }
 }
 
@@ -196,7 +196,7 @@ fn a_pod_whose_records_would_be_lost_is_only_deleted_by_force() {
     let why = "its claim is marked for deletion".to_string();
     let brokers = [Broker { at_risk: Some(why.clone()), ..outdated_broker(0) }];
     assert_eq!(waited(&decide(&input(&brokers, &ConfigVerdict::Valid))).blocked_by, [why]);
-    assert!(!disruptable(&brokers, &Decision::Nothing));
+    assert!(!disruptable(&brokers, &Decision::Nothing, Unavoidable::Proceed));
     let restart = Restart {
         requested_at: Time("2026-01-01T11:30:00Z".parse().unwrap()),
         broker_ids: vec![],
@@ -209,20 +209,25 @@ fn a_pod_whose_records_would_be_lost_is_only_deleted_by_force() {
 #[test]
 fn eviction_is_only_allowed_while_it_is_safe() {
     let brokers = [broker(0), broker(1)];
-    assert!(disruptable(&brokers, &Decision::Nothing));
+    assert!(disruptable(&brokers, &Decision::Nothing, Unavoidable::Proceed));
     // Partitions with one replica are unavoidably unavailable. Nodes can be drained all the same.
     let mut alone = [broker(0)];
     let partition = PartitionReason { topic: "t".into(), partition: 0, reason: String::new() };
     alone[0].pre_restart = Some(Ok(SafetyCheck { unavoidable: vec![partition.clone()], ..safe() }));
-    assert!(disruptable(&alone, &Decision::Nothing));
+    assert!(disruptable(&alone, &Decision::Nothing, Unavoidable::Proceed));
+    assert!(!disruptable(&alone, &Decision::Nothing, Unavoidable::Wait));
+    assert!(disruptable(&brokers, &Decision::Nothing, Unavoidable::Wait));
     alone[0].pre_restart =
         Some(Ok(SafetyCheck { safe: false, blocking: vec![partition], ..SafetyCheck::default() }));
-    assert!(!disruptable(&alone, &Decision::Nothing));
+    assert!(!disruptable(&alone, &Decision::Nothing, Unavoidable::Proceed));
+    let mut dead = [broker(0), broker(1)];
+    dead[1].member.as_mut().unwrap().fenced = true;
+    assert!(!disruptable(&dead, &Decision::Nothing, Unavoidable::Proceed), "its pod still looks ready");
     let mut down = [broker(0), broker(1)];
     down[1].pod.as_mut().unwrap().ready = false;
-    assert!(!disruptable(&down, &Decision::Nothing));
+    assert!(!disruptable(&down, &Decision::Nothing, Unavoidable::Proceed));
     let in_progress = decide(&input(&[outdated_broker(0)], &ConfigVerdict::Valid));
-    assert!(!disruptable(&brokers, &in_progress));
+    assert!(!disruptable(&brokers, &in_progress, Unavoidable::Proceed));
 }
 
 /// A simulated cluster that decisions are applied to: deleted pods are recreated with the new revision and become

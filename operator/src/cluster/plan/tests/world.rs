@@ -1,4 +1,4 @@
-//! A model of one pool with its pods, claims and partitions. It carries out the planner's decisions, and rejects those that do harm.
+//! A model of one pool with its nodes, pods, claims and partitions. It carries out the planner's decisions, and rejects those that do harm.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +22,10 @@ enum Phase {
 struct Slot {
     phase: Phase,
     version: u32,
+    /// The node of its volumes, from its first scheduling on. A lost node is replaced by one with the same number.
+    node: Option<usize>,
+    /// Whether its pod is on that node.
+    is_scheduled: bool,
     /// Data and WAL, each with whether a broker has used it.
     claims: [Option<(Claim, bool)>; 2],
     /// Since when the node of the data volume is lost.
@@ -52,6 +56,8 @@ pub struct World {
     /// The spec.
     pub replicas: usize,
     pub version: u32,
+    /// How many nodes there are. Each takes one broker.
+    pub nodes: usize,
     pub lease: Lease,
     pub now: Timestamp,
     slots: [Slot; BROKERS_MAX],
@@ -69,7 +75,8 @@ fn even(partition: usize, brokers: usize) -> BTreeSet<usize> {
 
 impl World {
     pub fn new(replicas: usize) -> World {
-        let mut world = World { replicas, lease: Lease::Free, now: now(), ..World::default() };
+        let mut world =
+            World { replicas, nodes: replicas, lease: Lease::Free, now: now(), ..World::default() };
         (0..3).for_each(|_| (0..replicas).for_each(|id| world.advance_pod(id)));
         let partition = |all: BTreeSet<usize>| Partition {
             replicas: all.clone(),
@@ -87,7 +94,30 @@ impl World {
         used.max(self.replicas).min(self.slots.iter().position(|slot| slot.retired).unwrap_or(BROKERS_MAX))
     }
 
+    fn occupant(&self, node: usize) -> Option<usize> {
+        self.slots.iter().position(|slot| slot.is_scheduled && slot.node == Some(node))
+    }
+
+    /// The scheduler does not know that a free node has the volumes of a broker without a pod.
+    fn free_node(&self, id: usize) -> Option<usize> {
+        let is_lost =
+            |node: usize| self.slots.iter().any(|slot| slot.lost.is_some() && slot.node == Some(node));
+        let fits = |node: &usize| self.slots[id].node.is_none_or(|own| own == *node);
+        (0..self.nodes).filter(fits).find(|node| !is_lost(*node) && self.occupant(*node).is_none())
+    }
+
+    fn shares_node(&self, id: usize) -> bool {
+        let node = self.slots[id].node;
+        node.is_some() && self.slots.iter().filter(|slot| slot.node == node).count() > 1
+    }
+
+    /// Whether the spec cannot be fulfilled.
+    pub fn lacks_nodes(&self) -> bool {
+        self.slots[..self.replicas].iter().any(|slot| !slot.is_scheduled && slot.lost.is_none())
+    }
+
     fn set_phase(&mut self, id: usize, phase: Phase) {
+        self.slots[id].is_scheduled &= phase != Phase::Missing;
         self.slots[id].phase = phase;
         self.slots[id].member.iter_mut().for_each(|member| member.fenced = phase != Phase::Ready);
         self.partitions.iter_mut().for_each(|p| _ = p.in_sync.remove(&id));
@@ -100,6 +130,9 @@ impl World {
     }
 
     pub fn set_lost(&mut self, id: usize, is_lost: bool) {
+        if is_lost && self.shares_node(id) {
+            return;
+        }
         self.slots[id].lost = (is_lost && self.slots[id].is_used(0)).then_some(self.now);
         if is_lost {
             self.set_phase(id, Phase::Missing);
@@ -108,7 +141,7 @@ impl World {
 
     /// The next step of Kubernetes or of a starting broker.
     pub fn advance_pod(&mut self, id: usize) {
-        let is_wanted = id < self.running();
+        let (is_wanted, free_node) = (id < self.running(), self.free_node(id));
         let slot = &mut self.slots[id];
         for claim in slot.claims.iter_mut().filter(|claim| is_wanted && claim.is_none()) {
             self.uids += 1;
@@ -120,9 +153,16 @@ impl World {
                 slot.version = self.version;
                 Phase::Unscheduled
             }
-            Phase::Missing => return,
+            Phase::Missing => {
+                // The operator deletes the claims of brokers that have never started.
+                slot.node = slot.node.filter(|_| slot.is_used(0));
+                return;
+            }
             _ if !is_wanted => Phase::Terminating,
-            Phase::Unscheduled if slot.lost.is_none() => Phase::Starting,
+            Phase::Unscheduled if free_node.is_some() => {
+                (slot.node, slot.is_scheduled) = (free_node, true);
+                Phase::Starting
+            }
             // No broker starts with volumes that do not belong together.
             Phase::Starting if slot.is_used(0) == slot.is_used(1) => {
                 slot.needs_share |= slot.member.is_none();
@@ -185,7 +225,7 @@ impl World {
         let (slot, retired) = (&self.slots[id], id >= self.running());
         let is_failing = slot.phase == Phase::Unscheduled || slot.is_used(0) != slot.is_used(1);
         let pod = PodFacts {
-            node: (slot.phase != Phase::Unscheduled).then(String::new),
+            node: slot.is_scheduled.then(String::new),
             ready: slot.phase == Phase::Ready,
             terminating: slot.phase == Phase::Terminating,
             not_running: is_failing.then(|| NotRunning::Failing("down".into())),
@@ -205,6 +245,9 @@ impl World {
             disk_loss: answer(self.held_by(id).all(|p| p.in_sync.iter().any(|other| *other != id))),
             post_restart: Some(Ok(PostRestart { caught_up, ..PostRestart::default() })),
             progress: Some(Ok(Progress { done, ..Progress::default() })),
+            displaced_by: (slot.node.and_then(|node| self.occupant(node)))
+                .filter(|_| slot.phase == Phase::Unscheduled)
+                .map_or(Vec::new(), |other| vec![other as i32]),
             member: slot.member.clone(),
             joining: slot.member.is_none() && !slot.is_used(0),
             has_disk: slot.is_used(0),
@@ -239,7 +282,11 @@ impl World {
     fn stop(&mut self, id: usize) -> Result<(), String> {
         if self.slots[id].phase == Phase::Ready {
             check(!self.is_needed(id), "below min ISR")?;
-            check(self.slots.iter().all(|slot| !slot.stopped_by_operator), "two brokers down")?;
+            // Unless the other one can only start when a broker has left.
+            let is_down = |other: usize| {
+                self.slots[other].stopped_by_operator && (id < self.replicas || !self.shares_node(other))
+            };
+            check(!(0..BROKERS_MAX).any(is_down), "two brokers down")?;
             check(self.lease == Lease::Ours(1), "without the lease")?;
             self.slots[id].stopped_by_operator = true;
         }
@@ -269,7 +316,12 @@ impl World {
     pub fn carry_out(&mut self, decision: &Decision, is_killed: bool) -> Result<(), String> {
         let id = decision.operation().map_or(0, |operation| operation.broker_id as usize);
         let action = match decision {
-            Decision::Delete(_) => return self.stop(id),
+            Decision::Delete(delete) => {
+                let is_voluntary = self.slots[id].phase == Phase::Ready && delete.cause != Cause::Evicted;
+                let are_scheduled = self.slots[..self.running()].iter().all(|slot| slot.is_scheduled);
+                self.stop(id)?;
+                return check(!is_voluntary || are_scheduled, "restarted while a pod waits for a node");
+            }
             Decision::Act(action, _) => action,
             _ => {
                 if self.lease == Lease::Ours(1) && !decision.keeps_lease() {
@@ -301,7 +353,10 @@ impl World {
                 self.stop(id)?;
             }
             Action::Unregister => slot.member = None,
-            Action::DeleteClaims(claims) => self.delete_claims(id, &part(claims))?,
+            Action::DeleteClaims(claims) => {
+                slot.node = None;
+                self.delete_claims(id, &part(claims))?;
+            }
             Action::ReplaceDisk { claims, .. } => {
                 for (claim, _) in slot.claims.iter_mut().flatten().filter(|_| claims.len() > 1) {
                     claim.lost_with = claims.iter().map(|claim| claim.uid.clone()).collect();

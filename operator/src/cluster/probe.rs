@@ -1,0 +1,55 @@
+//! Watches the brokers of a settled cluster between two reconciliations. They notice a dead node within seconds. Kubernetes takes most
+//! of a minute, and would let a second broker be evicted meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::facts::Facts;
+use super::fetch;
+use crate::broker::admin::{Admin, Cluster};
+use crate::metrics::Metrics;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+pub struct Probe {
+    brokers: Vec<Admin>,
+    before: Option<Health>,
+}
+
+/// What the disruption budget and the conditions depend on.
+#[derive(PartialEq, Eq)]
+struct Health {
+    fenced: Vec<i32>,
+    is_in_sync: bool,
+}
+
+impl Health {
+    fn of(cluster: &Cluster) -> Health {
+        Health {
+            fenced: cluster.brokers.iter().filter(|broker| broker.fenced).map(|broker| broker.id).collect(),
+            is_in_sync: cluster.partitions.under_replicated == 0,
+        }
+    }
+}
+
+impl Probe {
+    pub fn new(metrics: &Arc<Metrics>, facts: &Facts) -> Probe {
+        Probe {
+            brokers: facts.pods.values().filter_map(|pod| fetch::admin(metrics, pod, facts)).collect(),
+            before: facts.view().map(Health::of),
+        }
+    }
+
+    /// Asks one broker after the other, until one does not answer or reports a change. A single broker has nobody to watch it.
+    pub async fn until_change(self) {
+        let Some(before) = self.before.filter(|_| self.brokers.len() > 1) else {
+            return std::future::pending().await;
+        };
+        for broker in self.brokers.iter().cycle() {
+            tokio::time::sleep(INTERVAL).await;
+            if !broker.cluster().await.is_ok_and(|now| Health::of(&now) == before) {
+                return;
+            }
+        }
+    }
+}
