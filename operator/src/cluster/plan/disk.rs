@@ -56,7 +56,10 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
             "no other broker has its records: bring it back, or give them up with onNodeLost.allowUnreplicatedLoss",
         );
     }
-    let voters = || input.brokers.iter().filter(|other| other.is_voter());
+    // A survivor that has restarted without a majority cannot say who votes.
+    let votes =
+        |b: &&Broker| if input.feature_level.is_some() { b.is_voter() } else { b.may_vote && b.has_disk };
+    let voters = || input.brokers.iter().filter(votes);
     let lost_voters = voters().filter(|voter| voter.lost.is_some()).count();
     if !is_alone && lost_voters > 0 && lost_voters * 2 >= voters().count() {
         return wait("Blocked", NO_MAJORITY);

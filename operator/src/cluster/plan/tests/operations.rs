@@ -119,6 +119,12 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
     let mut only_voter = brokers.clone();
     only_voter[0].member.as_mut().unwrap().voter = true;
     assert_waits(&with_lease(&only_voter), "Blocked", "kubectl chronik recover");
+    let restarted = [lost(0, None), broker(1)];
+    assert_waits(
+        &Input { feature_level: None, ..with_lease(&restarted) },
+        "Blocked",
+        "kubectl chronik recover",
+    );
     let recovered = [Broker { member: None, disk_loss: None, ..lost(0, None) }, broker(1)];
     assert!(is_replaced(&with_lease(&recovered)));
     assert!(!decide(&Input { has_quorum: false, ..with_lease(&recovered) }).is_step());
