@@ -1,5 +1,5 @@
 # A cluster that admits only its users, over TLS, and lets them do what their ACLs allow. The operator issues and renews
-# the certificates. See docs/kubernetes-security.md.
+# the certificates. See docs/kubernetes/security.md.
 apiVersion: chronik.io/v1alpha1
 kind: ChronikCluster
 metadata:

@@ -32,7 +32,7 @@ pub struct PageArgs {
     /// The browser: a path, or a name in PATH
     #[arg(long, value_name = "PROGRAM", default_value = "chromium")]
     chromium: String,
-    /// Where to save the screenshot; the README shows docs/status-page.png [default: in target/page]
+    /// Where to save the screenshot; the README shows docs/start/status-page.png [default: in target/page]
     #[arg(long, value_name = "FILE")]
     screenshot: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! The way back after the majority of the voters was lost, as in docs/recovery.md.
+//! The way back after the majority of the voters was lost, as in docs/operate/recovery.md.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -236,7 +236,7 @@ pub enum SeccompType {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WalProfile {
-    /// When waiting records are written: see docs/profiles.md.
+    /// When waiting records are written: see docs/operate/profiles.md.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<Policy>,
     /// Maximum time in microseconds that a record waits for others to be written with it.

@@ -18,10 +18,10 @@ struct Program {
 }
 
 const PROGRAMS: [Program; 2] = [
-    Program { prefix: "chronik_", document: "docs/metrics.md", source: "broker/src/metrics" },
+    Program { prefix: "chronik_", document: "docs/reference/metrics.md", source: "broker/src/metrics" },
     Program {
         prefix: "chronik_operator_",
-        document: "docs/kubernetes.md",
+        document: "docs/kubernetes/clusters.md",
         source: "operator/src/metrics.rs",
     },
 ];
@@ -298,8 +298,8 @@ mod tests {
         let source = "//! \"not_this\"\nregister(\"requests\", \"Requests\"); register(\"wal\", x);\n#[cfg(test)]\n\"late\"";
         write(root, "broker/src/metrics/mod.rs", source);
         write(root, "operator/src/metrics.rs", "register(\"leader\", \"Whether\")");
-        write(root, "docs/metrics.md", "| `requests_total` | counter |\n| `wal_info` | info |\n");
-        write(root, "docs/kubernetes.md", "| `leader` | gauge |\nSee `chronik_requests_total`.\n");
+        write(root, "docs/reference/metrics.md", "| `requests_total` | counter |\n| `wal_info` | info |\n");
+        write(root, "docs/kubernetes/clusters.md", "| `leader` | gauge |\nSee `chronik_requests_total`.\n");
         write(root, "README.md", "");
         write(root, RULES, "  expr: rate(chronik_requests_total[5m]) > 1\n");
         write(root, DASHBOARD, r#"{"panels":[{"targets":[{"expr":"chronik_operator_leader"}]}]}"#);
@@ -319,7 +319,7 @@ mod tests {
         write(root, "README.md", "");
         write(
             root,
-            "docs/metrics.md",
+            "docs/reference/metrics.md",
             "| `requests_total` | counter |\n| `wal_info` | info |\n| `late` | gauge |\n",
         );
         assert!(found(&Live::default()).contains("late, a gauge, is not registered"));

@@ -2580,7 +2580,7 @@ spec:
                       nullable: true
                       type: integer
                     policy:
-                      description: 'When waiting records are written: see docs/profiles.md.'
+                      description: 'When waiting records are written: see docs/operate/profiles.md.'
                       enum:
                       - pipelined
                       - adaptive

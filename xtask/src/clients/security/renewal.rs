@@ -175,7 +175,7 @@ fn replace_password(broker: &Secured, identity: &Identity) -> Result<()> {
     identity.register(broker.chronik(&broker.admin))
 }
 
-/// Renews the broker's certificate, and changes the authority as `docs/tls.md` says. Returns a user who knows only the new one.
+/// Renews the broker's certificate, and changes the authority as `docs/operate/tls.md` says. Returns a user who knows only the new one.
 fn replace_certificates(broker: &Secured, mut go_on: impl FnMut(&str) -> Result<()>) -> Result<Identity> {
     let (first, next, both) = (&broker.authority, &broker.next_authority, broker.both_authorities());
     replace(&broker.dir.join("keystore"), &first.issue("renewed-broker", 2)?)?;
