@@ -115,7 +115,7 @@ fn client_verifier(
     let trust = Trust::new(material, role, |roots| {
         WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()
     })?;
-    Ok(Arc::new(ClientVerifier { trust, is_required }))
+    Ok(Arc::new(ClientVerifier::new(trust, is_required)))
 }
 
 fn provider(settings: &Settings) -> Result<CryptoProvider> {

@@ -29,6 +29,11 @@ pub fn validity(certificate: &[u8]) -> Option<Range<SystemTime>> {
     Some(valid.not_before.to_system_time()..valid.not_after.to_system_time())
 }
 
+/// The name of a certificate's issuer, in DER.
+pub(crate) fn issuer_der(certificate: &[u8]) -> Option<Vec<u8>> {
+    Certificate::from_der(certificate).ok()?.tbs_certificate().issuer().to_der().ok()
+}
+
 /// Whether a certificate may sign others (RFC 5280, 4.2.1.3 and 4.2.1.9). Version 1 has no extensions that could say so, and
 /// counts if it is self-issued. Only the fields that matter are decoded: old authorities break the rules for others.
 pub fn is_authority(certificate: &[u8]) -> bool {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::CertificateDer;
 use rustls::server::VerifierBuilderError;
-use rustls::{CertificateError, Error, RootCertStore};
+use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 
 use crate::Role;
-use crate::certificate::{describe, is_authority};
+use crate::certificate::{describe, is_authority, issuer_der};
 use crate::material::Material;
 
 /// The trusted certificates, in verifiers of rustls. Those take each certificate that they are given for an authority.
@@ -43,6 +43,11 @@ impl<V: ?Sized> Trust<V> {
         authorities.add_parsable_certificates(signing);
         let authorities = (!authorities.is_empty()).then(|| verifier(Arc::new(authorities))).transpose()?;
         Ok(Trust { all: verifier(Arc::new(all))?, authorities, pinned })
+    }
+
+    /// The issuers of the certificates that are trusted by themselves. Clients offer a certificate only if its issuer is named.
+    pub fn pinned_issuers(&self) -> impl Iterator<Item = DistinguishedName> {
+        self.pinned.iter().filter_map(|pinned| issuer_der(pinned)).map(DistinguishedName::from)
     }
 
     /// Checks the certificate of the other side. `verify` asks a verifier about it, with these issuers.

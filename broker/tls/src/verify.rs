@@ -119,8 +119,16 @@ macro_rules! delegate_signatures {
 
 #[derive(Debug)]
 pub struct ClientVerifier {
-    pub trust: Trust<dyn ClientCertVerifier>,
-    pub is_required: bool,
+    trust: Trust<dyn ClientCertVerifier>,
+    is_required: bool,
+    issuers: Vec<DistinguishedName>,
+}
+
+impl ClientVerifier {
+    pub fn new(trust: Trust<dyn ClientCertVerifier>, is_required: bool) -> ClientVerifier {
+        let issuers = trust.all.root_hint_subjects().iter().cloned().chain(trust.pinned_issuers()).collect();
+        ClientVerifier { trust, is_required, issuers }
+    }
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -129,7 +137,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.trust.all.root_hint_subjects()
+        &self.issuers
     }
 
     fn verify_client_cert(
