@@ -1,29 +1,14 @@
-//! The Chronik broker: the shell around `chronik-core`. All I/O lives here.
+//! The inside of the program `chronik`, not a stable interface: its tools and its load generator. The broker itself is in
+//! `chronik-server` and `chronik-storage`.
 
 // `println!` and `eprintln!` panic when the output is closed, as in `chronik config | head`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-pub mod admin;
-pub mod api;
-pub mod audit;
 pub mod bench;
 pub mod cli;
-pub mod clock;
-pub mod config;
-pub mod control;
-pub mod controller;
-pub mod coordinator;
-pub mod group;
-pub mod logging;
-pub mod metrics;
-pub mod monitoring;
-pub mod net;
-pub mod partition;
-pub mod peer;
-pub mod placement;
-pub mod quorum;
-pub mod replication;
-pub mod run;
-pub mod sasl;
-pub mod storage;
-pub mod txn;
+
+pub use chronik_server::{
+    admin, api, audit, config, control, controller, coordinator, group, logging, metrics, monitoring, net,
+    peer, placement, quorum, replication, run, sasl, txn,
+};
+pub use chronik_storage::{self as storage, clock, handle as partition};

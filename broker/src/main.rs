@@ -24,7 +24,7 @@ use chronik_broker::cli::transactions::{self, TransactionsArgs};
 use chronik_broker::cli::users::{self, UsersArgs};
 use chronik_broker::cli::wal::{self, WalArgs};
 use chronik_broker::cli::{install, is_closed_pipe, note};
-use chronik_broker::config::{BrokerArgs, Config, ProcessContext};
+use chronik_server::config::{BrokerArgs, Config, ProcessContext};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
@@ -114,7 +114,7 @@ fn main() {
         None => run_broker(&cli.broker),
         Some(Command::Broker(args)) => run_broker(&args),
         Some(Command::Config { command: None, json }) => {
-            let keys = if json { configs::keys_as_json() } else { chronik_broker::config::listing() };
+            let keys = if json { configs::keys_as_json() } else { chronik_server::config::listing() };
             std::io::stdout().write_all(keys.as_bytes()).map_err(Into::into)
         }
         Some(Command::Config { command: Some(ConfigCommand::Check { file }), .. }) => check_config(file),
@@ -161,7 +161,7 @@ fn in_one_line(e: &anyhow::Error) -> String {
 }
 
 fn check_config(file: PathBuf) -> Result<()> {
-    let (report, result) = chronik_broker::config::check_file(file, &ProcessContext::current());
+    let (report, result) = chronik_server::config::check_file(file, &ProcessContext::current());
     std::io::stdout().write_all(report.as_bytes())?;
     Ok(result?)
 }
@@ -169,7 +169,7 @@ fn check_config(file: PathBuf) -> Result<()> {
 fn run_broker(args: &BrokerArgs) -> Result<()> {
     let filter = std::env::var("CHRONIK_LOG").ok();
     let shown = || format!("CHRONIK_LOG={}", filter.as_deref().unwrap_or_default());
-    chronik_broker::logging::start(filter.as_deref()).with_context(shown)?;
+    chronik_server::logging::start(filter.as_deref()).with_context(shown)?;
     let config = Config::load(args, &ProcessContext::current())?;
-    chronik_broker::run::run(config)
+    chronik_server::run::run(config)
 }

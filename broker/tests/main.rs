@@ -31,4 +31,5 @@ mod stalled_disk;
 mod tls;
 mod tools;
 mod transactions;
+mod tutorial;
 mod verify;

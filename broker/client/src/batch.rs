@@ -2,9 +2,8 @@
 //! headers as a list, since Kafka allows duplicate keys.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use chronik_core::compression::{self, Codec};
 use thiserror::Error;
-
-use crate::compression::{self, Codec};
 
 /// The positions of the fields of a v2 batch, in bytes from its start.
 pub mod header {

@@ -10,7 +10,6 @@ mod acls;
 mod admin;
 mod batch;
 mod cluster;
-pub mod compression;
 mod configs;
 mod connection;
 mod coordinators;
@@ -33,6 +32,7 @@ pub use admin::{ConfigEntry, ConfigSource, LogDir, NewTopic, PartitionSize, Reso
 pub use batch::{
     Batch, BatchBuilder, BatchError, NewRecord, Producer, Record, batches, header as batch_header,
 };
+pub use chronik_core::compression;
 pub use cluster::{Broker, Client, Cluster, Partition, Topic};
 pub use configs::{ConfigDetails, ConfigSynonym};
 pub use connection::{Connection, RequestVersion};

@@ -6,6 +6,7 @@
 
 pub mod clock;
 pub mod compaction;
+pub mod compression;
 pub mod controller;
 pub mod coordinator;
 pub mod expired;

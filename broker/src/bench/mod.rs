@@ -217,7 +217,7 @@ impl LoadArgs {
 /// missing. The message is for the user.
 pub fn run(args: BenchArgs) -> Result<()> {
     // Each producer needs a file descriptor.
-    crate::net::descriptors::raise_limit();
+    chronik_server::net::descriptors::raise_limit();
     match &args.command {
         Some(BenchCommand::Floor(floor)) => run_floor(floor),
         Some(BenchCommand::Endurance(endurance)) => endurance::run(endurance),

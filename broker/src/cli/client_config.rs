@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use chronik_client::{Login, Opening, Plaintext, Stream, Transport};
 use chronik_core::security::users::jaas;
+use chronik_server::config::read_file;
+use chronik_server::sasl::OAUTHBEARER;
+use chronik_server::sasl::password_login::PasswordLogin;
+use chronik_server::sasl::token_login::TokenLogin;
 use chronik_tls::{Role, Settings, Tls};
 use tokio::net::TcpStream;
-
-use crate::config::read_file;
-use crate::sasl::OAUTHBEARER;
-use crate::sasl::password_login::PasswordLogin;
-use crate::sasl::token_login::TokenLogin;
 
 #[derive(Clone, Debug, Default)]
 pub struct ClientConfig {

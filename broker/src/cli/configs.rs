@@ -128,7 +128,7 @@ fn selected(resource: &Resource, mut settings: Vec<ConfigDetails>, all: bool) ->
 
 /// The keys of the broker's configuration, for `chronik config --json`.
 pub fn keys_as_json() -> String {
-    let keys = crate::config::KEYS.iter().map(|key| {
+    let keys = chronik_server::config::KEYS.iter().map(|key| {
         json!({
             "name": key.name,
             "alias": key.alias,

@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::Client;
+use chronik_server::config::{BrokerArgs, Config, HostPort, ProcessContext};
+use chronik_server::run::Signals;
+use chronik_storage::identity::{self, IdentityError};
 use clap::{Args, Subcommand};
 
 use self::member::{Change, Member, RESTART};
 use super::{count, note, runtime};
-use crate::config::{BrokerArgs, Config, HostPort, ProcessContext};
-use crate::run::Signals;
-use crate::storage::identity::{self, IdentityError};
 
 /// Run several brokers on this machine, for development and tests
 #[derive(Debug, Args)]

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use chronik_client::compression::Codec;
 use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord};
+use chronik_core::compression::Codec;
+use chronik_storage::clock::now_ms;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use super::topics::{NO_SUCH_TOPIC, is_refused};
 use super::{Server, count, find_topic, key_value, note, runtime};
-use crate::storage::now_ms;
 
 /// Write lines from standard input to a topic
 ///

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use chronik_core::controller::{Recovery, Survival};
 use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_server::quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::{Steady, Table, count, runtime};
-use crate::quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk};
 
 const HAVE_MAJORITY: &str =
     "These disks are a majority of the voters: start their brokers. No recovery is needed.";

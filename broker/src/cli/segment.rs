@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use chronik_client::compression::Codec;
+use chronik_core::compression::Codec;
 use chronik_core::ids::Offset;
 use chronik_core::record_batch::{BatchHeader, EndMarker, RecordIter};
+use chronik_storage::segments::{self, Extent, index};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{Steady, count};
-use crate::storage::segments::{self, Extent, index};
 
 #[derive(Args)]
 pub struct SegmentArgs {

@@ -4,11 +4,11 @@ use std::io::Write;
 
 use anyhow::Result;
 use chronik_client::{Client, Transaction};
+use chronik_storage::clock::now_ms;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{Server, Table, runtime};
-use crate::storage::now_ms;
 
 /// List and describe transactional ids
 #[derive(Debug, Args)]

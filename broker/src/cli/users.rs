@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::SaltedPassword;
 use chronik_core::security::users::{Change, ITERATIONS, ScramMechanism};
+use chronik_server::sasl::{new_users, scram};
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
 use super::{Server, Table, runtime};
-use crate::sasl::{new_users, scram};
 
 /// List, create and delete users, and change their passwords
 #[derive(Debug, Args)]

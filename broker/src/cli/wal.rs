@@ -9,15 +9,14 @@ use chronik_core::ids::{DiskUuid, WalPosition};
 use chronik_core::store::checkpoint::Checkpoint;
 use chronik_core::wal::format::{BLOCK, FileHeader, Item};
 use chronik_core::wal::recovery::{Event, PlantedBugs, Recovered, recover};
+use chronik_storage::logs::CHECKPOINT_FILE;
+use chronik_storage::wal::engine::{self, EngineChoice};
+use chronik_storage::wal::{files, probe};
+use chronik_storage::{durable, identity};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::{Steady, count};
-use crate::storage::durable;
-use crate::storage::identity;
-use crate::storage::logs::CHECKPOINT_FILE;
-use crate::storage::wal::engine::{self, EngineChoice};
-use crate::storage::wal::{files, probe};
 
 #[derive(Args)]
 pub struct WalArgs {

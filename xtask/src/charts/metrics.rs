@@ -14,15 +14,19 @@ use super::{Live, text_of};
 struct Program {
     prefix: &'static str,
     document: &'static str,
-    source: &'static str,
+    sources: &'static [&'static str],
 }
 
 const PROGRAMS: [Program; 2] = [
-    Program { prefix: "chronik_", document: "docs/reference/metrics.md", source: "broker/src/metrics" },
+    Program {
+        prefix: "chronik_",
+        document: "docs/reference/metrics.md",
+        sources: &["broker/server/src/metrics", "broker/storage/src/metrics"],
+    },
     Program {
         prefix: "chronik_operator_",
         document: "docs/kubernetes/clusters.md",
-        source: "operator/src/metrics.rs",
+        sources: &["operator/src/metrics.rs"],
     },
 ];
 
@@ -40,7 +44,9 @@ pub fn check(root: &Path, live: &Live) -> Result<(usize, Vec<String>)> {
     for program in &PROGRAMS {
         let documented = documented(&text_of(&root.join(program.document))?);
         ensure!(!documented.is_empty(), "{} has no table of metrics", program.document);
-        let literals = literals(&root.join(program.source))?;
+        let found: Result<Vec<_>> =
+            program.sources.iter().map(|source| literals(&root.join(source))).collect();
+        let literals: BTreeSet<String> = found?.into_iter().flatten().collect();
         for (name, kind) in documented {
             let registered = match kind.as_str() {
                 "counter" => name.strip_suffix("_total"),
@@ -53,7 +59,8 @@ pub fn check(root: &Path, live: &Live) -> Result<(usize, Vec<String>)> {
             {
                 wrong.push(format!(
                     "{}: {name}, a {kind}, is not registered in {}",
-                    program.document, program.source
+                    program.document,
+                    program.sources.join(" or ")
                 ));
             }
             // These have the names that other programs give them.
@@ -296,7 +303,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         let source = "//! \"not_this\"\nregister(\"requests\", \"Requests\"); register(\"wal\", x);\n#[cfg(test)]\n\"late\"";
-        write(root, "broker/src/metrics/mod.rs", source);
+        write(root, "broker/server/src/metrics/mod.rs", source);
+        write(root, "broker/storage/src/metrics/mod.rs", "");
         write(root, "operator/src/metrics.rs", "register(\"leader\", \"Whether\")");
         write(root, "docs/reference/metrics.md", "| `requests_total` | counter |\n| `wal_info` | info |\n");
         write(root, "docs/kubernetes/clusters.md", "| `leader` | gauge |\nSee `chronik_requests_total`.\n");

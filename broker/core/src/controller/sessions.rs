@@ -603,5 +603,4 @@ fn has_caught_up(image: &MetadataImage, broker: &BrokerRegistration, session: &S
 }
 
 #[cfg(test)]
-#[path = "sessions_tests.rs"]
 mod tests;

@@ -6,26 +6,18 @@
 mod codec;
 mod copying;
 mod following;
-#[cfg(test)]
-mod following_test;
 pub mod leader_epochs;
-#[cfg(test)]
-mod model_test;
 pub mod partition_log;
-#[cfg(test)]
-mod partition_log_test;
 mod producer_snapshot;
 pub mod producer_state;
-#[cfg(test)]
-mod producer_state_test;
 pub mod read;
 mod removals;
 pub mod replica;
-#[cfg(test)]
-mod replica_test;
 pub mod retention;
 mod sealed;
 pub mod tail;
+#[cfg(test)]
+mod tests;
 mod transactions;
 mod undo;
 

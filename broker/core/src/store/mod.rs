@@ -5,5 +5,3 @@ pub mod checkpoint;
 pub mod replay;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod truncation_test;

@@ -1,4 +1,4 @@
-//! The active controller: core's decisions, in the order of steps of `broker/src/quorum/store.rs` and `broker/src/controller`.
+//! The active controller: core's decisions, in the order of steps of `broker/server/src/quorum/store.rs` and `broker/server/src/controller`.
 //! They are made one at a time, each on metadata that has everything before it. Between a decision and its entry in the log,
 //! another controller may be elected, and one that was deposed goes on until it hears of that.
 

@@ -1,5 +1,5 @@
 //! Who votes in the metadata quorum, and what follows: who can commit, and who can be elected. A voter is a disk. The controller
-//! changes the voters as `broker/src/quorum/members.rs` does.
+//! changes the voters as `broker/server/src/quorum/members.rs` does.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! The broker's storage without its threads. It makes the same decisions of core, and the same disk operations in the
-//! same order, as `broker/src/storage`.
+//! same order, as `broker/storage/src`.
 
 mod cleaner;
 mod coordinator;

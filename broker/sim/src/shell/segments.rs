@@ -1,4 +1,4 @@
-//! The segment files of a partition, as in `broker/src/storage/segments`. Batches are appended, and only valid after
+//! The segment files of a partition, as in `broker/storage/src/segments`. Batches are appended, and only valid after
 //! a sync. Obsolete files are removed after a checkpoint that no longer refers to them.
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chronik_client::Record;
-use chronik_client::compression::Codec;
+use chronik_core::compression::Codec;
 
 use super::side::{CompactedBatch, Log};
 use super::workload::Case;

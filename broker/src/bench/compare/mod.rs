@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use chronik_storage::clock::now_ms;
 use clap::Args;
 
 use self::cases::SHORT_RETENTION_MS;
@@ -22,7 +23,6 @@ use self::judge::Pair;
 use self::side::{Log, Side};
 use self::workload::{Case, Left};
 use crate::cli::{Server, Steady, runtime, table};
-use crate::storage::now_ms;
 
 /// Options of `chronik bench compare`.
 #[derive(Debug, Args)]

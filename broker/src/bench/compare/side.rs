@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use chronik_client::compression::Codec;
 use chronik_client::{
     Acks, Client, ClientError, NewTopic, Position, Producer, Record, Resource, batches, error_name,
 };
+use chronik_core::compression::Codec;
+use chronik_storage::clock::now_ms;
 
 use super::workload::{Batch, Case, acknowledged_at};
 use crate::bench::endurance::create;
 use crate::cli::Server;
-use crate::storage::now_ms;
 
 const FETCH_BYTES: i32 = 4 << 20;
 /// How long a fetch within a log waits, in milliseconds.

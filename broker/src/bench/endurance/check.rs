@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use chronik_client::{Client, Position, batch_header, batches};
+use chronik_storage::clock::now_ms;
 use serde::Serialize;
 
 use super::consume::is_out_of_range;
 use super::run::{Partition, Run};
 use super::topics::{Kind, RETENTION_BYTES};
-use crate::storage::now_ms;
 
 const FETCH_BYTES: i32 = 4 << 20;
 /// Partitions read at a time.

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, BatchBuilder, NewRecord, NewTopic, batches};
+use chronik_storage::clock::now_ms;
 use serde::Serialize;
 
 use crate::bench::payload::Mark;
 use crate::cli::Server;
-use crate::storage::now_ms;
 
 /// The topic's name.
 pub const TOPIC: &str = "cold";

@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use chronik_client::{Acks, BatchBuilder, Client, NewRecord, Producer};
+use chronik_storage::clock::now_ms;
 
 use super::run::{Partition, Run};
 use super::topics::key_text;
 use crate::bench::payload::next;
 use crate::cli::note;
-use crate::storage::now_ms;
 
 /// The maximum number of records in a request.
 pub const BATCH_RECORDS: u64 = 5;

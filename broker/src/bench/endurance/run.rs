@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering:
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use chronik_storage::clock::now_ms;
 use hdrhistogram::Histogram;
 
 use super::topics::{Place, Times};
 use crate::bench::stats::histogram;
 use crate::cli::{Server, note};
-use crate::storage::now_ms;
 
 /// The phases, in order. All have the same load.
 pub const PHASES: [&str; 7] =

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use chronik_client::compression::Codec;
 use chronik_client::{NewTopic, Record};
+use chronik_core::compression::Codec;
 
 use crate::bench::payload::{Mark, VALUE_BYTES_MIN, next};
 

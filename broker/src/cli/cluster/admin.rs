@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use chronik_client::{Broker, Client};
+use chronik_server::admin::{Failure, read_token};
 use chronik_service::http_client;
 use clap::Args;
 use reqwest::header::AUTHORIZATION;
@@ -15,7 +16,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::admin::{Failure, read_token};
 use crate::cli::ClientConfig;
 
 const CALL_LIMIT: Duration = Duration::from_secs(15);

@@ -5,11 +5,11 @@ use std::io::Write;
 use anyhow::{Result, ensure};
 use chronik_client::{Client, Partition};
 use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use chronik_server::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
 use clap::{ArgGroup, Args};
 use reqwest::Method;
 
 use super::admin::AdminOptions;
-use crate::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
 use crate::cli::{Table, find_topic};
 
 /// The partitions in one request, whose body has a limit.

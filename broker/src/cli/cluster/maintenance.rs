@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use chronik_client::{Client, readable};
 use chronik_core::controller::Operation;
+use chronik_server::admin::{AffectedPartition, LeaseHolder, LeaseResponse, Progress};
 use clap::Args;
 use reqwest::Method;
 
 use super::admin::{AdminOptions, AdminServer};
 use super::plan::{ROWS_MAX, print_rest};
 use super::progress::Meter;
-use crate::admin::{AffectedPartition, LeaseHolder, LeaseResponse, Progress};
 use crate::cli::{count, table};
 
 const LEASE: &str = "/v1/disruption-lease";

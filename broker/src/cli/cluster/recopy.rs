@@ -4,12 +4,12 @@ use std::io::Write;
 
 use anyhow::{Result, ensure};
 use chronik_client::Client;
+use chronik_server::admin::RecopyResponse;
 use clap::Args;
 use reqwest::Method;
 
 use super::admin::AdminOptions;
 use super::progress::Meter;
-use crate::admin::RecopyResponse;
 use crate::cli::find_topic;
 
 #[derive(Debug, Args)]

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use chronik_client::{Client, ClientError, Members, Partition, Quorum, Resource, Topic, error_name};
+use chronik_server::admin::Cluster;
 use serde_json::{Value, json};
 
 use super::admin::AdminOptions;
-use crate::admin::Cluster;
 use crate::cli::Table;
 
 /// The status must not wait for an admin server behind a firewall.

@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_client::Connection;
+use chronik_server::config::Config;
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::config::Config;
 
 /// The file by which a broker is asked to start again. It is removed when that is ready, or gets the reason why it is not.
 pub(super) const RESTART: &str = "restart";

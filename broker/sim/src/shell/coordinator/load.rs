@@ -1,4 +1,4 @@
-//! Loads a coordinator's partition completely, in offset order (`broker/src/coordinator/load.rs`).
+//! Loads a coordinator's partition completely, in offset order (`broker/server/src/coordinator/load.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,5 +1,5 @@
 //! Writes the markers of decided transactions to their partitions, with retries, and then notifies the coordinator
-//! (`broker/src/txn/markers.rs`).
+//! (`broker/server/src/txn/markers.rs`).
 
 use std::collections::BTreeMap;
 
@@ -127,7 +127,7 @@ impl Broker {
         self.ask_leader(env, tp, PeerRequest::End { marker, own_epoch }, requester)
     }
 
-    /// Appends a marker to a partition of this broker (`broker/src/txn/end_marker.rs`).
+    /// Appends a marker to a partition of this broker (`broker/server/src/txn/end_marker.rs`).
     pub(super) fn append_marker(
         &mut self,
         env: &mut Env,

@@ -1,4 +1,4 @@
-//! The coordinators' shell, as in `broker/src/coordinator`. A call changes the state machine and appends its records
+//! The coordinators' shell, as in `broker/server/src/coordinator`. A call changes the state machine and appends its records
 //! immediately. Its answer is sent when they are durable, in the order of the calls. The markers of decided
 //! transactions are written afterwards ([`markers`]).
 

@@ -1,4 +1,4 @@
-//! What brokers ask each other about transactions (`broker/src/txn/remote.rs`). The messages are carried by [`crate::cluster`].
+//! What brokers ask each other about transactions (`broker/server/src/txn/remote.rs`). The messages are carried by [`crate::cluster`].
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Verifies with the transaction coordinator before a transaction starts in a partition (KIP-890), like
-//! `broker/src/api/produce/transaction.rs` and `txn_offset_commit.rs`.
+//! `broker/server/src/api/produce/transaction.rs` and `txn_offset_commit.rs`.
 
 use chronik_core::group;
 use chronik_core::ids::TopicIdPartition;

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use chronik_storage::clock::now_ms;
 
 use super::keys::Keys;
 use super::reader::{Bounds, Entry, Kind, Patience, Reader, Replicas, bounds};
-use crate::clock::now_ms;
 
 /// By how much a broker's clock may be ahead of this one when it applies retention.
 const CLOCK_ERROR_MS: i64 = 60_000;

@@ -1,0 +1,183 @@
+//! The disruption lease, and the operations that need it: drain, cordon and decommission. Any broker takes these requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::extract::{Path, Query, State};
+use axum::http::{Method, StatusCode, Uri};
+use axum::{Extension, Json};
+use chronik_core::controller::{
+    BrokerAnswer, BrokerRequest, LeaseRequest, MaintenanceRequest, Operation, remaining, require_level,
+};
+use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_core::metadata::Lease;
+use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::audit::Details;
+use super::restart::{AffectedPartition, list};
+use super::{Admin, Failure};
+use crate::broker::Broker;
+use crate::monitoring::progress::bytes_left;
+
+/// Less than the time limit of the connection, so that the client learns the reason.
+const CONTROLLER_LIMIT: Duration = Duration::from_secs(8);
+
+/// The operation that wants the lease, or has it.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct LeaseHolder {
+    /// The UID of the ChronikCluster, if the operator asks.
+    #[serde(default, rename = "clusterUID")]
+    pub cluster_uid: String,
+    /// A request with the same id and UID renews the lease, and gets the same number.
+    pub operation_id: String,
+    /// Seconds until it expires without a renewal.
+    pub ttl: u32,
+}
+
+/// The disruption lease. Both members are null while nobody holds it.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LeaseResponse {
+    pub number: Option<u64>,
+    pub holder: Option<LeaseHolder>,
+}
+
+impl LeaseResponse {
+    fn of(lease: Option<&Lease>) -> Json<LeaseResponse> {
+        let holder = lease.map(|lease| LeaseHolder {
+            cluster_uid: lease.cluster_uid.clone(),
+            operation_id: lease.operation_id.clone(),
+            ttl: u32::try_from(lease.ttl_ms / 1000).unwrap_or(u32::MAX),
+        });
+        Json(LeaseResponse { number: lease.map(|lease| lease.number), holder })
+    }
+}
+
+/// What a drain, cordon or decommission still has to do. If it is not requested: what it would have to do.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Progress {
+    pub broker_id: i32,
+    pub requested: bool,
+    /// It is requested, and waits for nothing.
+    pub done: bool,
+    /// The first hundred partitions that it waits for.
+    pub pending: Vec<AffectedPartition>,
+    pub pending_count: usize,
+    /// The first hundred partitions that cannot do without a drained broker.
+    pub unavoidable: Vec<AffectedPartition>,
+    pub unavoidable_count: usize,
+    /// What else it waits for.
+    pub reasons: Vec<String>,
+    /// About how much a decommission has to copy.
+    pub bytes_left: u64,
+}
+
+/// Asks the active controller. Afterwards, this broker's metadata is at least as new as the answer.
+pub async fn ask(broker: &Broker, request: BrokerRequest) -> Result<BrokerAnswer, Failure> {
+    let answer = tokio::time::timeout(CONTROLLER_LIMIT, broker.metadata.request(request)).await;
+    let silent = |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "no active controller answers");
+    Ok(answer.map_err(silent)??)
+}
+
+/// The broker, once all others understand these requests, too.
+fn capable(admin: &Admin) -> Result<&Broker, Failure> {
+    let broker = admin.started()?;
+    require_level(&broker.metadata.image(), MAINTENANCE_LEVEL, "Taking brokers out of service")?;
+    Ok(broker)
+}
+
+fn lease_number(uri: &Uri) -> Result<u64, Failure> {
+    #[derive(Deserialize)]
+    struct Parameters {
+        lease: u64,
+    }
+    let why = "this needs ?lease=NUMBER, with the number from POST /v1/disruption-lease";
+    let parameters = Query::<Parameters>::try_from_uri(uri);
+    parameters.map(|parameters| parameters.lease).map_err(|_| Failure::new(StatusCode::BAD_REQUEST, why))
+}
+
+/// Reads JSON as people save it. `what` names the expected content.
+pub fn parse_body<T: DeserializeOwned>(body: &[u8], what: &str) -> Result<T, Failure> {
+    let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    serde_json::from_slice(json)
+        .map_err(|e| Failure::new(StatusCode::BAD_REQUEST, format!("the body is not {what}: {e}")))
+}
+
+pub async fn lease(State(admin): State<Arc<Admin>>) -> Result<Json<LeaseResponse>, Failure> {
+    Ok(LeaseResponse::of(admin.started()?.metadata.image().lease()))
+}
+
+pub async fn acquire_lease(
+    State(admin): State<Arc<Admin>>,
+    body: Bytes,
+) -> Result<(Extension<Details>, Json<LeaseResponse>), Failure> {
+    let LeaseHolder { cluster_uid, operation_id, ttl } = parse_body(&body, "a request for the lease")?;
+    let request = LeaseRequest { cluster_uid, operation_id, ttl_ms: i64::from(ttl) * 1000 };
+    match ask(capable(&admin)?, BrokerRequest::AcquireLease(request)).await? {
+        BrokerAnswer::Lease(lease) => {
+            let response = LeaseResponse::of(Some(&lease));
+            Ok((Extension(Details(serde_json::json!(response.0))), response))
+        }
+        other => Err(Failure::new(StatusCode::BAD_GATEWAY, format!("an unexpected answer: {other:?}"))),
+    }
+}
+
+pub async fn release_lease(
+    State(admin): State<Arc<Admin>>,
+    uri: Uri,
+) -> Result<Json<LeaseResponse>, Failure> {
+    ask(capable(&admin)?, BrokerRequest::ReleaseLease { number: lease_number(&uri)? }).await?;
+    Ok(LeaseResponse::of(None))
+}
+
+/// PUT begins the operation, DELETE takes it back. All methods return its progress.
+pub async fn operate(
+    operation: Operation,
+    (State(admin), Path(id), method, uri): (State<Arc<Admin>>, Path<String>, Method, Uri),
+) -> Result<Json<Progress>, Failure> {
+    let broker = capable(&admin)?;
+    let broker_id = BrokerId(id.parse().map_err(|_| Failure::no_broker(&id))?);
+    if method.is_safe() {
+        ask(broker, BrokerRequest::CatchUp).await?;
+    } else {
+        let (lease, enable) = (lease_number(&uri)?, method == Method::PUT);
+        ask(broker, BrokerRequest::Maintain(MaintenanceRequest { lease, broker_id, operation, enable }))
+            .await?;
+        let what = if enable { "requested" } else { "taken back" };
+        tracing::info!(lease, "the {} of broker {broker_id} is {what}", operation.name());
+    }
+    progress(broker, broker_id, operation).await.map(Json).ok_or_else(|| Failure::no_broker(&id))
+}
+
+async fn progress(broker: &Broker, id: BrokerId, operation: Operation) -> Option<Progress> {
+    let image = broker.metadata.image();
+    image.broker(id)?;
+    let remaining = remaining(&image, &broker.metadata.known_quorum(), id, operation);
+    let requested = operation.is_requested(&image, id);
+    let mut progress = Progress {
+        broker_id: id.0,
+        requested,
+        done: requested && remaining.pending.count == 0 && remaining.reasons.is_empty(),
+        pending_count: remaining.pending.count,
+        pending: list(remaining.pending),
+        unavoidable_count: remaining.unavoidable.count,
+        unavoidable: list(remaining.unavoidable),
+        reasons: remaining.reasons,
+        bytes_left: 0,
+    };
+    if operation == Operation::Decommission {
+        let left = bytes_left(broker, &image, id).await;
+        progress.bytes_left = left.values().sum();
+        for pending in &mut progress.pending {
+            let topic_id = image.topic(&pending.topic)?.id;
+            pending.bytes_left =
+                left.get(&TopicIdPartition { topic_id, partition: pending.partition }).copied();
+        }
+    }
+    Some(progress)
+}

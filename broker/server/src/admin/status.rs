@@ -1,0 +1,145 @@
+//! `GET /v1/status`: all that the status page shows.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use chronik_core::ids::BrokerId;
+use chronik_core::metadata::image::NO_LEADER;
+use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
+use futures::future::join_all;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::views::is_offline;
+use super::{Admin, Cluster, Failure};
+use crate::monitoring::report::{self, TOPICS_MAX};
+use crate::peer::message::monitoring::BrokerReport;
+
+/// The length of the lists of partitions.
+const PARTITIONS_MAX: usize = 100;
+
+/// The cluster according to this broker's metadata, and what each broker reports.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    broker_id: i32,
+    cluster: Cluster,
+    /// The voters that are known to have all committed metadata.
+    caught_up_voters: Vec<i32>,
+    /// The hundred partitions with the worst problems.
+    attention: Vec<PartitionStatus>,
+    attention_count: usize,
+    /// The first hundred partitions whose replicas are being moved.
+    moves: Vec<PartitionStatus>,
+    /// The first thousand topics.
+    topics: Vec<TopicStatus>,
+    /// Of the brokers that have answered.
+    reports: Vec<BrokerReport>,
+}
+
+/// The worst first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Problem {
+    Offline,
+    UnderMinIsr,
+    UnderReplicated,
+    AtRisk,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct PartitionStatus {
+    topic: String,
+    partition: i32,
+    /// `offline`, `under-min-isr`, `under-replicated`, or in a cluster of several brokers `at-risk`.
+    problem: Option<&'static str>,
+    leader: Option<i32>,
+    /// Before the move, if there is one.
+    replicas: Vec<i32>,
+    /// After the move.
+    target: Vec<i32>,
+    isr: Vec<i32>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct TopicStatus {
+    name: String,
+    internal: bool,
+    partitions: usize,
+    /// Of the partition with the fewest.
+    replicas: usize,
+    wal_profile: String,
+}
+
+fn ids(brokers: &[BrokerId]) -> Vec<i32> {
+    brokers.iter().map(|id| id.0).collect()
+}
+
+fn problem(image: &MetadataImage, topic: &TopicImage, p: &PartitionImage) -> Option<Problem> {
+    if is_offline(image, p) {
+        Some(Problem::Offline)
+    } else if p.isr.len() < topic.min_in_sync(p) {
+        Some(Problem::UnderMinIsr)
+    } else if p.isr.len() < p.original().len() {
+        Some(Problem::UnderReplicated)
+    } else {
+        (image.brokers().len() > 1 && topic.is_at_risk(p)).then_some(Problem::AtRisk)
+    }
+}
+
+/// A partition with its topic, number and problem.
+type Found<'a> = (&'a TopicImage, i32, &'a PartitionImage, Option<Problem>);
+
+fn describe((topic, partition, p, problem): Found<'_>) -> PartitionStatus {
+    PartitionStatus {
+        topic: topic.name.to_string(),
+        partition,
+        problem: problem.map(|problem| match problem {
+            Problem::Offline => "offline",
+            Problem::UnderMinIsr => "under-min-isr",
+            Problem::UnderReplicated => "under-replicated",
+            Problem::AtRisk => "at-risk",
+        }),
+        leader: (p.leader != NO_LEADER).then_some(p.leader.0),
+        replicas: ids(p.original()),
+        target: ids(p.target()),
+        isr: ids(&p.isr),
+    }
+}
+
+fn partitions(image: &MetadataImage) -> impl Iterator<Item = Found<'_>> {
+    image.topics().flat_map(move |topic| {
+        (0..).zip(&topic.partitions).map(move |(index, p)| (&**topic, index, p, problem(image, topic, p)))
+    })
+}
+
+pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Failure> {
+    let broker = admin.started()?;
+    let brokers: Vec<BrokerId> = broker.metadata.image().brokers().keys().copied().collect();
+    let reports = join_all(brokers.into_iter().map(|id| report::of(broker, id)));
+    let (reports, quorum) = tokio::join!(reports, broker.metadata.quorum());
+    let image = broker.metadata.image();
+    let mut attention: Vec<_> = partitions(&image).filter(|(.., problem)| problem.is_some()).collect();
+    attention.sort_by_key(|(.., problem)| *problem);
+    let moves = partitions(&image).filter(|(_, _, p, _)| p.reassignment.is_some());
+    let topics = image.topics().take(TOPICS_MAX).map(|topic| TopicStatus {
+        name: topic.name.to_string(),
+        internal: topic.is_internal,
+        partitions: topic.partitions.len(),
+        replicas: topic.partitions.iter().map(|p| p.original().len()).min().unwrap_or(0),
+        wal_profile: topic.config.wal_profile_name.to_string(),
+    });
+    let status = Status {
+        broker_id: broker.config.broker_id.0,
+        cluster: Cluster::of(broker),
+        caught_up_voters: ids(&quorum.caught_up),
+        attention_count: attention.len(),
+        attention: attention.into_iter().take(PARTITIONS_MAX).map(describe).collect(),
+        moves: moves.take(PARTITIONS_MAX).map(describe).collect(),
+        topics: topics.collect(),
+        reports: reports.into_iter().flatten().collect(),
+    };
+    Ok(Json(status))
+}

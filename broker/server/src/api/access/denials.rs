@@ -1,0 +1,27 @@
+//! Logs denials, each once a minute. Clients choose the names, so the number and the length of the lines are limited.
+
+use chronik_core::security::acl::{Operation, Resource, Subject};
+
+use crate::api;
+use crate::logging::LineLimit;
+
+const NAME_CHARS_MAX: usize = 256;
+
+pub(super) fn log(
+    limit: &LineLimit,
+    subject: &Subject,
+    api_key: i16,
+    operation: Operation,
+    resource: Resource<'_>,
+) {
+    let line = || {
+        let short = |text: &str| text.chars().take(NAME_CHARS_MAX).collect::<String>();
+        let (resource_type, name) = resource.type_and_name();
+        let (name, principal, address) = (short(name), short(&subject.principal), subject.address);
+        let api = api::find(api_key).map_or("", |api| api::name(api.key));
+        format!("denied {operation:?} on {resource_type:?} {name:?} to {principal:?} from {address} in {api}")
+    };
+    if let Some(line) = limit.admit(line) {
+        tracing::info!("{line}");
+    }
+}

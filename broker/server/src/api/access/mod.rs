@@ -1,0 +1,167 @@
+//! Where handlers ask what a client may do.
+//!
+//! A handler gets the body of its request only together with an [`Access`] ([`Request::open`]), unless its API is listed in
+//! [`FOR_EVERYBODY`]. It asks before it looks whether a resource exists, so that a denial does not tell.
+
+mod denials;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use chronik_core::controller::ControllerError;
+use chronik_core::metadata::MetadataImage;
+use chronik_core::security::acl::{Standing, Subject};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::ApiKey;
+use serde_json::json;
+
+use super::{Request, RequestHead, audit, name};
+use crate::audit::{Event, Kind, Outcome};
+use crate::broker::{Broker, ConnectionInfo};
+pub(super) use chronik_core::security::acl::{Operation, Resource};
+
+/// The APIs for which Kafka asks for no right.
+pub(super) const FOR_EVERYBODY: [ApiKey; 5] = [
+    ApiKey::ApiVersions,
+    ApiKey::SaslHandshake,
+    ApiKey::SaslAuthenticate,
+    ApiKey::GetTelemetrySubscriptions,
+    ApiKey::PushTelemetry,
+];
+
+/// The rights of a request's client, by the rules at the request's arrival. It is empty, and costs nothing, without an
+/// authorizer and for super users.
+#[derive(Clone)]
+#[must_use]
+pub struct Access(Option<Box<Restricted>>);
+
+#[derive(Clone)]
+struct Restricted {
+    subject: Subject,
+    conn: Arc<ConnectionInfo>,
+    head: RequestHead,
+    image: Arc<MetadataImage>,
+    broker: Arc<Broker>,
+}
+
+impl Restricted {
+    fn report_denial(&self, operation: Operation, resource: Resource<'_>, error: ResponseError) {
+        let Restricted { subject, conn, head, broker, .. } = self;
+        broker.metrics.authorization_denials.inc();
+        denials::log(&broker.denials, subject, head.api_key, operation, resource);
+        broker.audit.record(|| {
+            let actor = audit::actor(conn, head.client_id.as_deref());
+            let (resource_type, resource) = resource.type_and_name();
+            Event::new(Kind::Denial, actor, ApiKey::try_from(head.api_key).map_or("", name))
+                .on(&format!("{resource_type:?}"), resource)
+                .with(json!({ "operation": operation }))
+                .ended(Outcome::Failed, &chronik_client::error_name(error.code()))
+        });
+    }
+}
+
+/// How the client of a request is judged; `None` without an authorizer. For a relayed request the stricter of the two
+/// brokers counts: their settings differ during a rolling restart.
+pub(super) fn standing(request: &Request) -> Option<Standing> {
+    let own = request.broker.config.authorizer.as_ref().map(|policy| policy.standing_of(request.conn.user()));
+    own.max(request.conn.standing_via)
+}
+
+impl Access {
+    pub(super) fn of(request: &Request) -> Access {
+        let Request { broker, conn, head, .. } = request;
+        let subject =
+            standing(request).and_then(|standing| Subject::new(conn.user(), conn.peer.ip(), standing));
+        Access(subject.map(|subject| {
+            let image = broker.metadata.image();
+            Box::new(Restricted {
+                subject,
+                conn: conn.clone(),
+                head: head.clone(),
+                image,
+                broker: broker.clone(),
+            })
+        }))
+    }
+
+    /// Judges by these rules from now on, for a request that has waited.
+    pub fn renew(&mut self, image: &Arc<MetadataImage>) {
+        if let Some(restricted) = &mut self.0 {
+            restricted.image = image.clone();
+        }
+    }
+
+    /// For decisions in core; `None` if the client may do everything.
+    pub fn subject(&self) -> Option<Subject> {
+        self.0.as_ref().map(|restricted| restricted.subject.clone())
+    }
+
+    /// Asks without reporting a denial: for what is left out of a list, and if another right would do as well.
+    #[must_use]
+    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.0.as_ref().is_none_or(|r| r.image.acls().allows(&r.subject, operation, resource))
+    }
+
+    /// Whether the client may write to at least one topic.
+    #[must_use]
+    pub fn allows_writing_somewhere(&self) -> bool {
+        self.0.as_ref().is_none_or(|r| r.image.acls().allows_writing_somewhere(&r.subject))
+    }
+
+    /// Asks for what the client has requested. A denial is counted and logged.
+    ///
+    /// # Errors
+    /// Kafka's error for the type of the resource.
+    pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ResponseError> {
+        let Some(denied) = self.0.as_ref().filter(|_| !self.allows(operation, resource)) else {
+            return Ok(());
+        };
+        let error = match resource {
+            Resource::Topic(_) => ResponseError::TopicAuthorizationFailed,
+            Resource::Group(_) => ResponseError::GroupAuthorizationFailed,
+            Resource::TransactionalId(_) => ResponseError::TransactionalIdAuthorizationFailed,
+            Resource::Cluster => ResponseError::ClusterAuthorizationFailed,
+        };
+        denied.report_denial(operation, resource, error);
+        Err(error)
+    }
+
+    /// Like [`Access::check`], for responses with a message.
+    ///
+    /// # Errors
+    /// The message does not name the resource: of a topic, the client may know only the id.
+    pub fn require(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ControllerError> {
+        self.check(operation, resource).map_err(|code| {
+            let (resource_type, _) = resource.type_and_name();
+            let why = format!("Authorization failed: the ACLs do not allow this client {operation:?} on the {resource_type:?}.");
+            ControllerError::new(code, why)
+        })
+    }
+
+    /// Whether the client may create a topic. The right on the cluster is one for all topics (KIP-277).
+    #[must_use]
+    pub fn allows_creation(&self, topic: &str) -> bool {
+        [Resource::Cluster, Resource::Topic(topic)].into_iter().any(|on| self.allows(Operation::Create, on))
+    }
+
+    /// The same, if the client has requested it.
+    ///
+    /// # Errors
+    /// As [`Access::require`].
+    pub fn require_creation(&self, topic: &str) -> Result<(), ControllerError> {
+        if self.allows_creation(topic) {
+            return Ok(());
+        }
+        self.require(Operation::Create, Resource::Topic(topic))
+    }
+
+    /// The allowed operations as a bit field (KIP-430); none on a resource that the client may not describe.
+    pub fn operations(&self, resource: Resource<'_>) -> i32 {
+        if !self.allows(Operation::Describe, resource) {
+            return 0;
+        }
+        let all = resource.type_and_name().0.operations().iter().copied();
+        all.filter(|operation| self.allows(*operation, resource)).map(|operation| 1 << operation as i32).sum()
+    }
+}

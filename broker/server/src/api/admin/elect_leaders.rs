@@ -1,0 +1,116 @@
+//! ElectLeaders (43): elects the preferred replica or any other as leader (KIP-183, KIP-460).
+
+use chronik_core::controller::{ControllerError, Elected, ElectionType, elect_leaders};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+use kafka_protocol::messages::{ApiKey, ElectLeadersRequest, ElectLeadersResponse, TopicName};
+
+use crate::api::access::{Operation, Resource};
+use crate::api::{Api, Close, Reply, Request, text};
+use crate::broker::Broker;
+
+pub const API: Api =
+    Api { key: ApiKey::ElectLeaders, min: 0, max: 2, serve: crate::api::Serve::Controller(serve) };
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<ElectLeadersRequest>()?;
+    let broker = request.broker.clone();
+    let version = request.head.version;
+    request.later(async move {
+        let requested: Option<Vec<(String, Vec<i32>)>> = body.topic_partitions.map(|topics| {
+            topics.into_iter().map(|topic| (topic.topic.to_string(), topic.partitions)).collect()
+        });
+        let elected = match access
+            .require(Operation::Alter, Resource::Cluster)
+            .map(|()| ElectionType::from_wire(body.election_type))
+        {
+            Err(e) => Err(e),
+            Ok(Some(election)) => {
+                let requested = requested.clone();
+                broker
+                    .change(body.timeout_ms, move |i| elect_leaders(i, election, requested.as_deref()))
+                    .await
+            }
+            Ok(None) => {
+                let why = format!("Unknown election type {}", body.election_type);
+                Err(ControllerError::new(ResponseError::InvalidRequest, why))
+            }
+        };
+        let (error_code, results) = match elected {
+            Ok(results) => (0, results),
+            Err(e) => (e.code.code(), all_failed(requested.as_deref().unwrap_or_default(), &e)),
+        };
+        broker.metrics.error(API.key as i16, error_code);
+        // Version 0 has no top-level error.
+        let error_code = if version == 0 { 0 } else { error_code };
+        ElectLeadersResponse::default()
+            .with_error_code(error_code)
+            .with_replica_election_results(partition_results(&broker, results))
+    })
+}
+
+fn all_failed(requested: &[(String, Vec<i32>)], why: &ControllerError) -> Elected {
+    let rejected = |(topic, partitions): &(String, Vec<i32>)| {
+        (topic.clone(), partitions.iter().map(|p| (*p, Err(why.clone()))).collect())
+    };
+    requested.iter().map(rejected).collect()
+}
+
+fn partition_results(broker: &Broker, results: Elected) -> Vec<ReplicaElectionResult> {
+    let to_response = |(partition, result): (i32, Result<(), ControllerError>)| {
+        let response = PartitionResult::default().with_partition_id(partition).with_error_message(None);
+        match result {
+            Ok(()) => response,
+            Err(e) => {
+                broker.metrics.error(API.key as i16, e.code.code());
+                response.with_error_code(e.code.code()).with_error_message(Some(text(e.message)))
+            }
+        }
+    };
+    let topics = results.into_iter().map(|(topic, partitions)| {
+        ReplicaElectionResult::default()
+            .with_topic(TopicName(text(topic)))
+            .with_partition_result(partitions.into_iter().map(to_response).collect())
+    });
+    topics.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::testing::Fixture;
+    use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
+
+    fn ask(topic: &str, partitions: &[i32]) -> ElectLeadersRequest {
+        let topic = TopicPartitions::default()
+            .with_topic(TopicName(text(topic)))
+            .with_partitions(partitions.to_vec());
+        ElectLeadersRequest::default().with_topic_partitions(Some(vec![topic]))
+    }
+
+    #[tokio::test]
+    async fn the_preferred_leader_needs_no_election_in_every_version() {
+        let fixture = Fixture::new().await;
+        fixture.create_topic("a", 1).await;
+        for version in 0..=2 {
+            let response: ElectLeadersResponse = fixture.call(version, &ask("a", &[0, 7])).await;
+            let [topic] = &response.replica_election_results[..] else { panic!("{response:?}") };
+            let codes: Vec<i16> = topic.partition_result.iter().map(|p| p.error_code).collect();
+            assert_eq!((response.error_code, codes), (0, vec![84, 3]), "version {version}");
+            // A request for all partitions omits those that need no election.
+            let all = ElectLeadersRequest::default().with_topic_partitions(None);
+            let response: ElectLeadersResponse = fixture.call(version, &all).await;
+            let [topic] = &response.replica_election_results[..] else { panic!("{response:?}") };
+            assert_eq!((response.error_code, topic.partition_result.len()), (0, 0));
+        }
+    }
+
+    #[tokio::test]
+    async fn unknown_election_types_are_rejected() {
+        let fixture = Fixture::new().await;
+        let response: ElectLeadersResponse = fixture.call(2, &ask("a", &[0]).with_election_type(5)).await;
+        let partition = &response.replica_election_results[0].partition_result[0];
+        assert_eq!((response.error_code, partition.error_code), (42, 42));
+        assert_eq!(partition.error_message.as_deref(), Some("Unknown election type 5"));
+    }
+}

@@ -1,0 +1,81 @@
+//! Checks new values of `listener.name.NAME.ssl.*` before they are stored. Only the broker that they are for can read
+//! their files, so it does this before the request goes to the controller. `run/certificates` puts them to use.
+
+use std::collections::BTreeSet;
+
+use chronik_core::controller::resource_type::BROKER;
+use chronik_core::controller::{AlterOp, ControllerError};
+use chronik_core::metadata::ConfigResource;
+use chronik_core::metadata::config::tls::TlsKey;
+use chronik_core::metadata::image::ConfigMap;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{AlterConfigsRequest, ApiKey, IncrementalAlterConfigsRequest};
+use kafka_protocol::protocol::{Decodable, StrBytes};
+
+use crate::api::Request;
+use crate::api::access::{Access, Operation, Resource};
+use crate::config::altered_tls;
+
+/// Checks the keys for TLS of this broker in an AlterConfigs or IncrementalAlterConfigs request whose body has not been
+/// decoded yet. Other requests pass.
+pub(crate) fn check(request: &Request) -> impl Future<Output = Result<(), ControllerError>> + use<> {
+    let broker = request.broker.clone();
+    let altered = altered(request);
+    async move {
+        let Some((dynamic, listeners)) = altered else { return Ok(()) };
+        let check = move || {
+            listeners.iter().try_for_each(|listener| {
+                let found = broker.config.tls.clients.iter().find(|(name, _)| name.to_lowercase() == *listener);
+                let (_, tls) = found.ok_or_else(|| {
+                    format!("This broker has no listener for clients with TLS whose name in lower case is {listener:?}")
+                })?;
+                let checked = tls.check(&altered_tls(&dynamic, listener));
+                checked.map_err(|e| format!("Listener {listener} cannot use these keys: {e:#}"))
+            })
+        };
+        let checked = tokio::task::spawn_blocking(check).await.unwrap_or_else(|e| Err(e.to_string()));
+        checked.map_err(|why| ControllerError::new(ResponseError::InvalidRequest, why))
+    }
+}
+
+/// The dynamic settings of this broker after the request, and the listeners whose keys it names. `None` if there is
+/// nothing to check.
+fn altered(request: &Request) -> Option<(ConfigMap, BTreeSet<String>)> {
+    let (id, version) = (request.broker.config.broker_id, request.head.version);
+    let is_own = |resource_type: i8, name: &StrBytes| resource_type == BROKER && name.parse() == Ok(id.0);
+    let mut body = request.body.clone();
+    let (mut dynamic, edits): (ConfigMap, Vec<_>) = match ApiKey::try_from(request.head.api_key).ok()? {
+        _ if request.conn.via.is_some() => return None,
+        ApiKey::AlterConfigs => {
+            let all = AlterConfigsRequest::decode(&mut body, version).ok()?.resources;
+            let own = all.into_iter().find(|r| is_own(r.resource_type, &r.resource_name))?;
+            (ConfigMap::new(), own.configs.into_iter().map(|c| (c.name, c.value)).collect())
+        }
+        ApiKey::IncrementalAlterConfigs => {
+            let all = IncrementalAlterConfigsRequest::decode(&mut body, version).ok()?.resources;
+            let own = all.into_iter().find(|r| is_own(r.resource_type, &r.resource_name))?;
+            let edits = own.configs.into_iter();
+            let edits =
+                edits.map(|c| (c.name, c.value.filter(|_| c.config_operation != AlterOp::Delete as i8)));
+            let current = request.broker.metadata.image().config(&ConfigResource::Broker(id)).cloned();
+            (current.unwrap_or_default(), edits.collect())
+        }
+        _ => return None,
+    };
+    let mut listeners = BTreeSet::new();
+    for (name, value) in edits {
+        let Some(TlsKey { listener: Some(listener), kind: Some(_) }) = TlsKey::parse(&name) else { continue };
+        // The keys of a listener that no longer exists can be removed.
+        let exists = request.broker.config.tls.clients.keys().any(|name| name.to_lowercase() == listener);
+        if exists || value.is_some() {
+            listeners.insert(listener.to_string());
+        }
+        match value {
+            Some(value) => dynamic.insert(name.to_string(), value.to_string()),
+            None => dynamic.remove(name.as_str()),
+        };
+    }
+    // No file is read for a client that will be denied.
+    let is_allowed = Access::of(request).allows(Operation::AlterConfigs, Resource::Cluster);
+    (is_allowed && !listeners.is_empty()).then_some((dynamic, listeners))
+}

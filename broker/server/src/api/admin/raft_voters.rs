@@ -1,0 +1,90 @@
+//! AddRaftVoter (80) and RemoveRaftVoter (81): an administrator chooses who votes in the metadata quorum (KIP-853).
+//!
+//! Every broker follows the metadata log and has registered its address, so the listeners in a request are not needed.
+
+use std::time::Duration;
+
+use chronik_core::controller::{ControllerError, VoterChange};
+use chronik_core::ids::{BrokerId, DiskUuid, Uuid};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{
+    AddRaftVoterRequest, AddRaftVoterResponse, ApiKey, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+
+use crate::api::access::{Access, Operation, Resource};
+use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::broker::Broker;
+
+/// Version 1 is for Kafka's controllers, which add themselves.
+pub const ADD: Api = Api { key: ApiKey::AddRaftVoter, min: 0, max: 0, serve: Serve::Controller(add) };
+pub const REMOVE: Api =
+    Api { key: ApiKey::RemoveRaftVoter, min: 0, max: 0, serve: Serve::Controller(remove) };
+
+/// Less than a broker waits that has relayed the request.
+const LIMIT: Duration = Duration::from_secs(15);
+
+fn add(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<AddRaftVoterRequest>()?;
+    let broker = request.broker.clone();
+    request.later(async move {
+        let limit = Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(LIMIT);
+        let changed =
+            change(&broker, &access, body.cluster_id, (body.voter_id, body.voter_directory_id), true, limit);
+        let (code, message) = broker.error_fields(ADD.key, changed.await);
+        AddRaftVoterResponse::default().with_error_code(code).with_error_message(message)
+    })
+}
+
+fn remove(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<RemoveRaftVoterRequest>()?;
+    let broker = request.broker.clone();
+    request.later(async move {
+        let changed =
+            change(&broker, &access, body.cluster_id, (body.voter_id, body.voter_directory_id), false, LIMIT);
+        let (code, message) = broker.error_fields(REMOVE.key, changed.await);
+        RemoveRaftVoterResponse::default().with_error_code(code).with_error_message(message)
+    })
+}
+
+async fn change(
+    broker: &Broker,
+    access: &Access,
+    cluster_id: Option<StrBytes>,
+    (id, directory): (i32, Uuid),
+    votes: bool,
+    limit: Duration,
+) -> Result<(), ControllerError> {
+    access.require(Operation::Alter, Resource::Cluster)?;
+    let image = broker.metadata.image();
+    if let Some(other) = cluster_id.filter(|id| id.as_str() != image.cluster_id()) {
+        let why = format!("This is cluster {}, not {other}.", image.cluster_id());
+        return Err(ControllerError::new(ResponseError::InconsistentClusterId, why));
+    }
+    let change = VoterChange { broker_id: BrokerId(id), disk_uuid: DiskUuid(directory), votes };
+    broker.metadata.change_voter(change, limit).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::testing::Fixture;
+    use crate::api::text;
+
+    #[tokio::test]
+    async fn the_only_voter_stays_the_only_one() {
+        use ResponseError::*;
+        let fixture = Fixture::new().await;
+        for (cluster, id, adding, removing) in [
+            (None, 1, DuplicateVoter, InvalidRequest),
+            (None, 2, InvalidRequest, VoterNotFound),
+            (Some(text("other")), 1, InconsistentClusterId, InconsistentClusterId),
+        ] {
+            let add = AddRaftVoterRequest::default().with_cluster_id(cluster.clone()).with_voter_id(id);
+            let added: AddRaftVoterResponse = fixture.call(0, &add).await;
+            let remove = RemoveRaftVoterRequest::default().with_cluster_id(cluster).with_voter_id(id);
+            let removed: RemoveRaftVoterResponse = fixture.call(0, &remove).await;
+            assert_eq!((added.error_code, removed.error_code), (adding.code(), removing.code()));
+        }
+    }
+}

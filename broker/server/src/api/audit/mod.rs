@@ -1,0 +1,193 @@
+//! Puts the changes that clients request into the audit log.
+//!
+//! They are read from the request and its response, by the broker that the client is connected to. So handlers need not
+//! know of it, and a request that is relayed is recorded once, whichever version the controller has.
+
+mod changes;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use anyhow::Result;
+use bytes::{Buf, Bytes};
+use chronik_client::error_name;
+use chronik_core::controller::{BrokerAnswer, ControllerError};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{ApiKey, ResponseHeader};
+use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};
+use serde_json::Value;
+
+use super::newest::Unchanged;
+use super::{Close, Frame, Reply, Request, RequestHead, name};
+use crate::audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
+use crate::broker::ConnectionInfo;
+
+/// After these, the controller or the replicas may still carry out the change.
+const UNDECIDED: [ResponseError; 3] =
+    [ResponseError::RequestTimedOut, ResponseError::NotController, ResponseError::UnknownServerError];
+
+/// The client of a request.
+pub(super) fn actor(conn: &ConnectionInfo, client_id: Option<&str>) -> Actor {
+    let (principal, client_id) = (Some(format!("User:{}", conn.user())), client_id.map(str::to_owned));
+    Actor { principal, client_id, ..Actor::at(conn.peer.ip(), &conn.listener) }
+}
+
+/// As much of a name as a line shows, and one more character to show that it is cut. A request may repeat it for each partition.
+fn short(name: &str) -> &str {
+    name.char_indices().nth(TEXT_CHARS_MAX + 1).map_or(name, |(end, _)| &name[..end])
+}
+
+/// The changes of one request, as many as would fit into the queue of the audit log.
+#[derive(Default)]
+struct Changes {
+    first: Vec<Change>,
+    more: usize,
+}
+
+impl Changes {
+    const MAX: usize = 100_000;
+
+    fn push(&mut self, change: Change) {
+        if self.first.len() < Changes::MAX { self.first.push(change) } else { self.more += 1 }
+    }
+
+    fn extend(&mut self, changes: impl IntoIterator<Item = Change>) {
+        changes.into_iter().for_each(|change| self.push(change));
+    }
+}
+
+impl FromIterator<Change> for Changes {
+    fn from_iter<I: IntoIterator<Item = Change>>(all: I) -> Changes {
+        let mut changes = Changes::default();
+        changes.extend(all);
+        changes
+    }
+}
+
+/// What a client has requested for one resource, and the error code that it got.
+struct Change {
+    resource_type: &'static str,
+    resource: String,
+    details: Value,
+    code: i16,
+}
+
+impl Change {
+    fn new(resource_type: &'static str, resource: &str, details: Value, code: i16) -> Change {
+        Change { resource_type, resource: short(resource).to_owned(), details, code }
+    }
+
+    fn event(self, actor: &Actor, api: ApiKey) -> Event {
+        let event = Event::new(Kind::Change, actor.clone(), name(api));
+        let event = event.on(self.resource_type, &self.resource).with(self.details);
+        match ResponseError::try_from_code(self.code) {
+            None => event,
+            Some(error) if UNDECIDED.contains(&error) => {
+                event.ended(Outcome::Unknown, &error_name(self.code))
+            }
+            Some(_) => event.ended(Outcome::Failed, &error_name(self.code)),
+        }
+    }
+}
+
+/// Records the topics that a Metadata request has tried to create.
+pub(super) fn created_automatically(
+    log: &AuditLog,
+    actor: &Actor,
+    names: &[String],
+    answer: &Result<BrokerAnswer, ControllerError>,
+) {
+    let (failed, others) = match answer {
+        Ok(BrokerAnswer::NotCreated(failed)) => (&failed[..], 0),
+        Ok(_) => (&[][..], 0),
+        Err(e) => (&[][..], e.code.code()),
+    };
+    let failed: HashMap<_, _> = failed.iter().map(|(name, why)| (name, why.code.code())).collect();
+    for name in names {
+        let code = failed.get(name).copied().unwrap_or(others);
+        log.record(|| Change::new("Topic", name, Value::Null, code).event(actor, ApiKey::Metadata));
+    }
+}
+
+/// A request and its response, both encoded.
+struct Exchange {
+    version: i16,
+    request: Bytes,
+    response: Bytes,
+}
+
+type Describe = fn(Exchange) -> Result<Changes>;
+
+impl Exchange {
+    fn read<Q: Decodable, R: Decodable + HeaderVersion + Message>(
+        mut self,
+        describe: fn(Q, R) -> Changes,
+    ) -> Result<Changes> {
+        let _size = self.response.try_get_i32()?;
+        ResponseHeader::decode(&mut self.response, R::header_version(self.version))?;
+        let Unchanged(response) = Unchanged::<R>::decode(&mut self.response, self.version)?;
+        Ok(describe(Q::decode(&mut self.request, self.version)?, response))
+    }
+}
+
+/// A request that is recorded when its response is ready.
+pub(super) struct Pending {
+    log: AuditLog,
+    api: ApiKey,
+    describe: Describe,
+    conn: Arc<ConnectionInfo>,
+    head: RequestHead,
+    body: Bytes,
+}
+
+impl Pending {
+    /// `None` if there is no audit log, or the API changes nothing that belongs in it.
+    pub fn of(request: &Request, api: ApiKey) -> Option<Box<Pending>> {
+        let describe = request.broker.audit.is_on().then(|| changes::of(api))??;
+        let Request { broker, conn, head, body, .. } = request;
+        let (log, conn, head, body) = (broker.audit.clone(), conn.clone(), head.clone(), body.clone());
+        Some(Box::new(Pending { log, api, describe, conn, head, body }))
+    }
+
+    pub fn watch(self: Box<Self>, reply: Reply) -> Reply {
+        match reply {
+            Reply::None => Reply::None,
+            Reply::Now(frame) => {
+                self.record(Some(&frame));
+                Reply::Now(frame)
+            }
+            Reply::Later(response) => {
+                // In a task of its own: a change goes on when its client has disconnected.
+                let work = tokio::spawn(async move {
+                    let response = response.await;
+                    self.record(response.as_ref().ok());
+                    response
+                });
+                let failed = |e| Err(Close(format!("the handler failed: {e}")));
+                Reply::Later(Box::pin(async move { work.await.unwrap_or_else(failed) }))
+            }
+        }
+    }
+
+    fn record(&self, response: Option<&Frame>) {
+        let actor = actor(&self.conn, self.head.client_id.as_deref());
+        let response = response.map(|frame| frame.pieces.concat().into()).unwrap_or_default();
+        match (self.describe)(Exchange { version: self.head.version, request: self.body.clone(), response }) {
+            Ok(Changes { first, more }) => {
+                if more > 0 {
+                    let why = format!("{more} changes of this request are not listed");
+                    self.log.record(|| {
+                        Event::new(Kind::Change, actor.clone(), name(self.api)).ended(Outcome::Unknown, &why)
+                    });
+                }
+                first.into_iter().for_each(|change| self.log.record(|| change.event(&actor, self.api)))
+            }
+            Err(_) => self.log.record(|| {
+                Event::new(Kind::Change, actor, name(self.api))
+                    .ended(Outcome::Unknown, "no readable response")
+            }),
+        }
+    }
+}

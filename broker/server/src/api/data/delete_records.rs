@@ -1,0 +1,160 @@
+//! DeleteRecords (21): deletes all records before an offset (KIP-107), and responds when all in-sync
+//! replicas have flushed the new start.
+
+use std::time::Duration;
+
+use chronik_core::ids::Offset;
+use chronik_core::metadata::MetadataImage;
+use chronik_storage::handle::PartitionHandle;
+use chronik_storage::partition::DeleteRefused;
+use chronik_storage::waiting::Confirmation;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+};
+use kafka_protocol::messages::{ApiKey, DeleteRecordsRequest, DeleteRecordsResponse};
+use tokio::time::Instant;
+
+use crate::api::access::{Operation, Resource};
+use crate::api::by_topic::group_by_topic;
+use crate::api::{Api, Close, Reply, Request};
+use crate::broker::Broker;
+
+pub const API: Api =
+    Api { key: ApiKey::DeleteRecords, min: 0, max: 2, serve: crate::api::Serve::Call(serve) };
+
+/// The minimum timeout for the flush.
+const FLUSH_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// In a request: delete all committed records.
+const HIGH_WATERMARK: Offset = -1;
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<DeleteRecordsRequest>()?;
+    let broker = request.broker.clone();
+    request.later(async move {
+        let image = broker.metadata.image();
+        // Kafka only writes to the page cache, so it succeeds even with a very short timeout. Chronik has to
+        // flush.
+        let timeout =
+            Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).max(FLUSH_TIMEOUT_MIN);
+        let until = Instant::now() + timeout;
+        // All deletions start before the first wait, so that they share a flush.
+        let entries = body.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|p| (topic.name.clone(), p.partition_index, p.offset))
+        });
+        let deletions = group_by_topic(entries).into_iter().map(|(topic, partitions)| {
+            let admitted = access.check(Operation::Delete, Resource::Topic(&topic));
+            let start = |(index, offset)| {
+                (index, admitted.and_then(|()| start(&broker, &image, &topic, index, offset)))
+            };
+            let started: Vec<_> = partitions.into_iter().map(start).collect();
+            (topic, started)
+        });
+        let deletions: Vec<_> = deletions.collect();
+        let mut topics = Vec::with_capacity(deletions.len());
+        for (name, deletions) in deletions {
+            let mut partitions = Vec::with_capacity(deletions.len());
+            for (index, deletion) in deletions {
+                let done = match deletion {
+                    Ok(deletion) => deletion.finish(until).await,
+                    Err(e) => Err(e),
+                };
+                if let Err(e) = &done {
+                    broker.metrics.error(API.key as i16, e.code());
+                }
+                partitions.push(
+                    DeleteRecordsPartitionResult::default()
+                        .with_partition_index(index)
+                        .with_low_watermark(*done.as_ref().unwrap_or(&-1))
+                        .with_error_code(done.err().map_or(0, |e| e.code())),
+                );
+            }
+            topics.push(DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions));
+        }
+        DeleteRecordsResponse::default().with_topics(topics)
+    })
+}
+
+/// A deletion that may not be committed yet.
+struct Deletion {
+    partition: std::sync::Arc<dyn PartitionHandle>,
+    offset: Offset,
+    committed: Option<Confirmation>,
+}
+
+impl Deletion {
+    /// Waits until the deletion is committed, and returns the log's new start.
+    async fn finish(self, until: Instant) -> Result<Offset, ResponseError> {
+        if let Some(committed) = self.committed {
+            match tokio::time::timeout_at(until, committed).await {
+                Ok(Ok(())) => {}
+                Ok(Err(why)) => return Err(why.response_error()),
+                Err(_) => return Err(ResponseError::RequestTimedOut),
+            }
+        }
+        Ok(self.partition.committed_start().max(self.offset))
+    }
+}
+
+fn start(
+    broker: &Broker,
+    image: &MetadataImage,
+    topic: &str,
+    index: i32,
+    offset: Offset,
+) -> Result<Deletion, ResponseError> {
+    let topic = image.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?;
+    if topic.is_internal {
+        return Err(ResponseError::InvalidTopicException);
+    }
+    let led = broker.led_partition(topic, index)?;
+    let cleanup = &topic.config.cleanup;
+    if cleanup.compact && !cleanup.delete {
+        return Err(ResponseError::PolicyViolation);
+    }
+    let partition = led.log()?;
+    let offset = match offset {
+        HIGH_WATERMARK => partition.offsets().high_watermark,
+        offset => offset,
+    };
+    let committed = partition.delete_before(offset).map_err(|e| match e {
+        DeleteRefused::OutOfRange => ResponseError::OffsetOutOfRange,
+        DeleteRefused::NotHere => ResponseError::NotLeaderOrFollower,
+        DeleteRefused::Storage(_) => ResponseError::KafkaStorageError,
+    })?;
+    Ok(Deletion { partition, offset, committed })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::testing::Fixture;
+    use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+
+    #[tokio::test]
+    async fn errors_have_kafkas_codes() {
+        let fixture = Fixture::with(&[("log.cleanup.policy", "compact")]).await;
+        fixture.create_topic("keyed", 1).await;
+        for version in API.min..=API.max {
+            let topic = |name: &str, partition| {
+                let partition =
+                    DeleteRecordsPartition::default().with_partition_index(partition).with_offset(-1);
+                DeleteRecordsTopic::default()
+                    .with_name(kafka_protocol::messages::TopicName(crate::api::text(name)))
+                    .with_partitions(vec![partition])
+            };
+            let request = DeleteRecordsRequest::default().with_timeout_ms(1000).with_topics(vec![
+                topic("none", 0),
+                topic("t", 7),
+                topic("keyed", 0),
+            ]);
+            let response: DeleteRecordsResponse = fixture.call(version, &request).await;
+            let codes: Vec<(i16, i64)> = response
+                .topics
+                .iter()
+                .flat_map(|t| t.partitions.iter().map(|p| (p.error_code, p.low_watermark)))
+                .collect();
+            assert_eq!(codes, [(3, -1), (3, -1), (44, -1)], "version {version}");
+        }
+    }
+}

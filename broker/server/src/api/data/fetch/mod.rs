@@ -1,0 +1,253 @@
+//! Fetch (1): returns records of several partitions, and waits if there are too few.
+//!
+//! A request reads its partitions once. If the records are fewer than `min.bytes`, it waits until there are
+//! enough or its time is up, and reads again. It holds no permit while it waits.
+
+mod encode;
+mod read;
+mod wait;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::BrokerId;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::ApiKey;
+use kafka_protocol::messages::fetch_request::FetchRequest;
+
+use crate::api::data::leader_hint::endpoints;
+use crate::api::quota::Account;
+use crate::api::{Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder};
+pub use crate::broker::fetch_sessions::FetchSessions;
+use crate::broker::fetch_sessions::{Context, PartitionKey, SessionFields, TopicKey, Wanted, select_news};
+use crate::broker::{Broker, ConnectionInfo};
+use encode::{FetchResponseBody, PartitionResponse, encode};
+use read::{Pass, Reader, read_all};
+
+pub const API: Api = Api { key: ApiKey::Fetch, min: 4, max: 18, serve: crate::api::Serve::Call(serve) };
+
+/// Requests up to this size do not hold a permit, because they may have to wait behind a long poll on their
+/// connection. Larger ones hold it for their memory.
+const SMALL: usize = 64 << 10;
+
+/// From this version on, consumers can read from followers.
+const FROM_FOLLOWERS: i16 = 11;
+
+/// From this version on, requests contain topic ids instead of names.
+const BY_ID: i16 = 13;
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    if request.body.len() <= SMALL {
+        request.permit = RequestPermit::none();
+    }
+    let (body, access) = request.open::<FetchRequest>()?;
+    let version = request.head.version;
+    if !ISOLATION_LEVELS.contains(&body.isolation_level) {
+        return rejected(request, invalid_request(&body, version, ResponseError::InvalidRequest));
+    }
+    let user = request.conn.user();
+    let fields = match version {
+        ..7 => SessionFields { user, session_id: 0, epoch: -1, by_id: false },
+        _ => SessionFields {
+            user,
+            session_id: body.session_id,
+            epoch: body.session_epoch,
+            by_id: version >= BY_ID,
+        },
+    };
+    let replica = if version >= 15 { body.replica_state.replica_id.0 } else { body.replica_id.0 };
+    let account = Account::of(&request);
+    let quota_bytes = account.as_ref().and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX);
+    let mut reader = Reader {
+        access,
+        replica: (replica >= 0).then_some(BrokerId(replica)),
+        rack: (replica < 0 && version >= FROM_FOLLOWERS).then(|| body.rack_id.clone()),
+        listener: request.conn.listener.clone(),
+        read_committed: body.isolation_level == READ_COMMITTED,
+        max_bytes: i64::from(body.max_bytes)
+            .min(i64::try_from(request.broker.config.fetch_bytes_max).unwrap_or(i64::MAX))
+            .min(quota_bytes),
+        throttled: false,
+    };
+    let context = request.broker.fetch_sessions.begin(
+        fields,
+        wanted(&body, version),
+        &forgotten(&body, version),
+        Instant::now(),
+    );
+    if let Context::Rejected(error) = context {
+        return rejected(
+            request,
+            FetchResponseBody { error_code: error.code(), ..FetchResponseBody::default() },
+        );
+    }
+    let deadline = request.received + Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
+    // A response cannot be larger than its limit, so waiting for more is useless. Whole batches rarely fill what a quota
+    // allows, so half of that is enough.
+    let useful = reader.max_bytes.min(quota_bytes / 2 + 1);
+    let min_bytes = usize::try_from(i64::from(body.min_bytes).min(useful)).unwrap_or(0);
+    Ok(Reply::Later(Box::pin(async move {
+        // By now, the earlier responses of this connection are charged.
+        reader.throttled = account.is_some_and(|account| account.withholds_records());
+        let conn = request.conn.clone();
+        let (responder, permit) = request.into_responder();
+        let response = fetch(&responder, &conn, permit, context, reader, min_bytes, deadline).await;
+        responder.finish(encode(response, &responder.head))
+    })))
+}
+
+fn rejected(request: Request, response: FetchResponseBody) -> Result<Reply, Close> {
+    request.broker.metrics.error(API.key as i16, response.error_code);
+    let (responder, _permit) = request.into_responder();
+    responder.finish(encode(response, &responder.head)).map(Reply::Now)
+}
+
+/// Kafka's response to a request that is invalid as a whole. In versions with topic names, each partition has
+/// the error, too.
+fn invalid_request(body: &FetchRequest, version: i16, error: ResponseError) -> FetchResponseBody {
+    let topics = body.topics.iter().filter(|_| version < BY_ID).map(|topic| {
+        let rejected = |index| PartitionResponse {
+            aborted: Some(Vec::new()),
+            ..PartitionResponse::rejected(index, error)
+        };
+        let partitions = topic.partitions.iter().map(|p| rejected(p.partition)).collect();
+        (TopicKey::Name(topic.topic.clone()), partitions)
+    });
+    let topics = topics.collect();
+    FetchResponseBody { error_code: error.code(), session_id: body.session_id, topics, endpoints: Vec::new() }
+}
+
+async fn fetch(
+    Responder { broker, head, .. }: &Responder,
+    conn: &ConnectionInfo,
+    mut permit: RequestPermit,
+    context: Context,
+    mut reader: Reader,
+    min_bytes: usize,
+    deadline: Instant,
+) -> FetchResponseBody {
+    let none = Vec::new();
+    let wanted = match &context {
+        Context::Sessionless(wanted) | Context::Full { wanted, .. } | Context::Incremental { wanted, .. } => {
+            wanted
+        }
+        Context::Rejected(_) => &none,
+    };
+    let (pass, image) = loop {
+        let image = broker.metadata.image();
+        // A right may have been revoked while the request waited.
+        reader.access.renew(&image);
+        let mut pass = read_all(broker, &image, wanted, &reader).await;
+        let enough = pass.bytes >= min_bytes || pass.urgent || reader.throttled || wanted.is_empty();
+        if enough || deadline <= Instant::now() {
+            break (pass, image);
+        }
+        // While waiting, the request holds neither a permit nor records, which would keep their buffers in
+        // memory.
+        drop(std::mem::take(&mut permit));
+        pass.results.iter_mut().for_each(|r| r.response.records.clear());
+        wait::for_more(broker, &image, &pass, min_bytes, deadline).await;
+    };
+    broker.metrics.fetched_bytes.inc_by(pass.bytes as u64);
+    for result in &pass.results {
+        result.count_traffic();
+        broker.metrics.error(API.key as i16, result.response.error_code);
+    }
+    let mut response = compose(broker, conn.user(), context, pass);
+    if head.version >= 16 {
+        // Brokers do not need each other's addresses.
+        if reader.replica.is_none() {
+            let leaders = response.topics.iter().flat_map(|(_, p)| p).filter_map(|p| p.current_leader);
+            response.endpoints = endpoints(&image, &conn.listener, leaders);
+        }
+    } else {
+        // The leader's id has a field since version 12, but Kafka sends it only together with the address.
+        response.topics.iter_mut().flat_map(|(_, p)| p).for_each(|p| p.current_leader = None);
+    }
+    response
+}
+
+/// Omits partitions without news in an incremental response, and groups the rest by topic.
+fn compose(broker: &Arc<Broker>, user: &str, context: Context, pass: Pass) -> FetchResponseBody {
+    let statuses: Vec<_> = pass.results.iter().map(|r| r.status()).collect();
+    let (session_id, wanted, included) = match context {
+        Context::Rejected(_) => (0, Vec::new(), Vec::new()),
+        Context::Sessionless(wanted) => (0, wanted, vec![true; statuses.len()]),
+        Context::Full { wanted, by_id } => {
+            let partitions = wanted.iter().cloned().zip(statuses).collect();
+            let id = broker.fetch_sessions.create(user, by_id, partitions, Instant::now());
+            let included = vec![true; wanted.len()];
+            (id, wanted, included)
+        }
+        Context::Incremental { session, epoch, wanted } => {
+            let keyed: Vec<_> = wanted.iter().map(|w| &w.key).zip(statuses).collect();
+            match select_news(&session, epoch, &keyed) {
+                Ok((id, included)) => (id, wanted, included),
+                Err(e) => {
+                    broker.metrics.error(API.key as i16, e.code());
+                    return FetchResponseBody { error_code: e.code(), ..FetchResponseBody::default() };
+                }
+            }
+        }
+    };
+    let results = wanted.into_iter().zip(pass.results).zip(included).filter(|(_, included)| *included);
+    let mut results: Vec<_> =
+        results.map(|((wanted, result), _)| (wanted.key.topic, result.response)).collect();
+    // As in Kafka, unknown partitions come last.
+    results.sort_by_key(|(_, response)| response.is_unknown());
+    let mut topics: Vec<(TopicKey, Vec<PartitionResponse>)> = Vec::new();
+    for (key, response) in results {
+        match topics.last_mut() {
+            Some((topic, partitions)) if *topic == key => partitions.push(response),
+            _ => topics.push((key, vec![response])),
+        }
+    }
+    FetchResponseBody { error_code: 0, session_id, topics, endpoints: Vec::new() }
+}
+
+/// The requested partitions, without duplicates. Of a partition that is listed twice, the last entry counts.
+fn wanted(body: &FetchRequest, version: i16) -> Vec<Wanted> {
+    let mut all: Vec<Wanted> = Vec::new();
+    let mut places: HashMap<PartitionKey, usize> = HashMap::new();
+    for topic in &body.topics {
+        for p in &topic.partitions {
+            let topic = match version {
+                BY_ID.. => TopicKey::Id(topic.topic_id),
+                _ => TopicKey::Name(topic.topic.clone()),
+            };
+            let wanted = Wanted {
+                key: PartitionKey { topic, partition: p.partition },
+                offset: p.fetch_offset,
+                max_bytes: p.partition_max_bytes,
+                current_leader_epoch: if version >= 9 { p.current_leader_epoch } else { -1 },
+                last_fetched_epoch: if version >= 12 { p.last_fetched_epoch } else { -1 },
+            };
+            match places.get(&wanted.key).and_then(|at| all.get_mut(*at)) {
+                Some(earlier) => *earlier = wanted,
+                None => {
+                    places.insert(wanted.key.clone(), all.len());
+                    all.push(wanted);
+                }
+            }
+        }
+    }
+    all
+}
+
+fn forgotten(body: &FetchRequest, version: i16) -> Vec<PartitionKey> {
+    let topics = body.forgotten_topics_data.iter();
+    let keys = topics.flat_map(|topic| {
+        topic.partitions.iter().map(move |partition| PartitionKey {
+            topic: match version {
+                BY_ID.. => TopicKey::Id(topic.topic_id),
+                _ => TopicKey::Name(topic.topic.clone()),
+            },
+            partition: *partition,
+        })
+    });
+    keys.collect()
+}
+
+#[cfg(test)]
+mod tests;

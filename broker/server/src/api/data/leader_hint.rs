@@ -1,0 +1,51 @@
+//! Where a client finds the leader of a partition that this broker does not lead (KIP-951). It saves the client a
+//! Metadata request.
+
+use chronik_core::ids::BrokerId;
+use chronik_core::metadata::{MetadataImage, TopicImage};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::protocol::StrBytes;
+
+use crate::api::text;
+
+/// The address of a leader on the client's listener.
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    pub node_id: i32,
+    pub host: StrBytes,
+    pub port: i32,
+    pub rack: Option<StrBytes>,
+}
+
+/// The id and the epoch of a partition's leader, if this error means that the client has asked an old one.
+pub fn current_leader(
+    topic: Option<&TopicImage>,
+    partition: i32,
+    error: ResponseError,
+) -> Option<(i32, i32)> {
+    let changed = matches!(error, ResponseError::NotLeaderOrFollower | ResponseError::FencedLeaderEpoch);
+    let current = topic.filter(|_| changed)?.partition(partition)?;
+    Some((current.leader.0, current.leader_epoch.0))
+}
+
+/// The addresses of these leaders, each once.
+pub fn endpoints(
+    image: &MetadataImage,
+    listener: &str,
+    leaders: impl Iterator<Item = (i32, i32)>,
+) -> Vec<Endpoint> {
+    let mut leaders: Vec<i32> = leaders.map(|(id, _)| id).collect();
+    leaders.sort_unstable();
+    leaders.dedup();
+    let endpoint = |id: i32| {
+        let broker = image.broker(BrokerId(id)).filter(|b| !b.fenced)?;
+        let address = broker.listener(listener)?;
+        Some(Endpoint {
+            node_id: id,
+            host: text(address.host.as_str()),
+            port: i32::from(address.port),
+            rack: broker.rack.as_deref().map(text),
+        })
+    };
+    leaders.into_iter().filter_map(endpoint).collect()
+}

@@ -1,0 +1,9 @@
+//! Writing and reading records, and finding their brokers.
+
+pub(super) mod delete_records;
+pub mod fetch;
+pub(super) mod leader_hint;
+pub(super) mod list_offsets;
+pub(super) mod metadata;
+pub(super) mod offset_for_leader_epoch;
+pub(super) mod produce;

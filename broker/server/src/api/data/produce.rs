@@ -1,0 +1,401 @@
+//! Produce (0): appends batches, and responds when they are durable (KIP-98, KIP-467, KIP-951).
+//!
+//! The appends of a connection happen in the order of their arrival: everything up to the queue of the
+//! write-ahead log runs before the connection's next request is read. When the queue is full, the broker
+//! stops reading from the connection. Only waiting for the flush is concurrent.
+
+mod rejection;
+mod repack;
+mod transaction;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core::ids::TopicId;
+use chronik_core::metadata::config::TimestampType;
+use chronik_core::metadata::{MetadataImage, TopicImage};
+use chronik_core::record_batch::{
+    BatchError, BatchHeader, BatchLimits, BatchSummary, Compression, Origin,
+    TimestampType as BatchTimestampType, check_produced,
+};
+use chronik_storage::clock::now_ms;
+use chronik_storage::handle::{Acks, PartitionHandle};
+use chronik_storage::metrics::ProfileMetrics;
+use chronik_storage::partition::{Accepted, Acknowledge};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::ApiKey;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use kafka_protocol::messages::produce_response::{
+    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
+};
+use tokio::sync::SemaphorePermit;
+
+use super::leader_hint::{current_leader, endpoints};
+use crate::api::access::{Access, Operation, Resource};
+use crate::api::by_topic::group_by_topic;
+use crate::api::{Api, Close, Reply, Request, RequestHead, Responder, Serve};
+use crate::broker::{Broker, ConnectionInfo};
+use rejection::Rejection;
+use transaction::Verifications;
+
+/// Versions 0 to 2 are advertised because librdkafka decides on compression codecs by them. A request in one of them closes the
+/// connection, as in Kafka: the guard has no message shapes for them.
+pub const API: Api =
+    Api { key: ApiKey::Produce, min: 0, max: 13, serve: Serve::InOrder(|r| Box::pin(serve(r))) };
+
+/// From this version on, requests contain topic ids instead of names (KIP-516).
+const BY_ID: i16 = 13;
+/// From this version on, responses name the current leader (KIP-951).
+const HINTS_FROM: i16 = 10;
+/// From this version on, batches may be compressed with zstd (KIP-110).
+const ZSTD_FROM: i16 = 7;
+
+/// The result of appending one partition's batch.
+type Outcome = Result<Accepted, Rejection>;
+
+async fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (mut produce, access) = request.open::<ProduceRequest>()?;
+    produce.topic_data = deduplicate(produce.topic_data);
+    let decoded = Instant::now();
+    let broker = request.broker.clone();
+    let now_ms = now_ms();
+    let acks = produce.acks;
+    let refused = check_transactional_id(&access, &produce).err();
+    let (verifications, append_start) = match &produce.transactional_id {
+        Some(id) if refused.is_none() => {
+            (transaction::verify(&broker, &access, id, &produce, request.head.version).await, Instant::now())
+        }
+        _ => (Verifications::default(), decoded),
+    };
+    let mut outcomes: Vec<Vec<Outcome>> = Vec::with_capacity(produce.topic_data.len());
+    let mut profile: Option<Arc<ProfileMetrics>> = None;
+    let mut waited = None;
+    for (topic_index, topic_data) in produce.topic_data.iter().enumerate() {
+        let topic = match &refused {
+            // As in Kafka, the whole request is rejected.
+            Some(refused) => Err(refused.clone()),
+            None => writable_topic(&broker, &access, topic_data, request.head.version),
+        };
+        let mut partitions = Vec::with_capacity(topic_data.partition_data.len());
+        for (partition_index, data) in topic_data.partition_data.iter().enumerate() {
+            let checked = match &topic {
+                Ok(topic) => check(&broker, topic, data, &request.head, acks, now_ms),
+                Err(unknown) => Err(unknown.clone()),
+            };
+            let checked = checked.and_then(|mut checked| {
+                if checked.summary.header.is_transactional() {
+                    checked.summary.verified = verifications.of((topic_index, partition_index))?;
+                }
+                Ok(checked)
+            });
+            let checked = match checked {
+                Ok(checked) => repack::as_stored(checked).await,
+                Err(rejected) => Err(rejected),
+            };
+            let outcome = match checked {
+                Ok(checked) => append(checked, acks, now_ms, &mut profile, &mut waited).await,
+                Err(rejected) => Err(rejected),
+            };
+            partitions.push(outcome);
+        }
+        outcomes.push(partitions);
+    }
+    if let Some(profile) = &profile {
+        let stages = &profile.stages;
+        stages.decode.observe(decoded.saturating_duration_since(request.received).as_micros() as u64);
+        stages.append.observe_since(append_start);
+        if let Some(waited) = waited {
+            stages.admission.observe(waited.as_micros() as u64);
+        }
+    }
+    // The bytes are in the log's queue now, which has its own limits.
+    drop(std::mem::take(&mut request.permit));
+    for outcome in outcomes.iter().flatten() {
+        if let Err(rejected) = outcome {
+            broker.metrics.error(ApiKey::Produce as i16, rejected.error.code());
+        }
+    }
+    if acks == 0 {
+        let rejected = outcomes.iter().flatten().find_map(|o| o.as_ref().err());
+        return match rejected {
+            // The client expects no response. As in Kafka, closing the connection is the only way to report
+            // an error.
+            Some(rejected) => Err(Close(format!("produce with acks=0 failed: {}", rejected.why))),
+            None => Ok(Reply::None),
+        };
+    }
+    let conn = request.conn.clone();
+    let timeout = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0));
+    let until = request.received + timeout;
+    Ok(respond_when_stored(request.into_responder().0, conn, produce, outcomes, profile, until))
+}
+
+/// Responds when the records are durable or, with `acks=all`, committed.
+fn respond_when_stored(
+    responder: Responder,
+    conn: Arc<ConnectionInfo>,
+    produce: ProduceRequest,
+    mut outcomes: Vec<Vec<Outcome>>,
+    profile: Option<Arc<ProfileMetrics>>,
+    until: Instant,
+) -> Reply {
+    let names: Vec<_> = produce.topic_data.into_iter().map(names_of).collect();
+    Reply::Later(Box::pin(async move {
+        for outcome in outcomes.iter_mut().flatten() {
+            let Ok(Accepted { acknowledge: Acknowledge::When(stored), .. }) = outcome else { continue };
+            if let Err(why) = stored.until(until).await {
+                *outcome = Err(Rejection::of_request(why.response_error(), why.to_string()));
+            }
+        }
+        let durable = Instant::now();
+        let has_errors = outcomes.iter().flatten().any(Result::is_err);
+        let mut response = response(responder.head.version, names, outcomes);
+        if has_errors {
+            let image = responder.broker.metadata.image();
+            report_missing_replicas(&mut response, &image);
+            if responder.head.version >= HINTS_FROM {
+                add_leader_hints(&mut response, &image, &conn.listener);
+            }
+        }
+        let encoded = responder.head.frame(&response);
+        if let Some(profile) = &profile {
+            let now = Instant::now();
+            profile.stages.respond.observe((now - durable).as_micros() as u64);
+            profile.produce.observe((now - responder.received).as_micros() as u64);
+        }
+        responder.finish(encoded)
+    }))
+}
+
+struct Names {
+    name: kafka_protocol::messages::TopicName,
+    topic_id: uuid::Uuid,
+    partitions: Vec<i32>,
+}
+
+fn names_of(topic: TopicProduceData) -> Names {
+    let partitions = topic.partition_data.iter().map(|p| p.index).collect();
+    Names { name: topic.name, topic_id: topic.topic_id, partitions }
+}
+
+fn response(version: i16, names: Vec<Names>, outcomes: Vec<Vec<Outcome>>) -> ProduceResponse {
+    let responses = names
+        .into_iter()
+        .zip(outcomes)
+        .map(|(names, outcomes)| {
+            let partitions = names.partitions.into_iter().zip(outcomes).map(|(index, outcome)| {
+                let response = PartitionProduceResponse::default().with_index(index);
+                match outcome {
+                    Ok(accepted) => response
+                        .with_base_offset(accepted.base_offset)
+                        .with_log_append_time_ms(accepted.append_time_ms)
+                        .with_log_start_offset(accepted.log_start),
+                    Err(rejected) => rejected.fill(response),
+                }
+            });
+            let topic = TopicProduceResponse::default().with_partition_responses(partitions.collect());
+            if version >= BY_ID { topic.with_topic_id(names.topic_id) } else { topic.with_name(names.name) }
+        })
+        .collect();
+    ProduceResponse::default().with_responses(responses)
+}
+
+/// Records that were not committed in time may be waiting for `min.insync.replicas`.
+fn report_missing_replicas(response: &mut ProduceResponse, image: &MetadataImage) {
+    for data in &mut response.responses {
+        let late = |p: &&mut PartitionProduceResponse| p.error_code == ResponseError::RequestTimedOut.code();
+        for late in data.partition_responses.iter_mut().filter(late) {
+            let topic = image.topic(&data.name).or_else(|| image.topic_by_id(TopicId(data.topic_id)));
+            let partition = topic.and_then(|topic| Some((topic, topic.partition(late.index)?)));
+            if partition.is_some_and(|(topic, p)| p.isr.len() < topic.min_in_sync(p)) {
+                late.error_code = ResponseError::NotEnoughReplicasAfterAppend.code();
+            }
+        }
+    }
+}
+
+/// Tells the client who leads the partitions that this broker does not.
+fn add_leader_hints(response: &mut ProduceResponse, image: &MetadataImage, listener: &str) {
+    let not_leader = ResponseError::NotLeaderOrFollower;
+    let mut leaders = Vec::new();
+    for data in &mut response.responses {
+        for partition in data.partition_responses.iter_mut().filter(|p| p.error_code == not_leader.code()) {
+            let topic = image.topic(&data.name).or_else(|| image.topic_by_id(TopicId(data.topic_id)));
+            let Some(leader) = current_leader(topic.map(|t| &**t), partition.index, not_leader) else {
+                continue;
+            };
+            partition.current_leader =
+                LeaderIdAndEpoch::default().with_leader_id(leader.0.into()).with_leader_epoch(leader.1);
+            leaders.push(leader);
+        }
+    }
+    if leaders.is_empty() {
+        return;
+    }
+    let endpoints = endpoints(image, listener, leaders.into_iter()).into_iter().map(|endpoint| {
+        NodeEndpoint::default()
+            .with_node_id(endpoint.node_id.into())
+            .with_host(endpoint.host)
+            .with_port(endpoint.port)
+            .with_rack(endpoint.rack)
+    });
+    response.node_endpoints = endpoints.collect();
+}
+
+/// Transactional batches need a transactional id, and the right to use it.
+fn check_transactional_id(access: &Access, produce: &ProduceRequest) -> Result<(), Rejection> {
+    match &produce.transactional_id {
+        _ if !is_transactional(produce) => Ok(()),
+        Some(id) => may_write(access, Resource::TransactionalId(id)),
+        None => Err(Rejection::of_request(
+            ResponseError::TransactionalIdAuthorizationFailed,
+            "a transactional batch in a request without a transactional id",
+        )),
+    }
+}
+
+fn may_write(access: &Access, resource: Resource<'_>) -> Result<(), Rejection> {
+    access.require(Operation::Write, resource).map_err(|e| Rejection::of_request(e.code, e.message))
+}
+
+fn writable_topic(
+    broker: &Broker,
+    access: &Access,
+    data: &TopicProduceData,
+    version: i16,
+) -> Result<Arc<TopicImage>, Rejection> {
+    let topic = topic_of(broker, data, version);
+    match &topic {
+        Ok(topic) => may_write(access, Resource::Topic(&topic.name))?,
+        Err(_) if version < BY_ID => may_write(access, Resource::Topic(&data.name))?,
+        Err(_) => {}
+    }
+    topic
+}
+
+fn topic_of(broker: &Broker, data: &TopicProduceData, version: i16) -> Result<Arc<TopicImage>, Rejection> {
+    let image = broker.metadata.image();
+    if version >= BY_ID {
+        let topic = image.topic_by_id(TopicId(data.topic_id));
+        let unknown = || Rejection::of_request(ResponseError::UnknownTopicId, "unknown topic id");
+        return topic.cloned().ok_or_else(unknown);
+    }
+    let topic = image.topic(&data.name);
+    topic
+        .cloned()
+        .ok_or_else(|| Rejection::of_request(ResponseError::UnknownTopicOrPartition, "unknown topic"))
+}
+
+/// If a partition is listed twice, Kafka appends only the last batch.
+fn deduplicate(topics: Vec<TopicProduceData>) -> Vec<TopicProduceData> {
+    if matches!(&topics[..], [topic] if topic.partition_data.len() == 1) {
+        return topics;
+    }
+    let batches = topics.into_iter().flat_map(|topic| {
+        let named = (topic.name, topic.topic_id);
+        topic.partition_data.into_iter().map(move |data| (named.clone(), data.index, data))
+    });
+    let topics = group_by_topic(batches).into_iter().map(|((name, topic_id), partitions)| {
+        let partitions = partitions.into_iter().map(|(_, data)| data).collect();
+        TopicProduceData::default().with_name(name).with_topic_id(topic_id).with_partition_data(partitions)
+    });
+    topics.collect()
+}
+
+fn is_transactional(produce: &ProduceRequest) -> bool {
+    let mut batches = produce.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    batches.any(|data| {
+        let records = data.records.as_deref().unwrap_or_default();
+        BatchHeader::parse(records).is_ok_and(|header| header.is_transactional())
+    })
+}
+
+/// A valid batch, and its partition.
+struct Checked {
+    partition: Arc<dyn PartitionHandle>,
+    summary: BatchSummary,
+    limits: BatchLimits,
+    body: Bytes,
+    /// The memory of a batch that was compressed anew, until it is in the log's queue.
+    memory: Option<SemaphorePermit<'static>>,
+}
+
+fn check(
+    broker: &Broker,
+    topic: &TopicImage,
+    data: &PartitionProduceData,
+    head: &RequestHead,
+    acks: i16,
+    now_ms: i64,
+) -> Result<Checked, Rejection> {
+    let led = broker.led_partition(topic, data.index);
+    if led.as_ref().is_err_and(|e| *e == ResponseError::UnknownTopicOrPartition) {
+        let why = format!("topic {} has no partition {}", topic.name, data.index);
+        return Err(Rejection::of_request(ResponseError::UnknownTopicOrPartition, why));
+    }
+    if !(-1..=1).contains(&acks) {
+        return Err(Rejection::of_request(ResponseError::InvalidRequiredAcks, "acks must be 0, 1 or all"));
+    }
+    if topic.is_internal {
+        let why = "internal topics are written by the broker";
+        return Err(Rejection::of_request(ResponseError::InvalidTopicException, why));
+    }
+    let led = led.map_err(|e| Rejection::of_request(e, "this broker does not lead the partition"))?;
+    let partition =
+        led.log().map_err(|e| Rejection::of_request(e, "the partition is not open on this broker"))?;
+    let config = &topic.config;
+    if acks == -1 && led.in_sync_replicas < led.min_in_sync {
+        let (are, needed) = (led.in_sync_replicas, led.min_in_sync);
+        let why = format!("{are} in-sync replicas, min.insync.replicas needs {needed}");
+        return Err(Rejection::of_log(&*partition, ResponseError::NotEnoughReplicas, why));
+    }
+    let body = data.records.clone().unwrap_or_default();
+    let limits = BatchLimits {
+        max_message_bytes: usize::try_from(config.max_message_bytes).unwrap_or(0),
+        before_max_ms: config.timestamp_before_max_ms,
+        after_max_ms: config.timestamp_after_max_ms,
+        timestamp_type: match config.timestamp_type {
+            TimestampType::CreateTime => BatchTimestampType::CreateTime,
+            TimestampType::LogAppendTime => BatchTimestampType::LogAppendTime,
+        },
+        now_ms,
+        needs_keys: config.cleanup.compact,
+        origin: Origin::Client,
+    };
+    let rejected = |error: BatchError| match error {
+        // For versions without zstd, Kafka checks the compression of a request before it accesses the log.
+        BatchError::Compression(_) if head.version < ZSTD_FROM => {
+            Rejection::of_request(error.response_error(), error.to_string())
+        }
+        _ => Rejection::of_batch(&*partition, error, &body, &limits),
+    };
+    let summary = check_produced(&body, &limits).map_err(rejected)?;
+    if summary.compression == Compression::Zstd && head.version < ZSTD_FROM {
+        let why = format!("zstd needs Produce version {ZSTD_FROM} or later");
+        return Err(Rejection::of_request(ResponseError::UnsupportedCompressionType, why));
+    }
+    Ok(Checked { partition, summary, limits, body, memory: None })
+}
+
+async fn append(
+    checked: Checked,
+    acks: i16,
+    now_ms: i64,
+    profile: &mut Option<Arc<ProfileMetrics>>,
+    waited: &mut Option<Duration>,
+) -> Outcome {
+    let Checked { partition, summary, body, memory: _memory, .. } = checked;
+    let acks = match acks {
+        0 => Acks::None,
+        1 => Acks::Leader,
+        _ => Acks::All,
+    };
+    let produced = partition.produce(&summary, body, acks, now_ms).await;
+    *waited = waited.take().into_iter().chain(produced.waited).reduce(|sum, more| sum + more);
+    *profile = Some(produced.metrics);
+    produced.result.map_err(|e| Rejection::of_log(&*partition, e.response_error(), e.to_string()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,191 @@
+//! Verification of transactional batches (KIP-890): before the first batch of a transaction is appended to a
+//! partition, the transaction coordinator must confirm that the partition is part of the transaction.
+//! Otherwise it would never be ended in that partition.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use chronik_core::record_batch::{BatchHeader, Verified};
+use chronik_core::txn::Producer;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::produce_request::ProduceRequest;
+use kafka_protocol::messages::{TopicName, TransactionalId};
+
+use super::{Rejection, topic_of};
+use crate::api::access::{Access, Operation, Resource};
+use crate::api::text;
+use crate::broker::Broker;
+use crate::txn::patience::{PATIENCE, until_complete};
+
+/// From this version on, writing to a partition adds it to the transaction.
+const ADDS_FROM: i16 = 12;
+/// From this version on, clients know TRANSACTION_ABORTABLE.
+const ABORTABLE_FROM: i16 = 11;
+
+/// The indexes of a batch's topic and partition in the request.
+type Position = (usize, usize);
+type Verification = Result<Verified, Rejection>;
+
+/// The results for the transactional batches that the log alone cannot check.
+#[derive(Default)]
+pub struct Verifications(HashMap<Position, Verification>);
+
+impl Verifications {
+    /// A batch that needed no verification is checked by the log alone.
+    pub fn of(&self, position: Position) -> Verification {
+        self.0.get(&position).cloned().unwrap_or(Ok(Verified::Not))
+    }
+}
+
+/// A batch that would begin a transaction in its partition.
+struct FirstBatch {
+    position: Position,
+    producer: Producer,
+    partition: (TopicName, i32),
+    verified: Verified,
+}
+
+pub async fn verify(
+    broker: &Broker,
+    access: &Access,
+    id: &TransactionalId,
+    produce: &ProduceRequest,
+    version: i16,
+) -> Verifications {
+    let patience = if version >= ADDS_FROM { PATIENCE } else { Duration::ZERO };
+    match until_complete(patience, || try_verify(broker, access, id, produce, version)).await {
+        Ok(verifications) => verifications,
+        Err(error) => {
+            let rejected = rejection(error, version);
+            let (batches, elsewhere) = first_batches(broker, access, produce, version);
+            let rejected = batches.into_iter().map(|batch| (batch.position, rejected.clone()));
+            Verifications(rejected.chain(elsewhere).map(|(at, rejected)| (at, Err(rejected))).collect())
+        }
+    }
+}
+
+async fn try_verify(
+    broker: &Broker,
+    access: &Access,
+    id: &TransactionalId,
+    produce: &ProduceRequest,
+    version: i16,
+) -> Result<Verifications, ResponseError> {
+    let (batches, elsewhere) = first_batches(broker, access, produce, version);
+    let elsewhere = elsewhere.into_iter().map(|(position, rejected)| (position, Err(rejected)));
+    let Some(producer) = batches.first().map(|first| first.producer) else {
+        return Ok(Verifications(elsewhere.collect()));
+    };
+    if batches.iter().any(|batch| batch.producer != producer) {
+        return Err(ResponseError::InvalidProducerIdMapping);
+    }
+    let partitions = batches.iter().map(|batch| batch.partition.clone()).collect();
+    let included = broker.txn.include(id, producer, partitions, version >= ADDS_FROM).await?;
+    // If a marker was written in the meantime, probably that of the previous transaction, the verification
+    // may be older than the marker, and the log would reject it.
+    let (now, _) = first_batches(broker, access, produce, version);
+    let differs = |a: &FirstBatch| now.iter().any(|b| b.position == a.position && b.verified != a.verified);
+    if batches.iter().any(differs) {
+        return Err(ResponseError::ConcurrentTransactions);
+    }
+    let results = batches.into_iter().zip(included).map(|(batch, included)| {
+        let missing = || rejection(ResponseError::TransactionAbortable, version);
+        (batch.position, if included { Ok(batch.verified) } else { Err(missing()) })
+    });
+    Ok(Verifications(results.chain(elsewhere).collect()))
+}
+
+/// The batches that need verification, and those of partitions that this broker does not lead. It may become their leader
+/// before the batch is appended, and still must not take it unverified.
+fn first_batches(
+    broker: &Broker,
+    access: &Access,
+    produce: &ProduceRequest,
+    version: i16,
+) -> (Vec<FirstBatch>, Vec<(Position, Rejection)>) {
+    let (mut batches, mut elsewhere) = (Vec::new(), Vec::new());
+    for (topic_index, data) in produce.topic_data.iter().enumerate() {
+        let Ok(topic) = topic_of(broker, data, version) else { continue };
+        if topic.is_internal || !access.allows(Operation::Write, Resource::Topic(&topic.name)) {
+            continue;
+        }
+        for (partition_index, data) in data.partition_data.iter().enumerate() {
+            let Some(Ok(header)) = data.records.as_ref().map(|records| BatchHeader::parse(records)) else {
+                continue;
+            };
+            if !header.is_transactional() || !header.has_producer() {
+                continue;
+            }
+            let position = (topic_index, partition_index);
+            let log = match broker.led_partition(&topic, data.index).and_then(|led| led.log()) {
+                Ok(log) => log,
+                Err(error) => {
+                    elsewhere.push((
+                        position,
+                        Rejection::of_request(error, "this broker did not lead the partition"),
+                    ));
+                    continue;
+                }
+            };
+            let (producer_id, epoch) = (header.producer_id, header.producer_epoch);
+            if let Some(verified) = log.verification(producer_id, epoch, version >= ADDS_FROM) {
+                batches.push(FirstBatch {
+                    position,
+                    producer: Producer { id: producer_id, epoch },
+                    partition: (TopicName(text(&*topic.name)), data.index),
+                    verified,
+                });
+            }
+        }
+    }
+    (batches, elsewhere)
+}
+
+/// The error for a client of this version if the verification failed.
+fn rejection(error: ResponseError, version: i16) -> Rejection {
+    let error = match error {
+        // Producers do not know PRODUCER_FENCED.
+        ResponseError::ProducerFenced => ResponseError::InvalidProducerEpoch,
+        ResponseError::TransactionAbortable if version < ABORTABLE_FROM => ResponseError::InvalidTxnState,
+        // The previous transaction is not complete yet. Clients of this version retry.
+        ResponseError::ConcurrentTransactions if version >= ADDS_FROM => error,
+        // All clients retry NOT_ENOUGH_REPLICAS, without looking for another leader.
+        ResponseError::ConcurrentTransactions
+        | ResponseError::CoordinatorLoadInProgress
+        | ResponseError::CoordinatorNotAvailable
+        | ResponseError::NotCoordinator => {
+            let why = "it could not be verified that the partition is in the transaction";
+            return Rejection::of_request(ResponseError::NotEnoughReplicas, format!("{why}: {error}"));
+        }
+        error => error,
+    };
+    let why = match error {
+        ResponseError::InvalidTxnState | ResponseError::TransactionAbortable => {
+            "the partition is not in the producer's transaction".to_string()
+        }
+        error => error.to_string(),
+    };
+    Rejection::of_request(error, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_get_errors_that_they_know() {
+        use ResponseError::*;
+        for (error, version, expected) in [
+            (ProducerFenced, 9, InvalidProducerEpoch),
+            (TransactionAbortable, 10, InvalidTxnState),
+            (TransactionAbortable, 11, TransactionAbortable),
+            (ConcurrentTransactions, 11, NotEnoughReplicas),
+            (ConcurrentTransactions, 12, ConcurrentTransactions),
+            (NotCoordinator, 12, NotEnoughReplicas),
+            (CoordinatorLoadInProgress, 9, NotEnoughReplicas),
+            (InvalidProducerIdMapping, 9, InvalidProducerIdMapping),
+        ] {
+            assert_eq!(rejection(error, version).error, expected, "{error:?} in version {version}");
+        }
+    }
+}

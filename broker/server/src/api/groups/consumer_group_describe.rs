@@ -1,0 +1,72 @@
+//! ConsumerGroupDescribe (69): describes groups of the consumer protocol, with each member's current and
+//! target assignment (KIP-848).
+
+use chronik_core::group::{Answer, Call};
+use chronik_core::metadata::config::groups::consumer_protocol;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;
+use kafka_protocol::messages::{
+    ApiKey, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId,
+};
+
+use crate::api::access::{Operation, Resource};
+use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request, text};
+use crate::coordinator;
+
+pub const API: Api =
+    Api { key: ApiKey::ConsumerGroupDescribe, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<ConsumerGroupDescribeRequest>()?;
+    let version = request.head.version;
+    let broker = request.broker.clone();
+    let response = ConsumerGroupDescribeResponse::default();
+    if !consumer_protocol(&broker.metadata.image()) {
+        let e = ResponseError::UnsupportedVersion;
+        let reject = |id| {
+            broker.metrics.error(API.key as i16, e.code());
+            rejected(id, e)
+        };
+        return request.reply(&response.with_groups(body.group_ids.into_iter().map(reject).collect()));
+    }
+    let call = |id: GroupId| {
+        let pending =
+            access.check(Operation::Describe, Resource::Group(&id)).map_or_else(coordinator::refused, |()| {
+                broker.groups.call(&id, Call::ConsumerGroupDescribe(id.clone(), version))
+            });
+        (id, pending)
+    };
+    let pending: Vec<_> = body.group_ids.into_iter().map(call).collect();
+    let with_operations = body.include_authorized_operations;
+    request.later(async move {
+        let mut groups = Vec::with_capacity(pending.len());
+        for (id, pending) in pending {
+            let answered = coordinator::answer(pending, |answer| match answer {
+                Answer::ConsumerGroupDescribe(group) => Some(group),
+                _ => None,
+            });
+            let mut group = answered
+                .await
+                .unwrap_or_else(|e| rejected(id, e).with_error_message(Some(text(e.to_string()))));
+            let assignments =
+                group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+            let visible =
+                assignments.flat_map(|assignment| &assignment.topic_partitions).try_for_each(|topic| {
+                    access.require(Operation::Describe, Resource::Topic(&topic.topic_name))
+                });
+            if let Err(e) = visible {
+                group = rejected(group.group_id, e.code).with_error_message(Some(text(e.message)));
+            }
+            broker.metrics.error(API.key as i16, group.error_code);
+            let include = with_operations && group.error_code == 0;
+            group.authorized_operations =
+                if include { access.operations(Resource::Group(&group.group_id)) } else { NOT_REQUESTED };
+            groups.push(group);
+        }
+        response.with_groups(groups)
+    })
+}
+
+fn rejected(id: GroupId, e: ResponseError) -> DescribedGroup {
+    DescribedGroup::default().with_group_id(id).with_error_code(e.code())
+}

@@ -1,0 +1,49 @@
+//! ConsumerGroupHeartbeat (68): the heartbeat of a member in the consumer protocol, which also transfers
+//! changes of its subscription and its assignment (KIP-848).
+//!
+//! The request keeps its permit until its changes are durable.
+
+use chronik_core::group::{Answer, Call};
+use chronik_core::metadata::config::groups::consumer_protocol;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+
+use crate::api::access::{Operation, Resource};
+use crate::api::{Api, Close, Reply, Request, text};
+use crate::coordinator;
+
+pub const API: Api =
+    Api { key: ApiKey::ConsumerGroupHeartbeat, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<ConsumerGroupHeartbeatRequest>()?;
+    let version = request.head.version;
+    let rejected = |e: ResponseError| ConsumerGroupHeartbeatResponse::default().with_error_code(e.code());
+    if !consumer_protocol(&request.broker.metadata.image()) {
+        let e = ResponseError::UnsupportedVersion;
+        request.broker.metrics.error(API.key as i16, e.code());
+        return request.reply(&rejected(e));
+    }
+    let admitted = access.check(Operation::Read, Resource::Group(&body.group_id)).and_then(|()| {
+        body.subscribed_topic_names
+            .iter()
+            .flatten()
+            .try_for_each(|topic| access.check(Operation::Describe, Resource::Topic(topic)))
+    });
+    let caller = super::caller_of(&request, &access);
+    let group_id = body.group_id.clone();
+    let pending = admitted.map_or_else(coordinator::refused, |()| {
+        request.broker.groups.call(&group_id, Call::ConsumerGroupHeartbeat(body, version, caller))
+    });
+    let broker = request.broker.clone();
+    request.later(async move {
+        let answered = coordinator::answer(pending, |answer| match answer {
+            Answer::ConsumerGroupHeartbeat(response) => Some(response),
+            _ => None,
+        });
+        let response =
+            answered.await.unwrap_or_else(|e| rejected(e).with_error_message(Some(text(e.to_string()))));
+        broker.metrics.error(API.key as i16, response.error_code);
+        response
+    })
+}

@@ -1,0 +1,52 @@
+//! DescribeGroups (15): describes groups and their members.
+
+use chronik_core::group::{Answer, Call};
+use kafka_protocol::messages::describe_groups_response::DescribedGroup;
+use kafka_protocol::messages::{ApiKey, DescribeGroupsRequest, DescribeGroupsResponse};
+
+use crate::api::access::{Operation, Resource};
+use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request};
+use crate::coordinator;
+
+pub const API: Api =
+    Api { key: ApiKey::DescribeGroups, min: 0, max: 6, serve: crate::api::Serve::Call(serve) };
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<DescribeGroupsRequest>()?;
+    let version = request.head.version;
+    let coordinator = &request.broker.groups;
+    let pending: Vec<_> = body
+        .groups
+        .into_iter()
+        .map(|id| {
+            (
+                id.clone(),
+                access
+                    .check(Operation::Describe, Resource::Group(&id))
+                    .map_or_else(coordinator::refused, |()| {
+                        coordinator.call(&id.clone(), Call::DescribeGroup(id, version))
+                    }),
+            )
+        })
+        .collect();
+    let broker = request.broker.clone();
+    let with_operations = body.include_authorized_operations;
+    request.later(async move {
+        let mut groups = Vec::with_capacity(pending.len());
+        for (id, pending) in pending {
+            let answered = coordinator::answer(pending, |answer| match answer {
+                Answer::DescribeGroup(group) => Some(group),
+                _ => None,
+            });
+            let mut group = answered.await.unwrap_or_else(|e| {
+                DescribedGroup::default().with_group_id(id).with_error_code(e.code()).with_error_message(None)
+            });
+            broker.metrics.error(API.key as i16, group.error_code);
+            let include = with_operations && group.error_code == 0;
+            group.authorized_operations =
+                if include { access.operations(Resource::Group(&group.group_id)) } else { NOT_REQUESTED };
+            groups.push(group);
+        }
+        DescribeGroupsResponse::default().with_groups(groups)
+    })
+}

@@ -1,0 +1,31 @@
+//! Consumer groups of both protocols, and their offsets.
+
+pub(super) mod consumer_group_describe;
+pub(super) mod consumer_group_heartbeat;
+pub(super) mod delete_groups;
+pub(super) mod describe_groups;
+pub(super) mod find_coordinator;
+pub(super) mod heartbeat;
+pub(super) mod join_group;
+pub(super) mod leave_group;
+pub(super) mod list_groups;
+pub(super) mod offset_commit;
+pub(super) mod offset_delete;
+pub(super) mod offset_fetch;
+pub(super) mod sync_group;
+#[cfg(test)]
+mod tests;
+
+use chronik_core::group::Caller;
+
+use super::{Access, Request};
+use crate::group::host_of;
+
+/// The sender of a request, for the description of a group member.
+fn caller_of(request: &Request, access: &Access) -> Caller {
+    Caller {
+        client_id: request.head.client_id.as_deref().unwrap_or_default().to_string(),
+        client_host: host_of(request.conn.peer.ip()),
+        subject: access.subject(),
+    }
+}

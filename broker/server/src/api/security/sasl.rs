@@ -1,0 +1,28 @@
+//! SaslHandshake (17) and SaslAuthenticate (36) where no authentication is going on. Otherwise `net/authentication` answers them.
+
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
+
+use crate::api::{Api, Close, Reply, Request, Serve, text};
+
+pub const HANDSHAKE: Api = Api { key: ApiKey::SaslHandshake, min: 0, max: 1, serve: Serve::Call(handshake) };
+pub const AUTHENTICATE: Api =
+    Api { key: ApiKey::SaslAuthenticate, min: 0, max: 2, serve: Serve::Call(authenticate) };
+
+fn refusal(request: &Request) -> i16 {
+    let code = ResponseError::IllegalSaslState.code();
+    request.broker.metrics.error(request.head.api_key, code);
+    code
+}
+
+fn handshake(request: Request) -> Result<Reply, Close> {
+    let response = SaslHandshakeResponse::default().with_error_code(refusal(&request));
+    request.reply(&response)
+}
+
+fn authenticate(request: Request) -> Result<Reply, Close> {
+    let response = SaslAuthenticateResponse::default()
+        .with_error_code(refusal(&request))
+        .with_error_message(Some(text("This listener has no SASL, or the client has already authenticated")));
+    request.reply(&response)
+}

@@ -1,0 +1,41 @@
+//! The requests of other brokers that need the whole broker.
+
+use std::sync::Arc;
+
+use chronik_core::ids::BrokerId;
+use chronik_storage::handle::BoxFuture;
+
+use super::relay;
+use crate::broker::Broker;
+use crate::monitoring::{lag, progress, report};
+use crate::peer::{PeerRequest, PeerResponse, Service, ServiceError};
+
+impl Service for Broker {
+    fn serve(
+        self: Arc<Self>,
+        caller: BrokerId,
+        request: PeerRequest,
+    ) -> BoxFuture<'static, Result<PeerResponse, ServiceError>> {
+        Box::pin(async move {
+            match request {
+                PeerRequest::Transactions(batch) => self
+                    .txn
+                    .serve(caller, batch)
+                    .await
+                    .map(PeerResponse::Transactions)
+                    .map_err(ServiceError::refused),
+                PeerRequest::Sizes(partitions) => {
+                    Ok(PeerResponse::Sizes(progress::local_sizes(&self, &partitions)))
+                }
+                PeerRequest::Unread(requests) => {
+                    Ok(PeerResponse::Unread(lag::answer(&self, &requests).await))
+                }
+                PeerRequest::Report => Ok(PeerResponse::Report(Box::new(report::own(&self).await))),
+                PeerRequest::Relay(request) => {
+                    relay::answer(self, caller, *request).await.map_err(ServiceError::refused)
+                }
+                _ => Err(ServiceError::Misrouted),
+            }
+        })
+    }
+}

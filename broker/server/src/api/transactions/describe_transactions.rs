@@ -1,0 +1,48 @@
+//! DescribeTransactions (65): describes transactional ids, with their producers and transactions (KIP-664).
+
+use chronik_core::txn::{Answer, Call};
+use kafka_protocol::messages::describe_transactions_response::TransactionState;
+use kafka_protocol::messages::{ApiKey, DescribeTransactionsRequest, DescribeTransactionsResponse};
+
+use crate::api::access::{Operation, Resource};
+use crate::api::{Api, Close, Reply, Request};
+use crate::coordinator;
+
+pub const API: Api =
+    Api { key: ApiKey::DescribeTransactions, min: 0, max: 0, serve: crate::api::Serve::Call(serve) };
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<DescribeTransactionsRequest>()?;
+    let coordinator = request.broker.txn.coordinator();
+    let pending: Vec<_> = body
+        .transactional_ids
+        .into_iter()
+        .map(|id| {
+            (
+                id.clone(),
+                access
+                    .check(Operation::Describe, Resource::TransactionalId(&id))
+                    .map_or_else(coordinator::refused, |()| {
+                        coordinator.call(&id.clone(), Call::Describe(id.0))
+                    }),
+            )
+        })
+        .collect();
+    let broker = request.broker.clone();
+    request.later(async move {
+        let mut states = Vec::with_capacity(pending.len());
+        for (id, pending) in pending {
+            let described = coordinator::answer(pending, |answer| match answer {
+                Answer::Describe(described) => Some(described),
+                _ => None,
+            });
+            let mut state = described.await.unwrap_or_else(|e| {
+                TransactionState::default().with_transactional_id(id).with_error_code(e.code())
+            });
+            state.topics.retain(|topic| access.allows(Operation::Describe, Resource::Topic(&topic.topic)));
+            broker.metrics.error(API.key as i16, state.error_code);
+            states.push(state);
+        }
+        DescribeTransactionsResponse::default().with_transaction_states(states)
+    })
+}

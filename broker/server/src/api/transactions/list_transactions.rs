@@ -1,0 +1,65 @@
+//! ListTransactions (66): lists the transactional ids that this broker coordinates (KIP-664), optionally by
+//! state, producer, duration of the transaction (KIP-994) and pattern (KIP-1152).
+
+use chronik_core::txn::{Answer, Call, State};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{ApiKey, ListTransactionsRequest, ListTransactionsResponse};
+use regex::{Regex, RegexBuilder};
+
+use crate::api::access::{Operation, Resource};
+use crate::api::{Api, Close, Reply, Request};
+use crate::coordinator;
+
+pub const API: Api =
+    Api { key: ApiKey::ListTransactions, min: 0, max: 2, serve: crate::api::Serve::Call(serve) };
+
+/// The memory limit of a client's compiled pattern.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<ListTransactionsRequest>()?;
+    let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
+    let Ok(pattern) = pattern.map(|pattern| compile(&pattern)).transpose() else {
+        let code = ResponseError::InvalidRegularExpression.code();
+        request.broker.metrics.error(API.key as i16, code);
+        return request.reply(&ListTransactionsResponse::default().with_error_code(code));
+    };
+    let unknown = body.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
+    let call = Call::List {
+        states: body.state_filters,
+        producer_ids: body.producer_id_filters.iter().map(|id| id.0).collect(),
+        duration_ms: body.duration_filter,
+    };
+    let pending = request.broker.txn.coordinator().call_all(&call);
+    let broker = request.broker.clone();
+    request.later(async move {
+        let listed = coordinator::gather(pending, |answer| match answer {
+            Answer::List(listed) => Some(listed),
+            _ => None,
+        });
+        match listed.await {
+            Ok(mut states) => {
+                let passes = |id: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id));
+                states.retain(|state| passes(&state.transactional_id));
+                states.retain(|state| {
+                    access.allows(Operation::Describe, Resource::TransactionalId(&state.transactional_id))
+                });
+                ListTransactionsResponse::default()
+                    .with_unknown_state_filters(unknown)
+                    .with_transaction_states(states)
+            }
+            Err(e) => {
+                broker.metrics.error(API.key as i16, e.code());
+                ListTransactionsResponse::default().with_error_code(e.code())
+            }
+        }
+    })
+}
+
+/// Compiles a pattern that must match the whole id.
+fn compile(pattern: &str) -> Result<Regex, regex::Error> {
+    let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build();
+    // Compiled alone first: an unbalanced pattern such as `a)(b` could be valid inside the group below.
+    build(pattern)?;
+    build(&format!("^(?:{pattern})$"))
+}

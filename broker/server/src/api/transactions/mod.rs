@@ -1,0 +1,13 @@
+//! Idempotent and transactional producers.
+
+pub(super) mod add_offsets_to_txn;
+pub(super) mod add_partitions_to_txn;
+pub(super) mod describe_producers;
+pub(super) mod describe_transactions;
+pub(super) mod end_txn;
+pub(super) mod init_producer_id;
+pub(super) mod list_transactions;
+#[cfg(test)]
+pub(super) mod tests;
+pub(super) mod txn_offset_commit;
+pub(super) mod write_txn_markers;

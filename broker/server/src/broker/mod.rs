@@ -1,0 +1,179 @@
+//! The state that API handlers and the admin server share.
+
+mod connection;
+pub mod fetch_sessions;
+pub(crate) mod recent;
+pub mod throttler;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use arc_swap::ArcSwap;
+use chronik_core::controller::ControllerError;
+use chronik_core::ids::DiskUuid;
+use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
+use chronik_storage::handle::Logs;
+use chronik_storage::handle::led::{LedPartition, LocalReplica};
+use chronik_storage::wal::ChosenMode;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::ApiKey;
+use kafka_protocol::protocol::StrBytes;
+use tokio::sync::{Mutex, Semaphore};
+
+pub use self::connection::ConnectionInfo;
+use self::fetch_sessions::FetchSessions;
+use self::recent::Recent;
+use self::throttler::Throttler;
+use crate::audit::AuditLog;
+use crate::config::Config;
+use crate::controller::Controller;
+use crate::group;
+use crate::logging::LineLimit;
+use crate::metrics::{Lags, Metrics, Space};
+use crate::quorum::MetadataStore;
+use crate::txn::Transactions;
+use crate::txn::verifier::TransactionVerifier;
+
+/// How many changes of clients may wait for the controller. They outlive their requests, and thus the budget for those.
+pub(crate) const CHANGES_MAX: usize = 100;
+
+/// Who this broker is, and what it runs on.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub disk_uuid: DiskUuid,
+    pub wal_disk_uuid: DiskUuid,
+    /// `io_uring` or `pwrite`.
+    pub wal_engine: String,
+    pub wal_engine_reason: String,
+    /// How the write-ahead log for records is written at the moment.
+    pub wal_mode: Arc<ArcSwap<ChosenMode>>,
+    pub started_at: SystemTime,
+}
+
+/// The broker's state and services.
+pub struct Broker {
+    pub config: Config,
+    pub identity: Identity,
+    pub metadata: Arc<MetadataStore>,
+    pub logs: Arc<dyn Logs>,
+    pub metrics: Arc<Metrics>,
+    /// `None` without a peer listener, and in a new broker.
+    pub controller: Option<Arc<Controller>>,
+    /// The last measurements for metrics and the status page.
+    pub(crate) lags: Recent<Lags>,
+    pub(crate) space: Recent<Space>,
+    pub fetch_sessions: FetchSessions,
+    /// Limits the log lines about denials.
+    pub denials: LineLimit,
+    /// Turned off in a new broker.
+    pub audit: AuditLog,
+    pub throttler: Throttler,
+    pub groups: Arc<group::Coordinator>,
+    pub txn: Arc<Transactions>,
+    /// The same as `txn`, except in tests.
+    pub verifier: Arc<dyn TransactionVerifier>,
+    pub(crate) change_slots: Arc<Semaphore>,
+    /// Clients take turns here, so that fencing and changes of the ISR wait for at most one of them.
+    pub(crate) change_turn: Mutex<()>,
+}
+
+impl Broker {
+    /// Starts loading consumer groups and transactions. Must be called in a Tokio runtime.
+    pub fn new(
+        config: Config,
+        identity: Identity,
+        metadata: Arc<MetadataStore>,
+        logs: Arc<dyn Logs>,
+        metrics: Arc<Metrics>,
+    ) -> Broker {
+        let fetch_sessions = FetchSessions::new(config.fetch_sessions_max, &metrics);
+        let groups = group::start(config.broker_id, metadata.clone(), logs.clone(), &metrics.groups);
+        let txn = Transactions::start(
+            config.broker_id,
+            metadata.clone(),
+            logs.clone(),
+            groups.clone(),
+            &metrics.transactions,
+        );
+        if let Some(peers) = metadata.peers() {
+            txn.connect(Arc::new(peers.clone()));
+        }
+        let verifier = txn.clone();
+        let throttler = Throttler::new(&config, metadata.clone());
+        Broker {
+            config,
+            identity,
+            metadata,
+            logs,
+            metrics,
+            controller: None,
+            lags: Recent::default(),
+            space: Recent::default(),
+            fetch_sessions,
+            denials: LineLimit::new(),
+            audit: AuditLog::default(),
+            throttler,
+            groups,
+            txn,
+            verifier,
+            change_slots: Arc::new(Semaphore::new(CHANGES_MAX)),
+            change_turn: Mutex::default(),
+        }
+    }
+
+    /// A partition that this broker leads, for the handler of a client's request.
+    pub fn led_partition(&self, topic: &TopicImage, index: i32) -> Result<LedPartition<'_>, ResponseError> {
+        LedPartition::find(self.config.broker_id, &*self.logs, topic, index)
+    }
+
+    /// A partition of which this broker has a replica, for consumers.
+    pub fn local_replica(&self, topic: &TopicImage, index: i32) -> Result<LocalReplica<'_>, ResponseError> {
+        LocalReplica::find(self.config.broker_id, &*self.logs, topic, index)
+    }
+
+    /// The error code and message for a response. An error is counted.
+    pub fn error_fields(&self, api: ApiKey, result: Result<(), ControllerError>) -> (i16, Option<StrBytes>) {
+        let Err(e) = result else { return (0, None) };
+        self.metrics.error(api as i16, e.code.code());
+        (e.code.code(), Some(StrBytes::from_string(e.message)))
+    }
+
+    /// Changes the metadata, and waits for the change for at most `timeout_ms`. After a timeout the change
+    /// continues, and its result is unknown to the client, as in Kafka. The time begins when there is room for it.
+    pub async fn change<T: Send + 'static>(
+        self: &Arc<Self>,
+        timeout_ms: i32,
+        mut decide: impl FnMut(&MetadataImage) -> (Vec<MetadataRecord>, T) + Send + 'static,
+    ) -> Result<T, ControllerError> {
+        let (slot, broker) = (self.change_slots.clone().acquire_owned().await, self.clone());
+        let change = self.metadata.control().spawn(async move {
+            let _held = (slot, broker.change_turn.lock().await);
+            broker.metadata.change(|image| Ok(decide(image))).await
+        });
+        let limit = std::time::Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+        match tokio::time::timeout(limit, change).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(stopped)) => {
+                Err(ControllerError::new(ResponseError::UnknownServerError, stopped.to_string()))
+            }
+            Err(_) => Err(ControllerError::new(
+                ResponseError::RequestTimedOut,
+                "The metadata change was not finished in time",
+            )),
+        }
+    }
+
+    /// Like [`Broker::change`], for the elements of a request that are left after the denials. A client without rights has none
+    /// left, and must not keep the controller busy.
+    pub async fn change_each<E: Send + 'static, T: Send + 'static>(
+        self: &Arc<Self>,
+        timeout_ms: i32,
+        elements: Vec<E>,
+        mut decide: impl FnMut(&MetadataImage, &[E]) -> (Vec<MetadataRecord>, Vec<T>) + Send + 'static,
+    ) -> Result<Vec<T>, ControllerError> {
+        if elements.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.change(timeout_ms, move |image| decide(image, &elements)).await
+    }
+}

@@ -1,0 +1,171 @@
+//! Loads a state machine by replaying its partition.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core::compression;
+use chronik_core::ids::{LeaderEpoch, Offset};
+use chronik_core::record_batch::{Batches, Crc, EndMarker, HEADER_LEN, RecordIter};
+use chronik_storage::handle::{PartitionHandle, ReadError};
+use tokio::sync::Notify;
+
+use super::{Machine, Origin};
+
+/// The number of bytes read at a time.
+const CHUNK_BYTES: usize = 1 << 20;
+/// How often the high watermark is checked in addition to notifications.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Statistics of a load.
+pub struct LoadStats {
+    pub began: Instant,
+    pub records: u64,
+    /// Records and batches that could not be decoded.
+    pub unreadable: u64,
+}
+
+/// Replays everything below `to` into `machine`. `times` returns the time that replaces those in the records of an epoch.
+///
+/// # Errors
+/// When the partition cannot be read. Records that cannot be decoded are skipped, as in Kafka.
+pub async fn load<M: Machine>(
+    reader: &Arc<dyn PartitionHandle>,
+    mut machine: M,
+    to: Offset,
+    times: impl Fn(LeaderEpoch) -> Option<i64> + Clone + Send + 'static,
+) -> Result<(M, LoadStats), ReadError> {
+    let mut stats = LoadStats { began: Instant::now(), records: 0, unreadable: 0 };
+    let mut from = reader.offsets().log_start;
+    while from < to {
+        let read = reader.read(from, to, CHUNK_BYTES, true).await?;
+        if read.is_empty() {
+            // Compaction has removed the rest.
+            break;
+        }
+        let times = times.clone();
+        // Decoding may take long, and must not block the runtime's threads.
+        let replayed = tokio::task::spawn_blocking(move || {
+            let mut next = from;
+            for piece in &read.pieces {
+                next = replay(&mut machine, piece, from, &times, &mut stats).max(next);
+            }
+            (machine, stats, next)
+        });
+        let next;
+        (machine, stats, next) =
+            replayed.await.map_err(|e| ReadError::Storage(format!("loading was cancelled: {e}")))?;
+        if next <= from {
+            return Err(ReadError::Storage(format!("no records could be read after offset {from}")));
+        }
+        from = next;
+    }
+    Ok((machine, stats))
+}
+
+/// Waits until everything that has been appended so far is committed, also by a previous machine or leader. Returns its end.
+///
+/// # Errors
+/// When the partition was closed, or nobody needs it any more.
+pub async fn committed(
+    reader: &Arc<dyn PartitionHandle>,
+    is_needed: impl Fn() -> bool,
+) -> Result<Offset, ReadError> {
+    let to = reader.offsets().log_end;
+    if reader.offsets().high_watermark >= to {
+        return Ok(to);
+    }
+    let notify = Arc::new(Notify::new());
+    let listeners = reader.listeners();
+    listeners.add(notify.clone());
+    let waited = loop {
+        // Check after adding the listener, so that no change is missed.
+        if reader.offsets().high_watermark >= to {
+            break Ok(to);
+        }
+        // A closed partition never gets there. Reading it returns the reason.
+        if let Err(closed) = reader.read(to, to, 0, false).await {
+            break Err(closed);
+        }
+        if !is_needed() {
+            break Err(ReadError::NotLeader);
+        }
+        let _ = tokio::time::timeout(CHECK_EVERY, notify.notified()).await;
+    };
+    listeners.remove(&notify);
+    waited
+}
+
+/// Replays the batches of a piece, from the offset `from` on. Returns the offset after the last one.
+fn replay<M: Machine>(
+    machine: &mut M,
+    piece: &Bytes,
+    from: Offset,
+    times: impl Fn(LeaderEpoch) -> Option<i64>,
+    stats: &mut LoadStats,
+) -> Offset {
+    let mut next = from;
+    for batch in Batches::new(piece, Crc::Skip) {
+        let (header, range) = match batch {
+            Ok(batch) => batch,
+            Err(e) => {
+                tracing::error!("cannot read a batch of {} after offset {next}: {e}", M::TOPIC);
+                stats.unreadable += 1;
+                break;
+            }
+        };
+        next = header.next_offset();
+        if header.is_control() {
+            match EndMarker::of(&header, &piece[range]) {
+                Some(marker) => {
+                    machine.replay_end(marker);
+                    stats.records += 1;
+                }
+                // Compaction has removed the marker.
+                None if header.record_count == 0 => {}
+                None => {
+                    let offset = header.base_offset;
+                    tracing::error!(offset, "skipping an unknown control batch of {}", M::TOPIC);
+                    stats.unreadable += 1;
+                }
+            }
+            continue;
+        }
+        let origin = Origin { producer_id: header.producer_id, producer_epoch: header.producer_epoch };
+        let at_ms = times(header.leader_epoch);
+        let body = piece.slice(range.start + HEADER_LEN..range.end);
+        let opened = match compression::decompress(header.attributes, &body) {
+            Ok(opened) => opened,
+            Err(e) => {
+                tracing::error!(
+                    offset = header.base_offset,
+                    "skipping a batch of {} that cannot be decompressed: {e}",
+                    M::TOPIC
+                );
+                stats.unreadable += 1;
+                continue;
+            }
+        };
+        for record in RecordIter::decompressed(&header, &opened) {
+            let replayed = match &record {
+                Ok(record) if record.offset < from => continue,
+                Ok(record) => machine
+                    .replay(at_ms, origin, record.key.unwrap_or_default(), record.value)
+                    .map_err(|why| (record.offset, why)),
+                Err(e) => Err((header.base_offset, e.to_string())),
+            };
+            match replayed {
+                Ok(()) => stats.records += 1,
+                Err((offset, why)) => {
+                    tracing::error!(
+                        offset,
+                        "skipping a record of {} that cannot be decoded: {why}",
+                        M::TOPIC
+                    );
+                    stats.unreadable += 1;
+                }
+            }
+        }
+    }
+    next
+}

@@ -1,0 +1,58 @@
+//! How many bytes have to be copied until a broker's replicas are elsewhere.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_core::metadata::{MetadataImage, PartitionImage};
+use futures::future::join_all;
+
+use crate::broker::Broker;
+use crate::peer::{PeerRequest, PeerResponse};
+
+/// The replicas of a broker that takes longer to answer count as empty.
+const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+
+/// The sizes of this broker's replicas of these partitions.
+pub fn local_sizes(broker: &Broker, partitions: &[TopicIdPartition]) -> Vec<u64> {
+    partitions.iter().map(|id| broker.logs.partition(*id).map_or(0, |log| log.size_bytes())).collect()
+}
+
+async fn sizes(broker: &Broker, of: BrokerId, partitions: &[TopicIdPartition]) -> Vec<u64> {
+    let Some(peers) = broker.metadata.peers().filter(|_| of != broker.config.broker_id) else {
+        return local_sizes(broker, partitions);
+    };
+    match peers.call_within(ANSWER_LIMIT, of, PeerRequest::Sizes(partitions.to_vec())).await {
+        Ok(PeerResponse::Sizes(sizes)) => sizes,
+        _ => Vec::new(),
+    }
+}
+
+/// For each partition with a replica on `leaving`: the bytes that its new replicas lack of the leader's. An estimate, since
+/// replicas are compacted independently.
+pub async fn bytes_left(
+    broker: &Broker,
+    image: &MetadataImage,
+    leaving: BrokerId,
+) -> HashMap<TopicIdPartition, u64> {
+    let all = image.topics().flat_map(|topic| {
+        (0..).map(|partition| TopicIdPartition { topic_id: topic.id, partition }).zip(&topic.partitions)
+    });
+    let moving: Vec<_> = all.filter(|(_, p)| p.replicas.contains(&leaving)).collect();
+    let mut by_broker: BTreeMap<BrokerId, Vec<TopicIdPartition>> = BTreeMap::new();
+    for (id, p) in &moving {
+        p.adding().chain([p.leader]).for_each(|of| by_broker.entry(of).or_default().push(*id));
+    }
+    let answers = join_all(by_broker.iter().map(|(of, ids)| sizes(broker, *of, ids))).await;
+    let mut known = HashMap::new();
+    for ((of, ids), sizes) in by_broker.iter().zip(answers) {
+        known.extend(ids.iter().map(|id| (*id, *of)).zip(sizes));
+    }
+    let left = |(id, p): (TopicIdPartition, &PartitionImage)| {
+        let size = |of: BrokerId| known.get(&(id, of)).copied().unwrap_or(0);
+        let copying = p.adding().filter(|new| !p.isr.contains(new));
+        let not_begun = if p.target().contains(&leaving) { size(p.leader) } else { 0 };
+        (id, not_begun + copying.map(|new| size(p.leader).saturating_sub(size(new))).sum::<u64>())
+    };
+    moving.into_iter().map(left).collect()
+}

@@ -1,0 +1,79 @@
+//! What each broker contributes to the status page.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::group::lag::{GroupLag, age_ms, records};
+use chronik_core::ids::BrokerId;
+
+use crate::broker::Broker;
+use crate::peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport};
+use crate::peer::{PeerRequest, PeerResponse};
+
+/// Reports are about the first topics by name.
+pub const TOPICS_MAX: usize = 1000;
+/// Reports have the groups that are most behind.
+const GROUPS_MAX: usize = 200;
+const ANSWER_LIMIT: Duration = super::LAG_LIMIT.saturating_add(Duration::from_millis(500));
+
+/// The report of any broker; `None` if it does not answer.
+pub async fn of(broker: &Arc<Broker>, id: BrokerId) -> Option<BrokerReport> {
+    if id == broker.config.broker_id {
+        return Some(own(broker).await);
+    }
+    match super::ask(broker, id, PeerRequest::Report, ANSWER_LIMIT).await? {
+        PeerResponse::Report(report) => Some(*report),
+        _ => None,
+    }
+}
+
+/// The report of this broker.
+pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
+    let (lags, space) = super::measure(broker).await;
+    let (image, metrics) = (broker.metadata.image(), &broker.metrics);
+    let topics = image.topics().take(TOPICS_MAX).filter_map(|topic| {
+        let traffic = metrics.storage.traffic.existing(topic.id)?;
+        Some(TopicReport {
+            name: topic.name.to_string(),
+            size_bytes: space.as_ref().and_then(|space| space.topics.get(&topic.id).copied()),
+            produced_records: traffic.produced.records(),
+            fetched_records: traffic.fetched.records(),
+        })
+    });
+    let groups = lags.iter().flat_map(|lags| lags.groups.iter().map(|group| summary(group, lags.at_ms)));
+    let mut groups: Vec<_> = groups.collect();
+    groups.sort_by_key(|group| Reverse((group.lag_ms, group.lag_records)));
+    let more_groups = groups.len().saturating_sub(GROUPS_MAX) + lags.map_or(0, |lags| lags.omitted);
+    groups.truncate(GROUPS_MAX);
+    let profiles = image.wal_profiles().keys().filter_map(|name| {
+        let profile =
+            metrics.storage.existing_profile(name).filter(|profile| profile.group_records.count() > 0)?;
+        Some(ProfileReport {
+            name: name.to_string(),
+            group_records: profile.group_records.buckets(),
+            flush_seconds: profile.stages.flush.buckets(),
+            produce_seconds: profile.produce.buckets(),
+        })
+    });
+    BrokerReport {
+        broker_id: broker.config.broker_id.0,
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        topics: topics.collect(),
+        disks: space.as_ref().map(|space| space.disks.clone()).unwrap_or_default(),
+        groups,
+        more_groups,
+        profiles: profiles.collect(),
+    }
+}
+
+fn summary(group: &GroupLag, now_ms: i64) -> GroupReport {
+    GroupReport {
+        id: group.id.clone(),
+        state: group.state.to_string(),
+        members: group.members,
+        topics: group.topics.iter().map(|topic| topic.name.clone()).collect(),
+        lag_records: records(group.partitions()),
+        lag_ms: age_ms(group.partitions(), now_ms),
+    }
+}

@@ -1,0 +1,34 @@
+//! Measures the size of topics, and the free space of the disks.
+
+use std::sync::Arc;
+
+use crate::broker::Broker;
+use crate::metrics::{DiskSpace, Space};
+
+pub async fn measure(broker: Arc<Broker>) -> Space {
+    // A partition's segments are locked while they are written.
+    tokio::task::spawn_blocking(move || of(&broker)).await.unwrap_or_default()
+}
+
+fn of(broker: &Broker) -> Space {
+    let (image, config) = (broker.metadata.image(), &broker.config);
+    let topics = image.topics().filter_map(|topic| {
+        let replicas =
+            (0..).zip(&topic.partitions).filter_map(|(index, _)| broker.local_replica(topic, index).ok());
+        let sizes =
+            replicas.filter_map(|replica| broker.logs.partition(replica.id)).map(|log| log.size_bytes());
+        Some((topic.id, sizes.reduce(u64::saturating_add)?))
+    });
+    let dirs = [("data", &config.data_dir), ("wal", &config.wal_dir), ("metadata", &config.metadata_dir)];
+    let disks = dirs.into_iter().filter_map(|(name, dir)| {
+        // Some file systems do not know their size.
+        let disk = rustix::fs::statvfs(dir).ok().filter(|disk| disk.f_blocks > 0)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        Some(DiskSpace {
+            dir: name.to_string(),
+            free_bytes: bytes(disk.f_bavail),
+            size_bytes: bytes(disk.f_blocks),
+        })
+    });
+    Space { topics: topics.collect(), disks: disks.collect() }
+}

@@ -1,0 +1,256 @@
+//! Accepts connections within the configured limits, closes idle ones, and stops all of them at shutdown.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use chronik_core::metadata::config::broker_value_of;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+
+use super::connection::{self, Activity, Budget, CloseReason};
+use super::creation_rate::Gate;
+use crate::broker::{Broker, ConnectionInfo};
+
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// The pause after a failed accept, for example when the process has no free file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// All open connections of all listeners.
+pub struct Connections {
+    broker: Arc<Broker>,
+    budget: Arc<Budget>,
+    /// One permit for each file descriptor that clients may have.
+    descriptors: Arc<Semaphore>,
+    open: Mutex<Open>,
+    started: Instant,
+}
+
+#[derive(Default)]
+struct Open {
+    next: u64,
+    activities: HashMap<u64, (Arc<Activity>, Arc<ConnectionInfo>)>,
+    /// The number of open connections by client address.
+    by_address: HashMap<IpAddr, usize>,
+    tasks: JoinSet<()>,
+    stopping: bool,
+}
+
+impl Connections {
+    /// Clients never have more than so many file `descriptors`, whatever `max.connections` is.
+    pub fn new(broker: Arc<Broker>, descriptors: usize) -> Arc<Connections> {
+        let config = &broker.config;
+        let budget = Arc::new(Budget::new(config.requests_max, config.request_memory_bytes));
+        let descriptors = Arc::new(Semaphore::new(descriptors.min(Semaphore::MAX_PERMITS)));
+        Arc::new(Connections { broker, budget, descriptors, open: Mutex::default(), started: Instant::now() })
+    }
+
+    fn open(&self) -> std::sync::MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Accepts until the task is dropped.
+    pub async fn accept(self: Arc<Self>, listener: TcpListener, name: Arc<str>) {
+        let gate = Gate::new();
+        loop {
+            match listener.accept().await {
+                Ok((stream, peer)) => {
+                    let Ok(descriptor) = self.descriptors.clone().try_acquire_owned() else {
+                        self.broker.metrics.network.connections_refused.inc();
+                        tracing::warn!(
+                            "connection refused: clients have all the open files that the limit leaves them (ulimit -Hn, LimitNOFILE)"
+                        );
+                        continue;
+                    };
+                    if let Some(accepted) = gate.pass(&self.broker, (stream, descriptor), peer.ip()).await {
+                        self.open_connection(accepted, peer, &name);
+                    }
+                }
+                Err(e) => {
+                    tracing::warn!(listener = &*name, "accept: {e}");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// The current limits on connections, in total and per address. Lowering a limit does not close
+    /// connections.
+    fn limits(&self) -> (usize, usize) {
+        let image = self.broker.metadata.image();
+        let number = |name: &str| broker_value_of(&image, name).parse().unwrap_or(usize::MAX);
+        (number("max.connections"), number("max.connections.per.ip"))
+    }
+
+    fn open_connection(
+        self: &Arc<Self>,
+        (stream, descriptor): (TcpStream, OwnedSemaphorePermit),
+        peer: SocketAddr,
+        name: &Arc<str>,
+    ) {
+        let network = &self.broker.metrics.network;
+        let (max, max_per_address) = self.limits();
+        let address = peer.ip().to_canonical();
+        let mut open = self.open();
+        while open.tasks.try_join_next().is_some() {}
+        let from_address = open.by_address.get(&address).copied().unwrap_or(0);
+        if open.stopping || open.activities.len() >= max || from_address >= max_per_address {
+            network.connections_refused.inc();
+            return; // Dropping the stream closes it.
+        }
+        open.by_address.insert(address, from_address + 1);
+        network.connections_accepted.inc();
+        network.connections.inc();
+        if let Err(e) = stream.set_nodelay(true) {
+            tracing::debug!(%peer, "TCP_NODELAY: {e}");
+        }
+        let activity = Arc::new(Activity::new(self.started));
+        let id = open.next;
+        open.next += 1;
+        let conn = Arc::new(ConnectionInfo::new(peer, name.clone()));
+        open.activities.insert(id, (activity.clone(), conn.clone()));
+        let this = self.clone();
+        open.tasks.spawn(async move {
+            let _guard = ConnectionGuard { connections: this.clone(), id, address };
+            connection::serve(stream, conn, this.broker.clone(), this.budget.clone(), activity).await;
+            drop(descriptor);
+        });
+    }
+
+    /// Closes connections that are idle, or that do not complete a request in time. Runs until dropped.
+    pub async fn sweep(self: Arc<Self>) {
+        let config = &self.broker.config;
+        let idle = config.connection_idle_ms.map_or(Duration::MAX, Duration::from_millis);
+        let stalled = Duration::from_millis(config.partial_frame_timeout_ms);
+        let mut tick = tokio::time::interval(SWEEP_EVERY);
+        loop {
+            tick.tick().await;
+            let (requests, bytes) = self.budget.requests.held();
+            self.broker.metrics.network.requests_in_work.set(requests as i64);
+            self.broker.metrics.network.request_memory_bytes.set(bytes as i64);
+            for (activity, conn) in self.open().activities.values() {
+                let (time, partial) = activity.idle_time();
+                // A client is not to blame for the time that it was muted.
+                let unmuted = self.broker.throttler.muted_until(conn).map_or(time, |end| end.elapsed());
+                match (time.min(unmuted), partial) {
+                    (time, true) if time > stalled => activity.request_close(CloseReason::Stalled),
+                    (time, false) if time > idle => activity.request_close(CloseReason::Idle),
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Closes the open connections without answering their requests. New ones are still accepted.
+    pub fn close_all(&self) {
+        self.open().tasks.abort_all();
+    }
+
+    /// Stops reading requests, lets those being processed finish, and returns when all connections are
+    /// closed, or after `limit`.
+    pub async fn stop(&self, limit: Duration) {
+        let mut tasks = {
+            let mut open = self.open();
+            open.stopping = true;
+            open.activities.values().for_each(|(a, _)| a.request_close(CloseReason::Stopping));
+            std::mem::take(&mut open.tasks)
+        };
+        let all = async { while tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(limit, all).await.is_err() {
+            tracing::warn!("some connections were not closed within chronik.shutdown.timeout.ms");
+        }
+    }
+}
+
+/// Removes a connection from the list and the counts when its task ends or is aborted.
+struct ConnectionGuard {
+    connections: Arc<Connections>,
+    id: u64,
+    address: IpAddr,
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        let mut open = self.connections.open();
+        open.activities.remove(&self.id);
+        if let Some(count) = open.by_address.get_mut(&self.address) {
+            *count -= 1;
+            if *count == 0 {
+                open.by_address.remove(&self.address);
+            }
+        }
+        drop(open);
+        self.connections.broker.metrics.network.connections.dec();
+    }
+}
+
+/// Binds a listener. The error names the listener and its address.
+pub async fn bind(name: &str, address: &str) -> io::Result<TcpListener> {
+    let bound = TcpListener::bind(address).await;
+    bound.map_err(|e| io::Error::new(e.kind(), format!("listener {name} cannot bind {address}: {e}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::testing::Fixture;
+    use chronik_core::controller::{AlterOp, ConfigOp, incremental_alter_configs};
+    use chronik_core::metadata::ConfigResource;
+
+    async fn limit(fixture: &Fixture, name: &str, value: Option<&str>) {
+        let op = if value.is_some() { AlterOp::Set } else { AlterOp::Delete };
+        let op = ConfigOp { name: name.to_string(), op, value: value.map(str::to_string) };
+        let change = [(ConfigResource::BrokerDefault, vec![op])];
+        let store = &fixture.broker.metadata;
+        let decided = store.change(|image| Ok(incremental_alter_configs(image, &change, false))).await;
+        assert_eq!(decided.unwrap()[0].1, Ok(()));
+    }
+
+    async fn wait_until(condition: impl Fn() -> bool) {
+        let met = async {
+            while !condition() {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(10), met).await.unwrap();
+    }
+
+    /// Connects, and returns whether the broker accepted the connection.
+    async fn is_accepted(connections: &Connections, address: SocketAddr, open: &mut Vec<TcpStream>) -> bool {
+        let network = &connections.broker.metrics.network;
+        let (accepted, refused) = (network.connections_accepted.get(), network.connections_refused.get());
+        open.push(TcpStream::connect(address).await.unwrap());
+        wait_until(|| {
+            network.connections_accepted.get() + network.connections_refused.get() > accepted + refused
+        })
+        .await;
+        network.connections_accepted.get() > accepted
+    }
+
+    #[tokio::test]
+    async fn changed_limits_apply_to_new_connections() {
+        let fixture = Fixture::new().await;
+        let listener = bind("PLAINTEXT", "127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let connections = Connections::new(fixture.broker.clone(), 100);
+        tokio::spawn(connections.clone().accept(listener, "PLAINTEXT".into()));
+        let mut open = Vec::new();
+        for _ in 0..2 {
+            assert!(is_accepted(&connections, address, &mut open).await);
+        }
+        for name in ["max.connections", "max.connections.per.ip"] {
+            limit(&fixture, name, Some("2")).await;
+            assert!(!is_accepted(&connections, address, &mut open).await, "{name}");
+            limit(&fixture, name, None).await;
+        }
+        assert!(is_accepted(&connections, address, &mut open).await);
+        // Closed connections no longer count.
+        limit(&fixture, "max.connections.per.ip", Some("1")).await;
+        open.clear();
+        wait_until(|| connections.open().by_address.is_empty()).await;
+        assert!(is_accepted(&connections, address, &mut open).await);
+    }
+}

@@ -1,0 +1,64 @@
+//! The TLS handshake with a client.
+
+use std::time::Duration;
+
+use chronik_tls::{Tls, TlsStream};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::audit::{Actor, AuditLog, Event, Kind, Outcome};
+use crate::broker::{Broker, ConnectionInfo};
+use crate::logging::LineLimit;
+use crate::metrics::Metrics;
+
+/// Without this, a client that has proved nothing could hold a connection for `connections.max.idle.ms`.
+const FIRST_BYTE_LIMIT: Duration = Duration::from_secs(10);
+
+static FAILURES: LineLimit = LineLimit::new();
+
+/// `None` if it fails, which is logged and counted.
+pub async fn accept(
+    tls: &Tls,
+    stream: TcpStream,
+    listener: &str,
+    metrics: &Metrics,
+    audit: &AuditLog,
+) -> Option<Box<TlsStream>> {
+    let from = stream.peer_addr().ok()?.ip().to_canonical();
+    // Until the first byte, a connection needs no memory for TLS.
+    let why = match timeout(FIRST_BYTE_LIMIT, stream.peek(&mut [0])).await {
+        // The health check of a load balancer.
+        Ok(Ok(0) | Err(_)) => return None,
+        Ok(Ok(_)) => match Box::pin(tls.accept(stream)).await {
+            Ok(stream) => return Some(Box::new(stream)),
+            Err(e) => e.to_string(),
+        },
+        Err(_) => format!("no TLS handshake began within {FIRST_BYTE_LIMIT:?}"),
+    };
+    metrics.network.tls_failures.inc();
+    audit.record(|| {
+        Event::new(Kind::Authentication, Actor::at(from, listener), "TLS").ended(Outcome::Failed, &why)
+    });
+    if let Some(line) =
+        FAILURES.admit(|| format!("connection closed: {why} from={from} listener={listener:?}"))
+    {
+        tracing::info!("{line}");
+    }
+    None
+}
+
+/// Takes the user from the client's certificate, if it has one and the listener has no SASL.
+///
+/// # Errors
+/// Why the certificate names no user.
+pub fn identify(stream: &TlsStream, broker: &Broker, conn: &ConnectionInfo) -> Result<(), String> {
+    let Some(rules) = broker.config.authentication.certificates.get(&*conn.listener) else { return Ok(()) };
+    let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() else { return Ok(()) };
+    let subject = chronik_tls::subject(certificate).map_err(|e| format!("an unreadable certificate: {e}"))?;
+    let user = rules
+        .user(&subject)
+        .ok_or_else(|| format!("ssl.principal.mapping.rules give no name for {subject:?}"))?;
+    tracing::debug!(peer = %conn.peer, "authenticated as {user:?} by a certificate");
+    let _ = conn.authenticated.set(user);
+    Ok(())
+}

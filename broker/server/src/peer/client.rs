@@ -1,0 +1,327 @@
+//! Connections to other brokers, and the requests on them.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core::ids::{BrokerId, Uuid};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
+
+use super::frame::{Messages, encode, send};
+use super::server::{Answer, Numbered};
+use super::{Introduction, PeerError, PeerRequest, PeerResponse, Peers, Purpose, Route, handshake, lock};
+
+/// How long connecting may take.
+const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+/// How long one route to a broker is tried alone, before the next one is tried as well.
+const HEAD_START: Duration = Duration::from_millis(100);
+/// The time after a failed attempt until the next one; doubled after each further failure.
+const RETRY_FIRST: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+/// A connection on which a request timed out is given up if nothing has arrived for this long.
+const SILENCE_LIMIT: Duration = Duration::from_secs(5);
+/// Requests that may wait to be sent.
+const QUEUE: usize = 64;
+
+/// The connection to one broker for one purpose, opened again whenever it is needed.
+pub struct Link {
+    to: BrokerId,
+    purpose: Purpose,
+    state: Arc<tokio::sync::Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    open: Option<Arc<Connection>>,
+    /// The last attempts since there was a connection: their number, the last error, and when to try again.
+    failed: Option<(u32, PeerError, Instant)>,
+    /// The broker's process as it was known at the last attempt. A new one is tried without a pause.
+    tried: Uuid,
+}
+
+impl Link {
+    pub fn new(to: BrokerId, purpose: Purpose) -> Link {
+        Link { to, purpose, state: Arc::default() }
+    }
+
+    pub async fn call(
+        &self,
+        peers: &Arc<Peers>,
+        addresses: Vec<String>,
+        request: PeerRequest,
+        limit: Duration,
+    ) -> Result<PeerResponse, PeerError> {
+        let address = addresses.first().cloned().unwrap_or_default();
+        let call = async {
+            let connection = self.connection(peers, addresses).await?;
+            connection.call(request, limit).await
+        };
+        timeout(limit, call).await.unwrap_or(Err(PeerError::TimedOut { address, limit }))
+    }
+
+    /// The open connection, or a new one. An attempt continues if its caller is cancelled: some have less time than it
+    /// takes to connect.
+    async fn connection(
+        &self,
+        peers: &Arc<Peers>,
+        addresses: Vec<String>,
+    ) -> Result<Arc<Connection>, PeerError> {
+        let mut state = self.state.clone().lock_owned().await;
+        drop(state.open.take_if(|open| open.is_closed() || !addresses.contains(&open.address)));
+        if let Some(open) = &state.open {
+            return Ok(open.clone());
+        }
+        let mut process = peers.process_of(self.to);
+        if let Some((_, why, retry_at)) = &state.failed
+            && state.tried == *process.borrow()
+            && Instant::now() < *retry_at
+        {
+            return Err(why.clone());
+        }
+        let (peers, to, purpose) = (peers.clone(), self.to, self.purpose);
+        let attempt = peers.clone().runtime(purpose).spawn(async move {
+            let opened = loop {
+                state.tried = *process.borrow_and_update();
+                tokio::select! {
+                    biased;
+                    opened = open_any(&peers, to, purpose) => break opened,
+                    // It may be somewhere else now.
+                    Ok(()) = process.changed() => {}
+                }
+            };
+            match opened {
+                Ok(connection) => {
+                    let connection = Arc::new(connection);
+                    peers.found(to);
+                    (state.open, state.failed) = (Some(connection.clone()), None);
+                    Ok(connection)
+                }
+                Err(why) => {
+                    let times = state.failed.as_ref().map_or(0, |(times, ..)| *times);
+                    peers.lost(to, &why);
+                    let pause = (RETRY_FIRST * 2_u32.saturating_pow(times.min(8))).min(RETRY_MAX);
+                    state.failed = Some((times.saturating_add(1), why.clone(), Instant::now() + pause));
+                    Err(why)
+                }
+            }
+        });
+        let stopped = |e: tokio::task::JoinError| PeerError::Unreachable {
+            address: String::new(),
+            why: format!("connecting was interrupted: {e}"),
+        };
+        attempt.await.map_err(stopped)?
+    }
+}
+
+/// Connects on the first route that leads to the broker; otherwise the error is that of its likeliest address. Handshakes are
+/// made one at a time, because a broker closes the earlier of two connections.
+async fn open_any(peers: &Peers, to: BrokerId, purpose: Purpose) -> Result<Connection, PeerError> {
+    let mut dialing = FuturesUnordered::new();
+    for (rank, Route { address, target }) in (0_u32..).zip(peers.routes_to(to)) {
+        dialing.push(async move {
+            sleep(HEAD_START * rank).await;
+            (rank, address, peers.dialer.connect(&target, CONNECT_LIMIT).await)
+        });
+    }
+    let mut error = PeerError::NoAddress(to);
+    while let Some((rank, address, dialed)) = dialing.next().await {
+        match Connection::open(peers, &address, dialed, Some(to), purpose).await {
+            Ok((connection, _)) => return Ok(connection),
+            Err(why) if rank == 0 => error = why,
+            Err(_) => {}
+        }
+    }
+    Err(error)
+}
+
+/// Sends one request on a connection of its own.
+pub async fn ask(
+    peers: &Arc<Peers>,
+    address: &str,
+    request: PeerRequest,
+    limit: Duration,
+) -> Result<(Introduction, PeerResponse), PeerError> {
+    let call = async {
+        let dialed = peers.dialer.connect(address, CONNECT_LIMIT).await;
+        let (connection, other) = Connection::open(peers, address, dialed, None, Purpose::Single).await?;
+        Ok((other, connection.call(request, limit).await?))
+    };
+    let address = address.to_string();
+    timeout(limit, call).await.unwrap_or(Err(PeerError::TimedOut { address, limit }))
+}
+
+/// An open connection.
+struct Connection {
+    address: String,
+    next: AtomicU64,
+    queue: mpsc::Sender<Bytes>,
+    waiting: Arc<Mutex<Waiting>>,
+    reader: AbortHandle,
+}
+
+/// The requests without an answer.
+#[derive(Default)]
+struct Waiting {
+    answers: HashMap<u64, oneshot::Sender<Result<PeerResponse, String>>>,
+    /// When the oldest request was sent to which nothing has arrived since.
+    silent_since: Option<Instant>,
+    /// Why the connection has ended.
+    closed: Option<String>,
+}
+
+impl Connection {
+    async fn open(
+        peers: &Peers,
+        address: &str,
+        dialed: io::Result<TcpStream>,
+        to: Option<BrokerId>,
+        purpose: Purpose,
+    ) -> Result<(Connection, Introduction), PeerError> {
+        let failed =
+            |e: io::Error| PeerError::Unreachable { address: address.to_string(), why: e.to_string() };
+        if peers.is_isolated() {
+            return Err(failed(io::ErrorKind::NetworkUnreachable.into()));
+        }
+        let stream = dialed.map_err(failed)?;
+        let seen = stream.peer_addr().map_err(failed)?;
+        stream.set_nodelay(true).map_err(failed)?;
+        let (read, mut write) =
+            super::stream::connect(peers.tls.as_ref(), address, stream).await.map_err(failed)?;
+        let mut messages = Messages::new(read);
+        let other = handshake::connect(peers, address, to, purpose, &mut messages, &mut write).await?;
+        messages.accept_large();
+        peers.met(&other, seen);
+        let replaced = replaced(peers.process_of(other.broker_id), other.process);
+
+        let (queue, mut queued) = mpsc::channel::<Bytes>(QUEUE);
+        let waiting = Arc::new(Mutex::new(Waiting::default()));
+        let sent = peers.metrics.sent(purpose.name());
+        let reader = tokio::spawn({
+            let waiting = waiting.clone();
+            async move {
+                tokio::select! {
+                    () = read_answers(messages, waiting.clone()) => {}
+                    () = replaced => close(&waiting, "it has been started again".to_string()),
+                }
+            }
+        });
+        let reader = reader.abort_handle();
+        tokio::spawn({
+            let waiting = waiting.clone();
+            // Ends with the connection, whose queue it empties. Dropping `write` then tells the other side.
+            async move {
+                while let Some(frame) = queued.recv().await {
+                    sent.count(&frame);
+                    if let Err(e) = send(&mut write, &frame).await {
+                        return close(&waiting, e.to_string());
+                    }
+                }
+            }
+        });
+        let connection =
+            Connection { address: address.to_string(), next: AtomicU64::new(0), queue, waiting, reader };
+        Ok((connection, other))
+    }
+
+    fn is_closed(&self) -> bool {
+        lock(&self.waiting).closed.is_some()
+    }
+
+    async fn call(&self, request: PeerRequest, limit: Duration) -> Result<PeerResponse, PeerError> {
+        let address = || self.address.clone();
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let frame = encode(&Numbered { id, body: request });
+        let frame = frame.map_err(|e| PeerError::Failed { address: address(), why: e.to_string() })?;
+        let (answer, answered) = oneshot::channel();
+        {
+            let mut waiting = lock(&self.waiting);
+            if let Some(why) = &waiting.closed {
+                return Err(PeerError::Closed { address: address(), why: why.clone() });
+            }
+            waiting.answers.insert(id, answer);
+            waiting.silent_since.get_or_insert_with(Instant::now);
+        }
+        let _forget = Forget { connection: self, id };
+        let sent = self.queue.send(frame).await;
+        let answer = match sent {
+            Ok(()) => timeout(limit, answered).await,
+            Err(_) => Ok(answered.await),
+        };
+        match answer {
+            Ok(Ok(answer)) => answer.map_err(|why| PeerError::Failed { address: address(), why }),
+            Ok(Err(_)) => {
+                let why = lock(&self.waiting).closed.clone().unwrap_or_default();
+                Err(PeerError::Closed { address: address(), why })
+            }
+            Err(_) => Err(PeerError::TimedOut { address: address(), limit }),
+        }
+    }
+}
+
+/// Forgets a request that was answered or given up. If it was given up after a long silence, the other side may be gone
+/// without having closed the connection.
+struct Forget<'a> {
+    connection: &'a Connection,
+    id: u64,
+}
+
+impl Drop for Forget<'_> {
+    fn drop(&mut self) {
+        let mut waiting = lock(&self.connection.waiting);
+        let given_up = waiting.answers.remove(&self.id).is_some();
+        if given_up && waiting.silent_since.is_some_and(|since| since.elapsed() > SILENCE_LIMIT) {
+            waiting.closed.get_or_insert_with(|| "it does not answer any more".to_string());
+            waiting.answers.clear();
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.reader.abort();
+    }
+}
+
+fn close(waiting: &Mutex<Waiting>, why: String) {
+    let mut waiting = lock(waiting);
+    waiting.closed.get_or_insert(why);
+    // Dropping the senders ends the calls.
+    waiting.answers.clear();
+}
+
+/// Resolves when another process of a broker is met than the `connected` one, whose machine may have gone without closing
+/// anything.
+async fn replaced(mut process: watch::Receiver<Uuid>, connected: Uuid) {
+    while process.changed().await.is_ok() {
+        if *process.borrow() != connected {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
+async fn read_answers(mut messages: Messages, waiting: Arc<Mutex<Waiting>>) {
+    let why = loop {
+        match messages.next::<Answer>().await {
+            Ok(Some(Answer { id, body })) => {
+                let mut waiting = lock(&waiting);
+                if let Some(answer) = waiting.answers.remove(&id) {
+                    // Nobody may be waiting any more.
+                    let _ = answer.send(body);
+                }
+                waiting.silent_since = (!waiting.answers.is_empty()).then(Instant::now);
+            }
+            Ok(None) => break "it is stopping".to_string(),
+            Err(e) => break e.to_string(),
+        }
+    };
+    close(&waiting, why);
+}

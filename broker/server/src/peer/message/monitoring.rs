@@ -1,0 +1,66 @@
+//! What brokers ask each other for metrics and the status page.
+
+use chronik_core::group::lag::Oldest;
+use chronik_core::ids::{Offset, TopicIdPartition};
+use chronik_storage::metrics::Bucket;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::metrics::DiskSpace;
+
+/// Asks what follows a committed offset.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UnreadRequest {
+    pub position: (TopicIdPartition, Offset),
+    /// The last answer, so that the batch of a stopped consumer is read only once.
+    pub last: Option<Oldest>,
+}
+
+/// What only one broker knows.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BrokerReport {
+    pub broker_id: i32,
+    pub version: String,
+    pub disks: Vec<DiskSpace>,
+    /// Of the first thousand topics, those with replicas on this broker.
+    pub topics: Vec<TopicReport>,
+    /// The 200 groups of this coordinator with the greatest lag.
+    pub groups: Vec<GroupReport>,
+    /// How many others it has.
+    pub more_groups: usize,
+    /// The WAL profiles that have been written with.
+    pub profiles: Vec<ProfileReport>,
+}
+
+/// A topic on one broker. The counters are those of `/metrics`.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TopicReport {
+    pub name: String,
+    pub size_bytes: Option<u64>,
+    pub produced_records: u64,
+    pub fetched_records: u64,
+}
+
+/// A consumer group. What is unknown is null.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupReport {
+    pub id: String,
+    pub state: String,
+    pub members: usize,
+    pub topics: Vec<String>,
+    pub lag_records: Option<i64>,
+    pub lag_ms: Option<i64>,
+}
+
+/// Histograms since the broker's start, without their empty buckets.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ProfileReport {
+    pub name: String,
+    pub group_records: Vec<Bucket>,
+    pub flush_seconds: Vec<Bucket>,
+    pub produce_seconds: Vec<Bucket>,
+}

@@ -1,0 +1,77 @@
+//! What followers and leaders send each other.
+
+use bytes::Bytes;
+use chronik_core::ids::{BrokerEpoch, TopicIdPartition, Uuid};
+use chronik_core::replication::{Answer, Fetch};
+use serde::{Deserialize, Serialize};
+
+/// A follower's request to the leader of some partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicateRequest {
+    /// A random number. The leader remembers what was asked in it, until the follower begins another one.
+    pub session: Uuid,
+    /// Of the request, from 0 on. The answers come in the same order.
+    pub number: u64,
+    /// The follower's incarnation.
+    pub broker_epoch: BrokerEpoch,
+    /// Partitions of which the leader shall send the records, from here on.
+    pub fetches: Vec<(TopicIdPartition, Fetch)>,
+    /// What has been flushed since the last request of those that were sent.
+    pub flushed: Vec<(TopicIdPartition, Fetch)>,
+    /// Partitions of which the leader shall send nothing more.
+    pub dropped: Vec<TopicIdPartition>,
+    /// Whether the leader may send records now. Otherwise, too many are being flushed.
+    pub has_room: bool,
+}
+
+impl ReplicateRequest {
+    /// Whether it only waits for records.
+    pub fn is_empty(&self) -> bool {
+        self.fetches.is_empty() && self.flushed.is_empty() && self.dropped.is_empty()
+    }
+}
+
+/// A request of a follower that is behind, for records of several partitions of one leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatchUpRequest {
+    /// The follower's incarnation.
+    pub broker_epoch: BrokerEpoch,
+    pub fetches: Vec<(TopicIdPartition, Fetch)>,
+}
+
+/// What the leader sends.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicateResponse {
+    /// By partition, with the number of the request that asked for its records.
+    pub answers: Vec<(TopicIdPartition, u64, Answer)>,
+    /// How many bytes of records each answer has. They are sent after the JSON.
+    sizes: Vec<usize>,
+}
+
+impl ReplicateResponse {
+    pub fn new(answers: Vec<(TopicIdPartition, u64, Answer)>) -> ReplicateResponse {
+        let sizes = answers.iter().map(|(_, _, answer)| answer.record_bytes()).collect();
+        ReplicateResponse { answers, sizes }
+    }
+
+    /// The records of all answers.
+    pub fn attached(&self) -> impl Iterator<Item = &Bytes> {
+        self.answers.iter().filter_map(|(_, _, answer)| answer.found.bytes())
+    }
+
+    /// Puts the records into the answers that they were sent with.
+    ///
+    /// # Errors
+    /// When their size is not as announced.
+    pub fn attach(&mut self, mut bytes: Bytes) -> Result<(), String> {
+        if self.sizes.len() != self.answers.len()
+            || self.sizes.iter().copied().try_fold(0, usize::checked_add) != Some(bytes.len())
+        {
+            return Err(format!("{} bytes of records, which is not what was announced", bytes.len()));
+        }
+        for ((_, _, answer), size) in self.answers.iter_mut().zip(&self.sizes) {
+            answer.found.attach(bytes.split_to(*size));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,259 @@
+//! When a voter starts an election.
+//!
+//! openraft draws its timeout once per process, so that two voters could tie for ever, and it deposes a leader that all
+//! others hear. Therefore its own elections are off, and this module asks for one when the leader has been silent for a time
+//! that is drawn anew each time, or as soon as its process has ended, and a majority of the voters agrees.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::ids::Uuid;
+use openraft::ServerState;
+use openraft::error::Fatal;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::log::LogStore;
+use super::members::committed_voters;
+use super::network::send;
+use super::resignation::Resignation;
+use crate::peer::Peers;
+use crate::peer::message::quorum::{QuorumRequest, QuorumResponse};
+use crate::peer::message::raft::{LogId, NodeId, Raft, broker_id};
+
+/// The interval of the leader's heartbeats. A message to a follower must be answered within it.
+pub const HEARTBEAT_MS: u64 = 400;
+/// For this long after the leader's last message, voters refuse to elect another, unless its process has ended.
+pub const LEASE_MS: u64 = 1_200;
+
+const LEASE: Duration = Duration::from_millis(LEASE_MS);
+/// The most that a voter waits beyond the lease.
+const SPREAD: Duration = Duration::from_millis(400);
+/// The shortest time that an election may take until the next one. It doubles, since votes have to be written to disks.
+const ROUND: Duration = Duration::from_millis(200);
+/// How long other voters have to answer whether they hear the leader.
+const ANSWER_LIMIT: Duration = Duration::from_millis(HEARTBEAT_MS);
+/// When to look whether a leader that has closed its connections has ended. Its port may be closed a little later.
+const LOOKS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(30), Duration::from_millis(100)];
+
+/// A random time up to `most`.
+fn up_to(most: Duration) -> Duration {
+    let most = most.as_millis().max(1);
+    Duration::from_millis(u64::try_from(Uuid::new_v4().as_u128() % most).unwrap_or_default())
+}
+
+/// What a voter knows of the leader.
+#[derive(Clone, Copy)]
+struct View {
+    /// `None` while there is an election.
+    leader: Option<NodeId>,
+    /// The time since the leader's last message, or since this voter has voted; `None` if neither was since its start.
+    silence: Option<Duration>,
+}
+
+impl View {
+    async fn of(raft: &Raft) -> Result<View, Fatal<NodeId>> {
+        let view = raft.with_raft_state(|state| {
+            let vote = state.vote_ref();
+            View {
+                leader: vote.is_committed().then_some(vote.leader_id.node_id),
+                silence: state.vote_last_modified().map(|at| at.elapsed()),
+            }
+        });
+        view.await
+    }
+
+    /// Whether the leader must not be deposed yet, unless it has ended.
+    fn has_lease(&self) -> bool {
+        self.leader.is_some() && self.silence.is_some_and(|silence| silence <= LEASE)
+    }
+}
+
+/// Starts elections when they are needed, until the quorum stops.
+pub async fn run(
+    raft: Raft,
+    me: NodeId,
+    log: LogStore,
+    peers: Option<Arc<Peers>>,
+    resignation: Arc<Resignation>,
+) {
+    let mut departures = peers.as_ref().map(|peers| peers.departures());
+    let mut ended = None;
+    let mut patience = LEASE + up_to(SPREAD);
+    let mut round = ROUND;
+    loop {
+        let Ok(View { leader, silence }) = View::of(&raft).await else { return };
+        let (leads, voters) = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow();
+            let voters = metrics.membership_config.membership().get_joint_config().clone();
+            (metrics.state == ServerState::Leader, voters)
+        };
+        if leads || !voters.iter().any(|voters| voters.contains(&me)) {
+            sleep(LEASE).await;
+            continue;
+        }
+        if is_successor(&raft, me, leader) {
+            tracing::info!("the active controller no longer votes: voting for a new one");
+            if raft.trigger().elect().await.is_err() {
+                return;
+            }
+            sleep(ROUND).await;
+            continue;
+        }
+        let has_ended_before = ended.is_some() && ended == leader;
+        let head_start = if resignation.is_recent() { 3 * LEASE } else { Duration::ZERO };
+        if let Some(rest) = silence.and_then(|silence| head_start.checked_sub(silence)) {
+            sleep(rest).await;
+            continue;
+        }
+        if !has_ended_before || !has_ended(peers.as_ref(), leader, &LOOKS[..1]).await {
+            ended = None;
+            let limit = if leader.is_some() { patience } else { round };
+            let rest = silence.and_then(|silence| limit.checked_sub(silence)).unwrap_or_default();
+            let departed = async {
+                if let (Some(departures), Some(_)) = (&mut departures, leader)
+                    && departures.changed().await.is_ok()
+                {
+                    return;
+                }
+                std::future::pending().await
+            };
+            if !rest.is_zero() {
+                tokio::select! {
+                    () = sleep(rest) => continue,
+                    () = departed => {}
+                }
+                if !has_ended(peers.as_ref(), leader, &LOOKS).await {
+                    continue;
+                }
+                ended = leader;
+            }
+        }
+        if is_wanted(peers.as_ref(), me, &voters, log.last()).await {
+            tracing::info!("no active controller is heard: voting for a new one");
+            if raft.trigger().elect().await.is_err() {
+                return;
+            }
+            round = if leader.is_some() { ROUND } else { (round * 2).min(LEASE) } + up_to(ROUND);
+            patience = LEASE + up_to(SPREAD);
+        }
+        // Not exactly when others ask, either.
+        sleep(ROUND / 2 + up_to(ROUND)).await;
+    }
+}
+
+/// Whether this voter has to depose a leader that is no voter any more, which openraft would let go on.
+fn is_successor(raft: &Raft, me: NodeId, leader: Option<NodeId>) -> bool {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow();
+    let known = committed_voters(&metrics).zip(leader);
+    // After a start, the voters may be those of long ago.
+    let is_current = metrics.last_applied.is_some_and(|last| last.leader_id.term == metrics.current_term);
+    is_current
+        && known.is_some_and(|(voters, leader)| !voters.contains(&leader) && voters.first() == Some(&me))
+}
+
+/// Logs who is the active controller, where there is a choice.
+pub async fn report(raft: Raft) {
+    let mut metrics = raft.metrics();
+    let mut known = None;
+    loop {
+        let (leader, term, voters) = {
+            let metrics = metrics.borrow_and_update();
+            let voters = metrics.membership_config.membership().voter_ids().count();
+            (metrics.current_leader, metrics.current_term, voters)
+        };
+        if let Some(leader) = leader.filter(|leader| voters > 1 && known != Some(*leader)) {
+            tracing::info!(term, "broker {} is the active controller", broker_id(leader));
+            known = Some(leader);
+        }
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Whether the process of this leader has ended, after one of these pauses.
+async fn has_ended(peers: Option<&Arc<Peers>>, leader: Option<NodeId>, pauses: &[Duration]) -> bool {
+    let (Some(peers), Some(leader)) = (peers, leader) else { return false };
+    for pause in pauses {
+        sleep(*pause).await;
+        if peers.refuses(broker_id(leader)).await {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether enough voters, including this one, want an election. During a change of the voters, the old and the new ones have
+/// to agree.
+async fn is_wanted(
+    peers: Option<&Arc<Peers>>,
+    me: NodeId,
+    voters: &[BTreeSet<NodeId>],
+    last_log_id: Option<LogId>,
+) -> bool {
+    let mut wanting = BTreeSet::from([me]);
+    let mut asked = JoinSet::new();
+    let others: BTreeSet<NodeId> = voters.iter().flatten().copied().filter(|voter| *voter != me).collect();
+    for voter in others {
+        let Some(peers) = peers.cloned() else { continue };
+        asked.spawn(async move {
+            let answer =
+                send(&peers, voter, ANSWER_LIMIT, QuorumRequest::MayElect { from: me, last_log_id }).await;
+            (voter, matches!(answer, Ok(QuorumResponse::MayElect(true))))
+        });
+    }
+    while !is_majority(voters, &wanting)
+        && let Some(answer) = asked.join_next().await
+    {
+        wanting.extend(answer.ok().filter(|(_, wants)| *wants).map(|(voter, _)| voter));
+    }
+    is_majority(voters, &wanting)
+}
+
+/// Whether these members can elect a leader.
+fn is_majority(voters: &[BTreeSet<NodeId>], members: &BTreeSet<NodeId>) -> bool {
+    voters.iter().all(|voters| voters.intersection(members).count() > voters.len() / 2)
+}
+
+/// Whether this member wants an election, too, and `from`, which asks, has no fewer entries.
+pub async fn may_elect(
+    raft: &Raft,
+    me: NodeId,
+    log: &LogStore,
+    peers: Option<&Arc<Peers>>,
+    from: NodeId,
+    last_log_id: Option<LogId>,
+) -> bool {
+    let Ok(view) = View::of(raft).await else { return false };
+    let last = log.last();
+    if view.leader == Some(me) || last_log_id < last {
+        return false;
+    }
+    // All notice the end of a leader at the same time. One of them goes ahead.
+    let goes_ahead = || (last_log_id, from) > (last, me);
+    // openraft would refuse to vote during the lease, unless there is an election.
+    !view.has_lease()
+        || (goes_ahead()
+            && has_ended(peers, view.leader, &LOOKS[..1]).await
+            && raft.trigger().elect().await.is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_and_new_voters_have_to_agree() {
+        let voters = |ids: &[NodeId]| ids.iter().copied().collect::<BTreeSet<_>>();
+        let replacing = [voters(&[1, 2, 3]), voters(&[1, 2, 4])];
+        assert!(is_majority(&replacing, &voters(&[1, 2])), "neither the old disk nor the new one is needed");
+        assert!(!is_majority(&replacing, &voters(&[1, 3])));
+        let growing = [voters(&[1]), voters(&[1, 2, 3])];
+        assert!(!is_majority(&growing, &voters(&[2, 3])));
+        assert!(is_majority(&growing, &voters(&[1, 3])));
+    }
+}

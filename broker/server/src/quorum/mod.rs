@@ -1,0 +1,39 @@
+//! The metadata quorum: a Raft group whose log is the cluster's metadata (ADR 0001).
+//!
+//! Consensus is implemented by openraft. This module provides its log ([`log`], over a [`wal::MetaWal`]), its state machine
+//! ([`machine`], which holds the metadata image), its snapshots ([`snapshot`]), its network ([`network`]), and the decisions
+//! when to vote ([`election`]) and who votes ([`members`]). The rest of the broker uses [`MetadataStore`] only. A single
+//! broker runs the same code with a quorum of one.
+
+// openraft's error is large and its traits ask for it by value.
+#![allow(clippy::result_large_err)]
+
+mod disk;
+mod election;
+mod inspection;
+mod joining;
+mod log;
+mod machine;
+mod members;
+mod missing_snapshot;
+mod network;
+mod recovery;
+mod resignation;
+mod service;
+mod snapshot;
+mod state;
+mod store;
+mod waiting;
+mod wal;
+
+pub use disk::{DiskWal, DiskWalError};
+pub use inspection::{Dirs, DiskReport, Disks, InspectError, Mismatch, StoppedDisk};
+pub use joining::{CurrentSeeds, JoinError, Seeds, join_cluster};
+pub use machine::Publisher;
+pub use recovery::{RecoveryError, RecoveryPlan};
+pub use state::{QuorumState, ReplicaLog};
+pub use store::{MetadataStore, QuorumError, QuorumOptions};
+pub use wal::{Done, MemoryWal, MetaEntry, MetaEntryKind, MetaWal, Replayed};
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,179 @@
+//! The messages of the quorum, over the connections between brokers.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_storage::Blob;
+use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
+};
+
+use super::resignation::Resignation;
+use crate::peer::message::quorum::{QuorumRequest, QuorumResponse};
+use crate::peer::message::raft::{LogId, NodeId, TypeConfig, Voter, broker_id};
+use crate::peer::{PeerError, PeerRequest, PeerResponse, Peers};
+
+/// The pause after a failed message to a member. [`Peers`] has its own for connecting.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// Creates the [`Remote`]s.
+pub struct Network {
+    /// `None`: this broker has no peer listener, and therefore no peers.
+    pub peers: Option<Arc<Peers>>,
+    pub resignation: Arc<Resignation>,
+}
+
+/// Another member of the quorum.
+pub struct Remote {
+    id: NodeId,
+    peers: Option<Arc<Peers>>,
+    resignation: Arc<Resignation>,
+    /// The end of the last message with entries, until it is answered.
+    unanswered: Option<LogId>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Remote;
+
+    async fn new_client(&mut self, target: NodeId, _node: &Voter) -> Remote {
+        Remote {
+            id: target,
+            peers: self.peers.clone(),
+            resignation: self.resignation.clone(),
+            unanswered: None,
+        }
+    }
+}
+
+/// Sends a message to a member, and waits for its answer.
+pub async fn send(
+    peers: &Arc<Peers>,
+    to: NodeId,
+    limit: Duration,
+    request: QuorumRequest,
+) -> Result<QuorumResponse, PeerError> {
+    let request = PeerRequest::Quorum { to, request: Box::new(request) };
+    match peers.call_within(limit, broker_id(to), request).await? {
+        PeerResponse::Quorum(response) => Ok(response),
+        other => Err(PeerError::Failed {
+            address: format!("broker {}", broker_id(to)),
+            why: format!("an unexpected answer: {other:?}"),
+        }),
+    }
+}
+
+type RpcError<E = openraft::error::Infallible> = RPCError<NodeId, Voter, RaftError<NodeId, E>>;
+
+impl Remote {
+    async fn send<T, E: std::error::Error + 'static>(
+        &self,
+        option: &RPCOption,
+        request: QuorumRequest,
+        take: impl FnOnce(QuorumResponse) -> Option<T>,
+    ) -> Result<T, RpcError<E>> {
+        let Some(peers) = &self.peers else {
+            let why = "this broker has no peer listener (chronik.peer.listener)";
+            return Err(Unreachable::new(&io::Error::new(io::ErrorKind::Unsupported, why)).into());
+        };
+        if !peers.services().has_metadata() {
+            // The handshake could not check the other member's disk yet.
+            return Err(Unreachable::new(&io::Error::other("this broker is starting")).into());
+        }
+        if self.resignation.is_silent() {
+            return Err(Unreachable::new(&io::Error::other("this controller has resigned")).into());
+        }
+        let response = send(peers, self.id, option.hard_ttl(), request).await;
+        let response = response.map_err(|e| Unreachable::new(&e))?;
+        let wrong = || NetworkError::new(&io::Error::new(io::ErrorKind::InvalidData, "an unexpected answer"));
+        take(response).ok_or_else(|| wrong().into())
+    }
+}
+
+impl Remote {
+    async fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: &RPCOption,
+    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
+        self.send(option, QuorumRequest::Append(rpc), |response| match response {
+            QuorumResponse::Append(response) => Some(response),
+            _ => None,
+        })
+        .await
+    }
+}
+
+impl RaftNetwork<TypeConfig> for Remote {
+    /// A slow member may take longer for a message than openraft waits, and for its repetition as well. So it is first asked
+    /// whether it has the entries by then.
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
+        let last = rpc.entries.last().map(|entry| entry.log_id);
+        let repeated = self.unanswered.filter(|end| Some(*end) > rpc.prev_log_id && Some(*end) <= last);
+        if let Some(end) = repeated {
+            let question = AppendEntriesRequest {
+                vote: rpc.vote,
+                prev_log_id: Some(end),
+                entries: Vec::new(),
+                leader_commit: rpc.leader_commit,
+            };
+            match self.append(question, &option).await? {
+                AppendEntriesResponse::Success if Some(end) == last => {
+                    self.unanswered = None;
+                    return Ok(AppendEntriesResponse::Success);
+                }
+                AppendEntriesResponse::Success => {
+                    self.unanswered = None;
+                    return Ok(AppendEntriesResponse::PartialSuccess(Some(end)));
+                }
+                AppendEntriesResponse::Conflict => {}
+                other => return Ok(other),
+            }
+        }
+        // Before it is sent: openraft may stop waiting at any moment.
+        self.unanswered = last.or(self.unanswered);
+        let answer = self.append(rpc, &option).await?;
+        if last.is_some() {
+            self.unanswered = None;
+        }
+        Ok(answer)
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        rpc: InstallSnapshotRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<InstallSnapshotResponse<NodeId>, RpcError<InstallSnapshotError>> {
+        let InstallSnapshotRequest { vote, meta, offset, data, done } = rpc;
+        let request = QuorumRequest::Snapshot { vote, meta, offset, data: Blob(Bytes::from(data)), done };
+        self.send(&option, request, |response| match response {
+            QuorumResponse::Snapshot(response) => Some(response),
+            _ => None,
+        })
+        .await
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<NodeId>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<NodeId>, RpcError> {
+        self.send(&option, QuorumRequest::Vote(rpc), |response| match response {
+            QuorumResponse::Vote(response) => Some(response),
+            _ => None,
+        })
+        .await
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(RETRY))
+    }
+}

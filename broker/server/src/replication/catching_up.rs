@@ -1,0 +1,135 @@
+//! Fetches what the replicas of this broker lack that are not in sync: one request at a time for each leader, on connections
+//! of their own. So gigabytes delay neither the records of replicas that are in sync, nor heartbeats, and a leader that does not
+//! answer delays no other.
+//!
+//! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. For all others,
+//! this broker works half of the time at most, and keeps to its [`Throttle`]s. Of several partitions,
+//! the leader completes those first that lack the least.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_core::replication::{Answer, Fetch, Throttle};
+use chronik_storage::changed::ChangedPartitions;
+use chronik_storage::clock::steady_ms;
+use chronik_storage::replica::Appended;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Replication, lock};
+use crate::peer::message::replication::CatchUpRequest;
+use crate::peer::{PeerRequest, PeerResponse};
+
+/// The partitions in one request. Doubled while the leader answers for all of them, since most have little to fetch.
+const PARTITIONS_MIN: usize = 50;
+/// The limit for that.
+const PARTITIONS_MAX: usize = 2_000;
+/// How long to wait for the flush of what was fetched, which holds back everything else that is behind.
+const FLUSH_LIMIT: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How often a throttle that is used up is checked.
+const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
+
+/// Runs until it is aborted.
+pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
+    let behind = replication.logs.links.behind(leader);
+    let mut partitions_max = PARTITIONS_MIN;
+    loop {
+        behind.any().await;
+        let started = Instant::now();
+        let leaders = replication.catching_up.fetch_add(1, Ordering::Relaxed) + 1;
+        if !replication.fetch_behind(leader, &behind, &mut partitions_max).await {
+            // The tasks of all leaders share that half of the time.
+            sleep((started.elapsed() * (2 * leaders - 1)).min(PAUSE_MAX)).await;
+        }
+        replication.catching_up.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Replication {
+    /// Fetches some records. Returns whether producers wait for them.
+    async fn fetch_behind(
+        &self,
+        leader: BrokerId,
+        behind: &Arc<ChangedPartitions>,
+        partitions_max: &mut usize,
+    ) -> bool {
+        let image = self.metadata.image();
+        let throttles = {
+            let mut throttles = lock(&self.throttles);
+            throttles.refill(&image, steady_ms());
+            throttles.clone()
+        };
+        let lacking = |id| {
+            let (_, is_urgent) =
+                self.logs.get(id)?.is_behind().filter(|(its_leader, _)| *its_leader == leader)?;
+            let throttle = Throttle::of_follower(&image, id);
+            Some(((!is_urgent, !throttles.allows(throttle), throttle), id))
+        };
+        let mut waiting: Vec<_> = behind.take().into_iter().filter_map(lacking).collect();
+        waiting.sort_unstable();
+        let Some((first_rank, _)) = waiting.first().copied() else { return true };
+        let (can_wait, is_used_up, throttle) = first_rank;
+        if is_used_up {
+            waiting.into_iter().for_each(|(_, id)| behind.add(id));
+            sleep(THROTTLED_PAUSE).await;
+            return false;
+        }
+        let (mut fetches, mut asked) = (Vec::new(), HashSet::new());
+        for (rank, id) in waiting {
+            if rank != first_rank || fetches.len() == *partitions_max {
+                behind.add(id);
+            } else if let Some(fetch) =
+                self.logs.get(id).and_then(|partition| partition.next_fetch(leader, true))
+            {
+                fetches.push((id, fetch));
+                asked.insert(id);
+            }
+        }
+        if fetches.is_empty() {
+            return true;
+        }
+        let answers = self.ask_behind(leader, fetches).await.unwrap_or_else(|why| {
+            // A lost connection is in the log already.
+            tracing::debug!("replicas cannot catch up with broker {leader}: {why}");
+            Vec::new()
+        });
+        let (mut written, is_answered) = (Vec::new(), !answers.is_empty());
+        for (id, _, answer) in answers {
+            asked.remove(&id);
+            lock(&self.throttles).spend(throttle, answer.record_bytes());
+            let Some(partition) = self.logs.get(id) else { continue };
+            match partition.fetch_answered(answer) {
+                Ok(Appended::Records) => written.push(id),
+                Ok(Appended::NothingToWaitFor | Appended::Mismatch) => {}
+                Err(why) => {
+                    tracing::warn!(partition = partition.name(), "it cannot be replicated: {why}");
+                    behind.add_later(id);
+                }
+            }
+        }
+        *partitions_max = match asked.is_empty() {
+            true => (*partitions_max * 2).min(PARTITIONS_MAX),
+            false => PARTITIONS_MIN,
+        };
+        // There was no room for them in the answer. Or nobody can answer at the moment.
+        asked.into_iter().for_each(|id| if is_answered { behind.add(id) } else { behind.add_later(id) });
+        let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
+        let _ = timeout(FLUSH_LIMIT, flushed).await;
+        !can_wait
+    }
+
+    async fn ask_behind(
+        &self,
+        leader: BrokerId,
+        fetches: Vec<(TopicIdPartition, Fetch)>,
+    ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, String> {
+        let request = PeerRequest::CatchUp(CatchUpRequest { broker_epoch: self.own_epoch()?, fetches });
+        match self.peers.call(leader, request).await.map_err(|e| e.to_string())? {
+            PeerResponse::Replicated(answers) => Ok(answers.answers),
+            other => Err(format!("an unexpected answer: {other:?}")),
+        }
+    }
+}

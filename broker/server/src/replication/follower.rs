@@ -1,0 +1,182 @@
+//! Follows the partitions that one other broker leads. Those that are behind are the business of [`super::catching_up`].
+//!
+//! Mostly, two requests are under way. The leader answers one as soon as it has records, and the next one reports what was flushed
+//! of earlier ones. So records keep coming while others are being flushed.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition, Uuid};
+use chronik_storage::changed::ChangedPartitions;
+use chronik_storage::handle::BoxFuture;
+use chronik_storage::replica::Appended;
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
+use tokio::time::sleep;
+
+use super::Replication;
+use super::leader::ANSWER_BYTES;
+use crate::peer::message::replication::{ReplicateRequest, ReplicateResponse};
+use crate::peer::{PeerRequest, PeerResponse};
+
+/// The pause after a failed request.
+const RETRY: Duration = Duration::from_millis(100);
+/// How long an answer may take in addition to the time for which the leader waits for records.
+const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// The most requests under way. More than the leader keeps waiting, so that a flush can be reported at once.
+const REQUESTS_MAX: usize = 4;
+
+#[derive(Default)]
+struct Session {
+    id: Uuid,
+    /// The number of the next request.
+    next: u64,
+    streams: HashMap<TopicIdPartition, Stream>,
+    answers: FuturesOrdered<BoxFuture<'static, Result<ReplicateResponse, String>>>,
+    /// The records that are being flushed: size, partition, end.
+    unflushed: VecDeque<(usize, TopicIdPartition, Offset)>,
+}
+
+/// A partition whose records the leader sends.
+struct Stream {
+    epoch: LeaderEpoch,
+    /// The request that asked for them; `None` if it has to be asked for anew.
+    number: Option<u64>,
+}
+
+impl Session {
+    /// The first request is answered at once, and shows whether the leader accepts the session.
+    fn may_ask(&self) -> bool {
+        self.answers.len() < if self.next == 1 { 1 } else { REQUESTS_MAX }
+    }
+}
+
+/// Runs until it is aborted.
+pub async fn follow(replication: Arc<Replication>, leader: BrokerId) {
+    let news = replication.logs.links.leader(leader);
+    loop {
+        news.any().await;
+        let mut session = Session { id: Uuid::new_v4(), ..Session::default() };
+        if let Err(why) = replication.keep_up(leader, &news, &mut session).await {
+            // A lost connection is in the log already.
+            tracing::debug!("partitions of broker {leader} cannot be replicated: {why}");
+            sleep(RETRY).await;
+            // Nobody knows what became of the requests, so everything is asked again.
+            session.streams.into_keys().for_each(|id| news.add(id));
+        }
+    }
+}
+
+impl Replication {
+    /// Returns when there is nothing to follow.
+    async fn keep_up(
+        &self,
+        leader: BrokerId,
+        news: &Arc<ChangedPartitions>,
+        session: &mut Session,
+    ) -> Result<(), String> {
+        loop {
+            let wants_more = session.answers.is_empty() && self.has_room(session);
+            if session.may_ask() && (wants_more || !news.is_empty()) {
+                let request = self.request(leader, news, session)?;
+                if !request.is_empty() || wants_more && !session.streams.is_empty() {
+                    session.next += 1;
+                    session.answers.push_back(self.ask(leader, request));
+                } else if session.streams.is_empty() && session.answers.is_empty() {
+                    return Ok(());
+                }
+            }
+            tokio::select! {
+                Some(answers) = session.answers.next() => self.append(answers?, news, session),
+                () = news.any(), if session.may_ask() => {}
+            }
+        }
+    }
+
+    /// Whether the leader may send more, although some is not flushed yet.
+    fn has_room(&self, session: &mut Session) -> bool {
+        let is_flushed = |(_, id, end): &mut (usize, TopicIdPartition, Offset)| {
+            self.logs.get(*id).is_none_or(|partition| partition.has_flushed(*end))
+        };
+        while session.unflushed.pop_front_if(is_flushed).is_some() {}
+        session.unflushed.iter().map(|(bytes, ..)| bytes).sum::<usize>() < ANSWER_BYTES
+    }
+
+    fn request(
+        &self,
+        leader: BrokerId,
+        news: &ChangedPartitions,
+        session: &mut Session,
+    ) -> Result<ReplicateRequest, String> {
+        let (mut fetches, mut flushed, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
+        for id in news.take() {
+            let next = self.logs.get(id).and_then(|partition| partition.next_fetch(leader, false));
+            let Some(fetch) = next else {
+                // It was deleted, is behind, or has another leader. Or there will be news when it is truncated.
+                if session.streams.remove(&id).is_some() {
+                    dropped.push(id);
+                }
+                continue;
+            };
+            let epoch = fetch.leader_epoch;
+            let stream = session.streams.get(&id).filter(|stream| stream.epoch == epoch);
+            if stream.is_some_and(|stream| stream.number.is_some()) {
+                flushed.push((id, fetch));
+            } else {
+                session.streams.insert(id, Stream { epoch, number: Some(session.next) });
+                fetches.push((id, fetch));
+            }
+        }
+        let broker_epoch = self.own_epoch()?;
+        let (number, has_room) = (session.next, self.has_room(session));
+        Ok(ReplicateRequest {
+            session: session.id,
+            number,
+            broker_epoch,
+            fetches,
+            flushed,
+            dropped,
+            has_room,
+        })
+    }
+
+    fn ask(
+        &self,
+        leader: BrokerId,
+        request: ReplicateRequest,
+    ) -> BoxFuture<'static, Result<ReplicateResponse, String>> {
+        let (peers, limit) = (self.peers.clone(), self.poll + ANSWER_LIMIT);
+        Box::pin(async move {
+            match peers.call_within(limit, leader, PeerRequest::Replicate(request)).await {
+                Ok(PeerResponse::Replicated(answers)) => Ok(answers),
+                Ok(other) => Err(format!("an unexpected answer: {other:?}")),
+                Err(e) => Err(e.to_string()),
+            }
+        })
+    }
+
+    fn append(&self, answers: ReplicateResponse, news: &Arc<ChangedPartitions>, session: &mut Session) {
+        for (id, number, answer) in answers.answers {
+            // Otherwise, it was asked for anew since.
+            let stream = session.streams.get_mut(&id).filter(|stream| stream.number == Some(number));
+            let (Some(stream), Some(partition)) = (stream, self.logs.get(id)) else { continue };
+            let (bytes, next) = (answer.record_bytes(), answer.next());
+            match partition.fetch_answered(answer) {
+                Ok(Appended::Records) => {
+                    session.unflushed.extend(next.map(|next| (bytes, id, next.from)));
+                }
+                Ok(Appended::NothingToWaitFor) => {}
+                Ok(Appended::Mismatch) => {
+                    stream.number = None;
+                    news.add(id);
+                }
+                Err(why) => {
+                    tracing::warn!(partition = partition.name(), "it cannot be replicated: {why}");
+                    stream.number = None;
+                    news.add_later(id);
+                }
+            }
+        }
+    }
+}

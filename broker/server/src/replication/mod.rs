@@ -1,0 +1,156 @@
+//! Replication of partitions between brokers. Core decides (`core/replication`), [`chronik_storage::replica`] keeps a
+//! partition's role next to its log, and this carries what they say to each other.
+//!
+//! ```text
+//! follower: a task for each leader          leader: two requests of each follower at a time
+//!
+//!   what to send, and what was flushed ───────> counts it, moves the high watermark,
+//!                                               answers acks=all
+//!                                               waits until records go to its own disk
+//!   append <─────────────────────────────────── records of all partitions that have some
+//! ```
+//!
+//! So leader and followers flush at the same time. Only partitions in which something happens are mentioned: the leader
+//! remembers which ones a follower wants, and sends each record once. Both sides forget everything when a
+//! [session](crate::peer::message::replication::ReplicateRequest::session) ends.
+//!
+//! Replicas that are behind [catch up](catching_up) apart from that.
+
+mod catching_up;
+mod follower;
+mod isr;
+mod leader;
+mod repair;
+mod service;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use chronik_core::ids::{BrokerEpoch, BrokerId};
+use chronik_core::replication::Throttles;
+use chronik_storage::logs::LogManager;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+use crate::peer::{Part, Peers};
+use crate::quorum::MetadataStore;
+use leader::Session;
+
+/// The longest time for which a leader lets a follower wait for records.
+const POLL_MAX_MS: i64 = 2_500;
+
+/// The part of a broker in the replication of its cluster's partitions.
+pub struct Replication {
+    logs: Arc<LogManager>,
+    metadata: Arc<MetadataStore>,
+    peers: Arc<Peers>,
+    /// `replica.lag.time.max.ms`
+    lag_max_ms: i64,
+    /// How long a leader lets a follower wait for records. Only a follower that is silent is noticed by this: whatever
+    /// happens is told at once.
+    poll: Duration,
+    /// By follower.
+    sessions: Mutex<BTreeMap<BrokerId, Session>>,
+    /// Replicas that were fenced may be in sync from now on.
+    brokers_changed: Notify,
+    throttles: Mutex<Throttles>,
+    /// From how many leaders replicas are catching up.
+    catching_up: AtomicU32,
+    tasks: Mutex<Tasks>,
+}
+
+#[derive(Default)]
+struct Tasks {
+    running: JoinSet<()>,
+    /// The brokers that are followed, if they lead anything.
+    leaders: BTreeSet<BrokerId>,
+    has_stopped: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Saves what unclean elections have left behind, one partition at a time. Runs until it is aborted.
+async fn set_aside(logs: Arc<LogManager>) {
+    loop {
+        logs.links.set_aside.any().await;
+        for partition in logs.links.set_aside.take().into_iter().filter_map(|id| logs.get(id)) {
+            partition.set_aside().await;
+        }
+    }
+}
+
+impl Replication {
+    /// Begins to follow other brokers, and to be followed. A broker without a peer listener does neither.
+    pub fn start(logs: Arc<LogManager>, metadata: Arc<MetadataStore>, lag_max_ms: i64) -> Option<Arc<Self>> {
+        let poll = Duration::from_millis((lag_max_ms / 4).clamp(1, POLL_MAX_MS).unsigned_abs());
+        Replication::start_polling(logs, metadata, lag_max_ms, poll)
+    }
+
+    fn start_polling(
+        logs: Arc<LogManager>,
+        metadata: Arc<MetadataStore>,
+        lag_max_ms: i64,
+        poll: Duration,
+    ) -> Option<Arc<Self>> {
+        let peers = metadata.peers()?.clone();
+        let replication = Arc::new(Replication {
+            logs,
+            metadata: metadata.clone(),
+            peers: peers.clone(),
+            lag_max_ms,
+            poll,
+            sessions: Mutex::default(),
+            brokers_changed: Notify::new(),
+            throttles: Mutex::default(),
+            catching_up: AtomicU32::new(0),
+            tasks: Mutex::default(),
+        });
+        peers.services().register(Part::Replication, &replication);
+        {
+            let mut tasks = lock(&replication.tasks);
+            tasks.running.spawn_on(isr::keep(replication.clone()), metadata.control());
+            tasks.running.spawn(repair::run(replication.clone()));
+            tasks.running.spawn(set_aside(replication.logs.clone()));
+        }
+        let weak = Arc::downgrade(&replication);
+        let image = metadata.subscribe(Box::new(move |_, changes| {
+            if let Some(replication) = weak.upgrade().filter(|_| !changes.brokers_changed.is_empty()) {
+                replication.follow(&changes.brokers_changed);
+                replication.brokers_changed.notify_one();
+            }
+        }));
+        replication.follow(image.brokers().keys());
+        Some(replication)
+    }
+
+    /// Starts the tasks for each broker that has none yet.
+    fn follow<'a>(self: &Arc<Self>, brokers: impl IntoIterator<Item = &'a BrokerId>) {
+        let mut tasks = lock(&self.tasks);
+        for id in brokers {
+            if *id != self.logs.links.me && !tasks.has_stopped && tasks.leaders.insert(*id) {
+                tasks.running.spawn(follower::follow(self.clone(), *id));
+                tasks.running.spawn(catching_up::catch_up(self.clone(), *id));
+            }
+        }
+    }
+
+    /// This incarnation of the broker, which leaders must know.
+    fn own_epoch(&self) -> Result<BrokerEpoch, String> {
+        let image = self.metadata.image();
+        let broker = image.broker(self.logs.links.me);
+        broker.map(|broker| broker.broker_epoch).ok_or_else(|| "this broker is not registered".to_string())
+    }
+
+    /// Appends nothing more, and answers nobody.
+    pub fn stop(&self) {
+        let mut tasks = lock(&self.tasks);
+        tasks.has_stopped = true;
+        tasks.running.abort_all();
+    }
+}

@@ -1,0 +1,61 @@
+//! Carries the requests of [repairs](chronik_storage::repair) between brokers.
+
+use std::sync::{Arc, Weak};
+
+use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_storage::repair::{self, OtherReplica, RepairAnswer, RepairRequest, Replicas};
+use tokio::runtime::Handle;
+
+use super::Replication;
+use crate::peer::{PeerRequest, PeerResponse};
+
+const STOPPING: &str = "this broker is stopping";
+
+/// Repairs this broker's partitions, until it is dropped.
+pub async fn run(replication: Arc<Replication>) {
+    let replicas = Remote { replication: Arc::downgrade(&replication), workers: Handle::current() };
+    repair::run(replication.logs.clone(), Box::new(replicas)).await;
+}
+
+struct Remote {
+    replication: Weak<Replication>,
+    workers: Handle,
+}
+
+impl Replicas for Remote {
+    fn others(&self, id: TopicIdPartition) -> Vec<OtherReplica> {
+        let Some(replication) = self.replication.upgrade() else { return Vec::new() };
+        let image = replication.metadata.image();
+        let topic = image.topic_by_id(id.topic_id).filter(|_| image.feature_level() >= MAINTENANCE_LEVEL);
+        let Some(partition) = topic.and_then(|topic| topic.partition(id.partition)) else {
+            return Vec::new();
+        };
+        let others = partition.replicas.iter().copied().filter(|id| *id != replication.logs.links.me);
+        let mut others: Vec<_> = others
+            .map(|broker| OtherReplica { broker, is_in_sync: partition.isr.contains(&broker) })
+            .collect();
+        others.sort_by_key(|other| (!other.is_in_sync, other.broker != partition.leader));
+        others
+    }
+
+    fn read(&self, broker: BrokerId, request: RepairRequest) -> Result<RepairAnswer, String> {
+        let peers = self.replication.upgrade().ok_or(STOPPING)?.peers.clone();
+        // As a task, the call ends with the runtime, whose timers it uses.
+        let call = self.workers.spawn(async move { peers.call(broker, PeerRequest::Repair(request)).await });
+        match self.workers.block_on(call).map_err(|_| STOPPING)?.map_err(|e| e.to_string())? {
+            PeerResponse::Repair(answer) => Ok(answer),
+            _ => Err("an unexpected answer".to_string()),
+        }
+    }
+}
+
+impl Replication {
+    /// Answers a broker whose replica is damaged.
+    ///
+    /// # Errors
+    /// The reason why this broker does not have the records.
+    pub async fn answer_damaged(&self, request: RepairRequest) -> Result<RepairAnswer, String> {
+        self.logs.get(request.partition).ok_or("it has no replica")?.read_for_repair(request).await
+    }
+}

@@ -1,0 +1,36 @@
+//! The requests of other brokers that replication answers.
+
+use std::sync::Arc;
+
+use chronik_core::ids::BrokerId;
+use chronik_storage::handle::BoxFuture;
+
+use super::Replication;
+use crate::peer::{PeerRequest, PeerResponse, Service, ServiceError};
+
+impl Service for Replication {
+    fn serve(
+        self: Arc<Self>,
+        caller: BrokerId,
+        request: PeerRequest,
+    ) -> BoxFuture<'static, Result<PeerResponse, ServiceError>> {
+        Box::pin(async move {
+            match request {
+                PeerRequest::Replicate(request) => self
+                    .answer(caller, request)
+                    .await
+                    .map(PeerResponse::Replicated)
+                    .map_err(ServiceError::refused),
+                PeerRequest::CatchUp(request) => {
+                    Ok(PeerResponse::Replicated(self.answer_behind(caller, request).await))
+                }
+                PeerRequest::Repair(request) => self
+                    .answer_damaged(request)
+                    .await
+                    .map(PeerResponse::Repair)
+                    .map_err(ServiceError::refused),
+                _ => Err(ServiceError::Misrouted),
+            }
+        })
+    }
+}

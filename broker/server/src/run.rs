@@ -1,0 +1,338 @@
+//! Runs a broker: opens its data directory, joins the metadata quorum, serves clients, and shuts down.
+
+mod certificates;
+mod disk_probe;
+mod open;
+mod restored;
+mod wal_setup;
+mod watchdog;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context, Result, bail};
+use chronik_core::metadata::config::broker_value_of;
+use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_service::panic::ExitOnPanic;
+use chronik_storage::clock;
+use chronik_storage::filesystem::needs_space_to_overwrite;
+use chronik_storage::logs::LogManager;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+
+use crate::admin::{self, Access, Admin};
+use crate::audit::AuditLog;
+use crate::broker::Broker;
+use crate::config::Config;
+use crate::health::Health;
+use crate::metrics::Metrics;
+use crate::net::descriptors::{self, Shares};
+use crate::net::listener::Connections;
+use crate::sasl::Verifier;
+use crate::{api, placement};
+use open::{Open, admin_listener};
+use wal_setup::WalSetup;
+
+/// How long other brokers may take to become leaders when this one stops.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(5);
+/// Clients get the shutdown timeout divided by this to finish their requests.
+const CLIENTS_PART: u32 = 2;
+
+/// Runs a broker until it receives SIGTERM or SIGINT, or fails.
+pub fn run(config: Config) -> Result<()> {
+    let fail_stop = ExitOnPanic::install("chronik");
+    let descriptors = Shares::of(&config, descriptors::raise_limit())?;
+    let workers = config.worker_threads.unwrap_or_else(default_workers);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(workers)
+        .max_blocking_threads(64)
+        .thread_name("chronik")
+        .on_thread_start(chronik_storage::priority::request_short_slices)
+        .enable_all()
+        .build()
+        .context("cannot start the runtime")?;
+    let metrics = Arc::new(Metrics::new(api::names()));
+    let audit = AuditLog::open(&config.audit, config.broker_id, &metrics.audit)
+        .context("cannot open chronik.audit.log")?;
+    let result = runtime.block_on(serve(config, descriptors, metrics, audit.clone()));
+    audit.close();
+    drop(fail_stop);
+    // A task that still blocks must not keep the process from ending.
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    result
+}
+
+/// One core is left for the WAL thread, which more workers would only compete with.
+fn default_workers() -> usize {
+    std::thread::available_parallelism().map_or(1, |n| n.get()).saturating_sub(1).max(1)
+}
+
+/// The signals by which a user or Kubernetes stops a broker.
+pub struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    /// Installs the signal handlers. In a container the broker is process 1, for which signals have no default action:
+    /// without handlers they would be ignored.
+    pub fn new() -> Result<Signals> {
+        let listen = |kind| signal(kind).context("cannot listen for signals");
+        Ok(Signals {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+        })
+    }
+
+    pub async fn any(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}
+
+async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit: AuditLog) -> Result<()> {
+    let (started, started_at) = (Instant::now(), SystemTime::now());
+    let mut signals = Signals::new()?;
+    let health = Arc::new(Health::new());
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+    if !config.without_effect.is_empty() {
+        let keys: Vec<&str> = config.without_effect.keys().map(String::as_str).collect();
+        tracing::info!("settings of Kafka that have no effect here: {}", keys.join(", "));
+    }
+    for (listener, tls) in config.tls.fixed() {
+        let reloaded = tls.clone();
+        let reload = move || reloaded.reload();
+        tokio::spawn(certificates::watch(listener.to_string(), tls.clone(), metrics.clone(), reload));
+    }
+    for mechanism in config.authentication.sasl.values().flat_map(|sasl| &sasl.mechanisms) {
+        if let Verifier::OAuth(oauth) = &mechanism.verifier {
+            let oauth = oauth.clone();
+            tokio::spawn(async move { oauth.keys.watch().await });
+        }
+    }
+    // The admin server starts first: it reports what the rest of the startup is waiting for.
+    let admin_listener = admin_listener(&config).await?;
+    let bound_to_loopback = admin_listener.as_ref().is_some_and(|(_, address)| address.ip().is_loopback());
+    let access = Access::new(&config, bound_to_loopback);
+    if access.is_secured && access.token_file.is_none() && admin_listener.is_some() {
+        tracing::warn!(
+            "brokers cannot be drained, cordoned or decommissioned through this admin server until chronik.admin.token.file is set"
+        );
+    }
+    let admin = Arc::new(Admin {
+        health: health.clone(),
+        metrics: metrics.clone(),
+        access,
+        audit: audit.clone(),
+        tls: config.tls.admin.clone(),
+        broker: Default::default(),
+    });
+    let (stop_admin, admin_stopped) = watch::channel(false);
+    let admin_address = admin_listener.as_ref().map(|(_, address)| *address);
+    let admin_task = admin_listener.map(|(listener, _)| {
+        let mut stopped = admin_stopped;
+        tokio::spawn(admin::serve(listener, admin.clone(), async move {
+            let _ = stopped.wait_for(|stop| *stop).await;
+        }))
+    });
+
+    let (failure, mut failed) = watch::channel(None);
+    let opened = tokio::select! {
+        opened = open::open(config, descriptors.peers, &health, &metrics, audit, failure, started_at) => opened?,
+        () = signals.any() => {
+            // Nothing has been served yet, and the disk is in a consistent state at any time.
+            tracing::info!("stopped during startup");
+            return Ok(());
+        }
+    };
+    let Open {
+        broker,
+        controller,
+        replication,
+        logs,
+        metadata_wal,
+        wal_setup,
+        listeners,
+        placement_watcher,
+        recovered_bytes,
+    } = opened;
+    let _ = admin.broker.set(broker.clone());
+    let probes = disk_probe::DiskProbe::start_all(&broker.config)?;
+
+    certificates::watch_listeners(&broker).await;
+    let connections = Connections::new(broker.clone(), descriptors.clients);
+    descriptors.warn_if_short(&broker.metadata.image());
+    let mut accepting = tokio::task::JoinSet::new();
+    let mut addresses = Vec::new();
+    for (name, listener) in listeners {
+        addresses.push(format!("{name} {}", listener.local_addr()?));
+        accepting.spawn(connections.clone().accept(listener, name.into()));
+    }
+    accepting.spawn(connections.clone().sweep());
+    accepting.spawn(expire_producers(logs.clone(), broker.clone()));
+    accepting.spawn(clock::watch(broker.config.data_dir.clone()));
+    if let Some(watcher) = placement_watcher {
+        accepting.spawn(placement::watch(watcher));
+    }
+    health.met("listening");
+    log_startup_summary(&broker, &wal_setup, &addresses, admin_address, recovered_bytes, started);
+
+    let watchdog = watchdog::Watchdog {
+        health: health.clone(),
+        controller: controller.clone(),
+        connections: connections.clone(),
+        logs: logs.clone(),
+        metadata_wal: metadata_wal.clone(),
+        probes,
+        metrics: metrics.clone(),
+        limit_ms: broker.config.disk_stall_timeout_ms,
+    };
+    // It runs on the main thread, since workers may wait for the disk.
+    let failure = tokio::select! {
+        () = signals.any() => None,
+        why = watchdog.run() => Some(why),
+        why = wal_failure(&mut failed) => Some(format!("records can no longer be made durable: {why}")),
+        why = broker.metadata.failed() => {
+            Some(format!("records can no longer be made durable: the metadata log: {why}"))
+        }
+        why = broker.metadata.excluded() => {
+            Some(format!("the cluster does not accept this broker any more: {why}"))
+        }
+    };
+    if let Some(why) = failure {
+        // Nothing can be acknowledged any more. Pending requests have failed; their responses get a moment to be sent.
+        health.fail(&why);
+        tracing::error!("stopping because {why}");
+        accepting.shutdown().await;
+        connections.stop(Duration::from_millis(500)).await;
+        bail!("{why}");
+    }
+    tracing::info!("stopping");
+    health.fail("the broker is stopping");
+    let limit = Duration::from_millis(broker.config.shutdown_timeout_ms);
+    controller.hand_over(HAND_OVER_LIMIT.min(limit)).await;
+    accepting.shutdown().await;
+    // Requests of group members that wait for a rebalance would delay the shutdown.
+    broker.groups.stop();
+    broker.txn.stop();
+    connections.stop(limit / CLIENTS_PART).await;
+    controller.leave().await;
+    if let Some(replication) = replication {
+        replication.stop();
+    }
+    let closing = tokio::task::spawn_blocking({
+        let (logs, data_dir) = (logs.clone(), broker.config.data_dir.clone());
+        move || {
+            clock::store(&data_dir);
+            logs.stop();
+        }
+    });
+    if tokio::time::timeout(limit, closing).await.is_err() {
+        // No data is lost: every acknowledged record is in the write-ahead log, and is recovered from it.
+        tracing::warn!(
+            "records could not be moved from the write-ahead log into segments within chronik.shutdown.timeout.ms; the next start recovers them"
+        );
+    }
+    broker.metadata.shutdown().await;
+    metadata_wal.stop();
+    let _ = stop_admin.send(true);
+    if let Some(task) = admin_task {
+        let _ = tokio::time::timeout(Duration::from_secs(1), task).await;
+    }
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Removes the state of inactive idempotent producers. Runs until dropped.
+async fn expire_producers(logs: Arc<LogManager>, broker: Arc<Broker>) {
+    let setting_ms =
+        |name: &str| -> u32 { broker_value_of(&broker.metadata.image(), name).parse().unwrap_or(u32::MAX) };
+    let expiration_ms = || setting_ms("producer.id.expiration.ms");
+    let interval = Duration::from_millis(setting_ms("producer.id.expiration.check.interval.ms").into());
+    loop {
+        // Not at once: recovery knows producers only by the timestamps of their records, which may be old. Those that are
+        // still active write again until the first check.
+        let expiration = Duration::from_millis(u64::from(expiration_ms()));
+        tokio::time::sleep(interval.min(expiration.max(Duration::from_secs(1)))).await;
+        logs.expire_producers(&clock::now(), i64::from(expiration_ms()));
+    }
+}
+
+async fn wal_failure(failed: &mut watch::Receiver<Option<String>>) -> String {
+    match failed.wait_for(Option::is_some).await {
+        Ok(why) => why.clone().unwrap_or_default(),
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Logs the addresses, directories and WAL settings in use.
+fn log_startup_summary(
+    broker: &Broker,
+    wal: &WalSetup,
+    addresses: &[String],
+    admin: Option<SocketAddr>,
+    recovered_bytes: u64,
+    started: Instant,
+) {
+    let config = &broker.config;
+    let image = broker.metadata.image();
+    tracing::info!(
+        "Chronik {} is ready after {} ms: broker {} of cluster {}",
+        env!("CARGO_PKG_VERSION"),
+        started.elapsed().as_millis(),
+        config.broker_id,
+        image.cluster_id(),
+    );
+    tracing::info!("listening for Kafka clients on {}", addresses.join(", "));
+    if config.authentication.has_stored_users() && image.users().iter().next().is_none() {
+        tracing::info!(
+            "SCRAM has no users yet. For the first one, run `chronik users set NAME --data-dir {}` and restart",
+            absolute(&config.data_dir)
+        );
+    }
+    let scheme = if config.tls.admin.is_some() { "https" } else { "http" };
+    match admin {
+        Some(address) => tracing::info!(
+            "health and metrics on {scheme}://{address}/metrics, status page on {scheme}://{address}/"
+        ),
+        None => tracing::info!("no admin server (chronik.admin.listen=none)"),
+    }
+    tracing::info!(
+        "segments and metadata in {}, write-ahead log in {}",
+        absolute(&config.data_dir),
+        absolute(&config.wal_dir)
+    );
+    tracing::info!("WAL engine {}: {}", wal.engine, wal.engine_reason);
+    if let Some(name) = needs_space_to_overwrite(&config.wal_dir) {
+        tracing::warn!(
+            "the write-ahead log is on {name}, which needs free space even to overwrite a file: if the disk is full, the broker stops. Reserve space for it, for example with a quota on other directories"
+        );
+    }
+    let current = wal.mode.load();
+    tracing::info!("WAL flush mode {} ({})", current.mode, current.reason);
+    tracing::info!("default WAL profile {}", broker_value_of(&image, "chronik.wal.profile"));
+    if image.feature_level() < FEATURE_LEVEL {
+        tracing::info!(
+            "the cluster has feature level {}. `chronik cluster upgrade` raises it to {FEATURE_LEVEL}, after which older versions cannot run it",
+            image.feature_level()
+        );
+    }
+    if image.brokers().len() > 1 && config.seeds.is_empty() && config.placement_dir.is_none() {
+        tracing::warn!(
+            "add the other brokers to controller.quorum.bootstrap.servers: if this one lost its disk, it would found a second cluster"
+        );
+    }
+    if recovered_bytes > 0 {
+        tracing::info!("recovered {} KiB from the write-ahead log", recovered_bytes.div_ceil(1024));
+    }
+}
+
+fn absolute(path: &Path) -> String {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf()).display().to_string()
+}

@@ -1,0 +1,419 @@
+//! Startup: from the configuration to a broker that is ready to serve.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, bail};
+use chronik_core::controller::{BrokerAnswer, BrokerRequest, Join, Registration};
+use chronik_core::ids::{BrokerEpoch, Uuid};
+use chronik_core::metadata::config::CORDONED;
+use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::metadata::{
+    Changes, Listener as AdvertisedListener, LogDir, MetadataImage, SecurityProtocol,
+};
+use chronik_storage::admission::Admission;
+use chronik_storage::clock;
+use chronik_storage::disk::{DataObserver, Disk};
+use chronik_storage::handle::Logs;
+use chronik_storage::identity::{self, DirIdentity};
+use chronik_storage::logs::{self, LogManager};
+use chronik_storage::profiles::ProfileTable;
+use chronik_storage::wal::WalOptions;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use super::restored;
+use super::wal_setup::WalSetup;
+use crate::audit::AuditLog;
+use crate::broker::{Broker, Identity};
+use crate::config::Config;
+use crate::control;
+use crate::controller::Controller;
+use crate::health::Health;
+use crate::metrics::Metrics;
+use crate::net::listener::bind;
+use crate::peer::{Introduction, PEER_LISTENER, Part, Peers};
+use crate::placement::{self, Placement, PlacementWatcher};
+use crate::quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Seeds, join_cluster};
+use crate::replication::Replication;
+use crate::sasl::new_users;
+
+/// Records that may wait for the write-ahead log, over all WAL profiles.
+const QUEUE_RECORDS: u64 = 1_000_000;
+
+/// A broker that has recovered its logs and registered, but does not serve clients yet.
+pub(super) struct Open {
+    pub broker: Arc<Broker>,
+    pub controller: Arc<Controller>,
+    pub replication: Option<Arc<Replication>>,
+    pub logs: Arc<LogManager>,
+    pub metadata_wal: Arc<DiskWal>,
+    pub wal_setup: WalSetup,
+    pub listeners: Vec<(String, TcpListener)>,
+    /// The placement files to watch, if the broker has any.
+    pub placement_watcher: Option<PlacementWatcher>,
+    pub recovered_bytes: u64,
+}
+
+/// Opens the directories, recovers the logs, joins the quorum and registers the broker, once its placement is known.
+/// Nothing is served before all of this is done.
+pub(super) async fn open(
+    config: Config,
+    peer_connections: usize,
+    health: &Health,
+    metrics: &Arc<Metrics>,
+    audit: AuditLog,
+    failure: watch::Sender<Option<String>>,
+    started_at: SystemTime,
+) -> Result<Open> {
+    identity::check_not_kafkas(&config.data_dir)?;
+    let mut seeds = Seeds {
+        addresses: config.seeds.iter().map(ToString::to_string).collect(),
+        current: config.placement_dir.clone().map(placement::seeds_in),
+    };
+    let mut expected_brokers = config.expected_brokers;
+    if let Some(dir) = &config.placement_dir
+        && !identity::is_used(&config.data_dir)?
+    {
+        // Whether the disk may be empty has to be known before anything is written.
+        let (_, files) = placement::wait(dir, &config, health).await?;
+        if let Ok(addresses) = files.seeds() {
+            seeds.addresses = addresses;
+        }
+        expected_brokers = placement::read_expected_brokers(dir)?.unwrap_or(expected_brokers);
+    }
+    // The locks are held until the process ends.
+    let apart = Some(&config.metadata_dir).filter(|dir| !dir.starts_with(&config.data_dir));
+    for dir in [&config.data_dir, &config.wal_dir].into_iter().chain(apart) {
+        std::mem::forget(identity::lock(dir)?);
+    }
+    let (mut data_id, mut wal_id) =
+        identity::open(&config.data_dir, &config.wal_dir, config.cluster_id.as_deref(), config.broker_id)?;
+    clock::open(&config.data_dir);
+    let listeners = bind_all(&config).await?;
+    let peers = listen_to_peers(&config, peer_connections, &data_id, metrics).await?;
+    if let Some((peers, _)) = &peers
+        && !data_id.bootstrapped
+        && !seeds.addresses.is_empty()
+    {
+        join_seeds(&config, health, peers, &mut seeds, &mut data_id, &mut wal_id).await?;
+    }
+    let seeds = seeds.addresses;
+    let wal_setup = {
+        let config = config.clone();
+        tokio::task::spawn_blocking(move || WalSetup::choose(&config)).await??
+    };
+    metrics.wal_engine(&wal_setup.engine.to_string(), &wal_setup.engine_reason, wal_setup.mode.clone());
+
+    let metadata_dir = config.metadata_dir.clone();
+    let (engine, flush, disk_uuid) = (wal_setup.engine, wal_setup.metadata_flush, data_id.disk_uuid);
+    let (metadata, metadata_wal) = loop {
+        let opening = {
+            let (dir, metrics) = (metadata_dir.clone(), metrics.storage.wal("metadata"));
+            tokio::task::spawn_blocking(move || DiskWal::open(&dir, disk_uuid, engine, flush, metrics))
+        };
+        let (metadata_wal, replayed) = opening.await??;
+        let options = QuorumOptions {
+            cluster_id: data_id.cluster_id.clone(),
+            disk_uuid,
+            generation: data_id.generation,
+            local: Arc::new(config.local()),
+            snapshot_dir: metadata_dir.clone(),
+            bootstrap: !data_id.bootstrapped,
+            expected_brokers,
+            snapshot_every: QuorumOptions::SNAPSHOT_EVERY,
+            peers: peers.as_ref().map(|(peers, _)| peers.clone()),
+            seeds: seeds.clone(),
+        };
+        match (MetadataStore::open(options, metadata_wal.clone(), &replayed).await, &peers) {
+            (Err(QuorumError::Excluded(why)), Some((peers, _))) if peers.is_restored() => {
+                tracing::warn!("joining the metadata quorum as a new member: {why}");
+                metadata_wal.stop();
+                restored::rejoin(&config, health, peers, &seeds, &mut data_id).await?;
+            }
+            (opened, _) => break (opened?, metadata_wal),
+        }
+    };
+    let controller = Controller::start(config.broker_id, metadata.clone(), config.session_timeout_ms);
+    if !data_id.bootstrapped {
+        store_bootstrapped(&config, &mut data_id, &mut wal_id)?;
+    }
+    if let Some((peers, _)) = &peers {
+        peers.introduce(|me| me.cluster_id = Some(data_id.cluster_id.clone()));
+    }
+    define_wal_profiles(&config, &metadata, &seeds).await?;
+    health.met("metadata-caught-up");
+
+    let profiles = Arc::new(ProfileTable::new(metrics.storage.clone()));
+    for (name, definition) in metadata.image().wal_profiles() {
+        profiles.define(name, definition);
+    }
+    let queue = Admission::new(QUEUE_RECORDS, config.request_memory_bytes as u64);
+    let observer = Arc::new(DataObserver::new(profiles, queue, metrics.storage.wal("data"), failure));
+    let options = WalOptions {
+        name: "data",
+        dir: config.wal_dir.clone(),
+        id: wal_id.disk_uuid,
+        file_bytes: config.wal_file_bytes,
+        max_files: usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1)).unwrap_or(2).max(2),
+        engine: wal_setup.engine,
+        mode: wal_setup.mode.clone(),
+        other_modes: wal_setup.other_modes.clone(),
+        profiles: observer.profiles.definitions(),
+    };
+    let (logs, disk, recovered_bytes, opened_with) = {
+        let (config, metadata) = (config.clone(), metadata.clone());
+        tokio::task::spawn_blocking(move || -> Result<_> {
+            let (wal, partitions) = logs::open(&config.data_dir, options)?.split();
+            let recovered_bytes = wal.recovered.replayed_bytes;
+            let wal = wal.start(observer.clone())?;
+            let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
+            let (tail, reserve) = (config.tail_cache_bytes, config.disk_reserve_bytes);
+            let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, tail, reserve));
+            let image = metadata.image();
+            let id = config.broker_id;
+            let logs = LogManager::start(id, disk.clone(), partitions, &image)?;
+            Ok((logs, disk, recovered_bytes, image))
+        })
+        .await??
+    };
+    follow_metadata(&metadata, &logs, &opened_with);
+    let replication = Replication::start(logs.clone(), metadata.clone(), config.replica_lag_max_ms);
+    health.met("log-recovered");
+
+    let placed = match &config.placement_dir {
+        Some(dir) => Some(placement::wait(dir, &config, health).await?),
+        None => None,
+    };
+    let bound = listeners.iter().map(|(_, listener)| Ok(listener.local_addr()?.port()));
+    let bound = bound.collect::<Result<Vec<u16>>>()?;
+    let (configured, rack) = match &placed {
+        Some((Placement { listeners, rack }, _)) => (listeners, rack),
+        None => (&config.listeners, &config.rack),
+    };
+    let peer_listener = peers.as_ref().map(|(_, listener)| listener.clone());
+    let mut advertised = placement::advertised(configured, &bound);
+    advertised.extend(peer_listener.clone());
+    config.set_protocols(&mut advertised, metadata.image().feature_level());
+    let process = peers.as_ref().map_or_else(Uuid::new_v4, |(peers, _)| peers.me().process);
+    let last_start = metadata.image().disk_starts().get(&disk_uuid).copied();
+    let (start, is_restored) =
+        restored::count_start(&config, last_start.as_ref(), data_id.generation, process)?;
+    let registration = Registration {
+        start,
+        is_restored,
+        cluster_id: data_id.cluster_id.clone(),
+        broker_id: config.broker_id,
+        incarnation: Uuid::new_v4(),
+        disk_uuid: data_id.disk_uuid,
+        wal_disk_uuid: wal_id.disk_uuid,
+        listeners: advertised,
+        rack: rack.clone(),
+        damaged: logs.damaged(),
+        log_dir: Some(LogDir {
+            path: config.data_dir.display().to_string(),
+            cordoned: config.value_of(CORDONED).is_some_and(|dirs| !dirs.trim().is_empty()),
+        }),
+    };
+    // Everything is recovered and may be served, as soon as the active controller knows that.
+    let broker_epoch = register(&metadata, &seeds, registration).await?;
+    if is_restored {
+        restored::forget(&config)?;
+    }
+    if let Some((peers, _)) = &peers {
+        peers.introduce(|me| me.broker_epoch = Some(broker_epoch));
+        // Any of them may need this broker next, while its name still leads to where it was before.
+        let running =
+            metadata.image().brokers().values().filter(|b| !b.fenced).map(|b| b.broker_id).collect();
+        peers.control().spawn(peers.clone().greet(running, &[]));
+    }
+    health.met("registered");
+    let space = logs.clone();
+    controller.watch_space(move || space.refuses_produce().is_some());
+    controller.registered(broker_epoch);
+    tokio::select! {
+        () = controller.unfenced() => {}
+        why = metadata.failed() => bail!("the metadata quorum failed: {why}"),
+        why = metadata.excluded() => bail!("the cluster does not accept this broker any more: {why}"),
+    }
+    health.met("unfenced");
+    if config.authentication.has_stored_users() || metadata.image().users().iter().next().is_some() {
+        hide_from_others(&metadata_dir);
+    }
+    new_users::apply(&config.data_dir, &metadata, &seeds).await?;
+
+    let identity = Identity {
+        disk_uuid: data_id.disk_uuid,
+        wal_disk_uuid: wal_id.disk_uuid,
+        wal_engine: wal_setup.engine.to_string(),
+        wal_engine_reason: wal_setup.engine_reason.clone(),
+        wal_mode: wal_setup.mode.clone(),
+        started_at,
+    };
+    drop(disk);
+    let placement_watcher = config.placement_dir.clone().zip(placed).map(|(dir, (_, files))| {
+        let (config, metadata) = (config.clone(), metadata.clone());
+        PlacementWatcher { dir, config, bound, peer_listener, broker_epoch, metadata, files }
+    });
+    let mut broker = Broker::new(config, identity, metadata, logs.clone(), metrics.clone());
+    broker.audit = audit;
+    broker.controller = peers.is_some().then(|| controller.clone());
+    let broker = Arc::new(broker);
+    if let Some((peers, _)) = &peers {
+        peers.services().register(Part::Broker, &broker);
+    }
+    Ok(Open {
+        broker,
+        controller,
+        replication,
+        logs,
+        metadata_wal,
+        wal_setup,
+        listeners,
+        placement_watcher,
+        recovered_bytes,
+    })
+}
+
+/// Passwords can be guessed from the credentials in the metadata. The group keeps its rights, which volumes of Kubernetes need.
+fn hide_from_others(dir: &Path) {
+    let hidden = fs::metadata(dir).and_then(|found| match found.permissions().mode() {
+        mode if mode & 0o007 == 0 => Ok(()),
+        mode => fs::set_permissions(dir, fs::Permissions::from_mode(mode & !0o007)),
+    });
+    if let Err(e) = hidden {
+        tracing::warn!("all users of this machine can read {}; use chmod o-rwx ({e})", dir.display());
+    }
+}
+
+/// Applies all changes of the metadata to the partitions, also those made since they were opened.
+fn follow_metadata(metadata: &MetadataStore, logs: &Arc<LogManager>, opened_with: &MetadataImage) {
+    let catching_up = Arc::new(Mutex::new(()));
+    // Later changes wait until the earlier ones are applied.
+    let _first = catching_up.lock().unwrap_or_else(PoisonError::into_inner);
+    let image = metadata.subscribe(Box::new({
+        let (logs, catching_up) = (logs.clone(), catching_up.clone());
+        move |image, changes| {
+            let _next = catching_up.lock().unwrap_or_else(PoisonError::into_inner);
+            logs.apply(image, changes);
+        }
+    }));
+    if image.offset() != opened_with.offset() {
+        logs.apply(&image, &Changes::between(opened_with, &image));
+    }
+}
+
+/// Records that the cluster's metadata was created on this disk. From then on, an empty metadata log means that data was
+/// lost, and never leads to a second cluster.
+fn store_bootstrapped(config: &Config, data: &mut DirIdentity, wal: &mut DirIdentity) -> Result<()> {
+    (data.bootstrapped, wal.bootstrapped) = (true, true);
+    identity::store(&config.wal_dir, wal)?;
+    identity::store(&config.data_dir, data)?;
+    Ok(())
+}
+
+/// Begins to accept other brokers, if the configuration has a listener for them. The quorum needs it before anything else.
+async fn listen_to_peers(
+    config: &Config,
+    connections_max: usize,
+    data: &DirIdentity,
+    metrics: &Metrics,
+) -> Result<Option<(Arc<Peers>, AdvertisedListener)>> {
+    let Some(listener) = &config.peer_listener else { return Ok(None) };
+    let control = control::start().context("cannot start the thread `control`")?;
+    let address = listener.bind.to_string();
+    let socket = control.spawn(async move { bind(PEER_LISTENER, &address).await }).await??;
+    let mut advertised = listener.advertised.clone();
+    if advertised.port == 0 {
+        advertised.port = socket.local_addr()?.port();
+    }
+    let me = Introduction {
+        cluster_id: data.bootstrapped.then(|| data.cluster_id.clone()),
+        configured_cluster_id: config.cluster_id.clone(),
+        disk: data.bootstrapped.then(|| restored::claim(config, data)).transpose()?,
+        ..Introduction::new(config.broker_id, data.disk_uuid, advertised.to_string())
+    };
+    let peers = Peers::new(me, control.clone(), metrics.peers.clone(), config.tls.peer.clone());
+    tracing::info!("listening for other brokers on {}, which reach it at {advertised}", listener.bind);
+    control.spawn(peers.clone().serve(socket, connections_max));
+    let registered = AdvertisedListener {
+        name: PEER_LISTENER.to_string(),
+        host: advertised.host,
+        port: advertised.port,
+        security_protocol: SecurityProtocol::Plaintext,
+    };
+    Ok(Some((peers, registered)))
+}
+
+/// Joins the cluster of the seeds with an empty disk, which then belongs to that cluster.
+async fn join_seeds(
+    config: &Config,
+    health: &Health,
+    peers: &Arc<Peers>,
+    seeds: &mut Seeds,
+    data: &mut DirIdentity,
+    wal: &mut DirIdentity,
+) -> Result<()> {
+    let join = Join {
+        is_restored: false,
+        cluster_id: config.cluster_id.clone(),
+        broker_id: config.broker_id,
+        disk_uuid: data.disk_uuid,
+        address: peers.me().address.clone(),
+        feature_level: FEATURE_LEVEL,
+    };
+    let report = |why: &str| health.unmet("joined", why);
+    let (cluster_id, generation) = join_cluster(peers, seeds, &join, report).await?;
+    health.met("joined");
+    tracing::info!("joining cluster {cluster_id}");
+    for (dir, disk) in [(&config.wal_dir, wal), (&config.data_dir, data)] {
+        (disk.cluster_id, disk.generation) = (cluster_id.clone(), generation);
+        identity::store(dir, disk)?;
+    }
+    peers.introduce(|me| me.cluster_id = Some(cluster_id.clone()));
+    Ok(())
+}
+
+async fn register(
+    metadata: &MetadataStore,
+    seeds: &[String],
+    registration: Registration,
+) -> Result<BrokerEpoch> {
+    match metadata.insist(&BrokerRequest::Register(registration), seeds).await? {
+        BrokerAnswer::Registered(epoch) => Ok(epoch),
+        other => bail!("an unexpected answer of the active controller: {other:?}"),
+    }
+}
+
+/// Writes the WAL profiles of the static configuration into the metadata, where topics look them up.
+async fn define_wal_profiles(config: &Config, metadata: &MetadataStore, seeds: &[String]) -> Result<()> {
+    let fields = config.wal_profile_fields();
+    if !fields.is_empty() {
+        let defined = metadata.insist(&BrokerRequest::SetWalProfiles { fields }, seeds).await;
+        defined.context("the WAL profiles of the configuration are invalid")?;
+    }
+    Ok(())
+}
+
+async fn bind_all(config: &Config) -> Result<Vec<(String, TcpListener)>> {
+    let mut bound = Vec::new();
+    for listener in &config.listeners {
+        let name = listener.name.clone();
+        let listener = bind(&name, &listener.bind.to_string()).await?;
+        bound.push((name, listener));
+    }
+    Ok(bound)
+}
+
+pub(super) async fn admin_listener(config: &Config) -> Result<Option<(TcpListener, SocketAddr)>> {
+    let Some(address) = &config.admin_listen else { return Ok(None) };
+    let listener = TcpListener::bind(address.to_string()).await;
+    let listener =
+        listener.with_context(|| format!("the admin server cannot bind {address} (chronik.admin.listen)"))?;
+    let bound = listener.local_addr()?;
+    Ok(Some((listener, bound)))
+}

@@ -1,0 +1,87 @@
+//! The steps of a start that find out whether the disk is a restored backup, and deal with it.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use chronik_core::controller::{DiskClaim, Join};
+use chronik_core::ids::Uuid;
+use chronik_core::metadata::DiskStart;
+use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_storage::identity::{self, DirIdentity};
+use chronik_storage::starts::Starts;
+
+use crate::config::Config;
+use crate::health::Health;
+use crate::peer::Peers;
+use crate::quorum::{Seeds, join_cluster};
+
+/// What other brokers check this disk by.
+pub(super) fn claim(config: &Config, data: &DirIdentity) -> Result<DiskClaim> {
+    let starts = Starts::load(&config.metadata_dir)?.map(|starts| starts.count);
+    Ok(DiskClaim { generation: data.generation, starts })
+}
+
+/// Makes a disk that the others have found to be old a new member of the quorum. It keeps its files.
+pub(super) async fn rejoin(
+    config: &Config,
+    health: &Health,
+    peers: &Arc<Peers>,
+    seeds: &[String],
+    data: &mut DirIdentity,
+) -> Result<()> {
+    health.unmet("joined", "this disk is a backup, and joins the metadata quorum as a new member");
+    peers.introduce(|me| me.disk = None);
+    let join = Join {
+        cluster_id: Some(data.cluster_id.clone()),
+        broker_id: config.broker_id,
+        disk_uuid: data.disk_uuid,
+        address: peers.me().address.clone(),
+        feature_level: FEATURE_LEVEL,
+        is_restored: true,
+    };
+    let addresses = peers.addresses_with(seeds).into_iter().collect();
+    let mut seeds = Seeds { addresses, current: None };
+    (_, data.generation) = join_cluster(peers, &mut seeds, &join, |why| health.unmet("joined", why)).await?;
+    identity::store(&config.data_dir, data)?;
+    let disk = claim(config, data)?;
+    peers.introduce(|me| me.disk = Some(disk));
+    health.met("joined");
+    Ok(())
+}
+
+/// Raises the counter in all directories. `last` must be from current metadata, or an old disk could come to look current.
+/// Returns what to register with: the start, unless a disk is too full to record it, and whether the records are old.
+pub(super) fn count_start(
+    config: &Config,
+    last: Option<&DiskStart>,
+    generation: u32,
+    process: Uuid,
+) -> Result<(Option<DiskStart>, bool)> {
+    let last = last.map_or(0, |last| last.count);
+    let dirs = [&config.data_dir, &config.wal_dir, &config.metadata_dir];
+    let [data, wal, metadata] = dirs.map(|dir| Starts::load(dir));
+    let (records, metadata) = ([data?, wal?], metadata?);
+    let is_restored = records.iter().flatten().any(|starts| starts.is_older(last));
+    let highest = records.iter().chain([&metadata]).flatten().fold(last, |highest, it| highest.max(it.count));
+    let count = highest.saturating_add(1);
+    if is_restored {
+        tracing::warn!(
+            "the records on this disk are from before its last start, as in a backup. It leads only partitions without other replicas until it has caught up"
+        );
+    }
+    let mut is_stored = true;
+    for dir in dirs {
+        is_stored &= Starts { count, is_restored }.store(dir)?;
+    }
+    Ok((is_stored.then_some(DiskStart { generation, count, process }), is_restored))
+}
+
+/// The controller has taken this broker out of every ISR, so its records are as good as those of any other follower.
+pub(super) fn forget(config: &Config) -> Result<()> {
+    for dir in [&config.data_dir, &config.wal_dir, &config.metadata_dir] {
+        if let Some(starts) = Starts::load(dir)? {
+            Starts { is_restored: false, ..starts }.store(dir)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! The partitions that have changed since a task has last looked.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use chronik_core::ids::TopicIdPartition;
+use tokio::sync::Notify;
+
+/// The pause after a partition has failed.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Filled by partitions, and emptied by one task, which then reads their state. So a partition costs nothing as long as
+/// nothing happens in it.
+#[derive(Debug, Default)]
+pub struct ChangedPartitions {
+    partitions: Mutex<HashSet<TopicIdPartition>>,
+    added: Notify,
+}
+
+impl ChangedPartitions {
+    fn partitions(&self) -> MutexGuard<'_, HashSet<TopicIdPartition>> {
+        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, partition: TopicIdPartition) {
+        if self.partitions().insert(partition) {
+            self.wake();
+        }
+    }
+
+    /// Adds a partition after a pause, since it has failed.
+    pub fn add_later(self: &Arc<Self>, partition: TopicIdPartition) {
+        let changed = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(RETRY).await;
+            changed.add(partition);
+        });
+    }
+
+    pub fn take(&self) -> HashSet<TopicIdPartition> {
+        std::mem::take(&mut *self.partitions())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.partitions().is_empty()
+    }
+
+    /// Has all tasks check again what they wait for.
+    pub fn wake(&self) {
+        self.added.notify_waiters();
+    }
+
+    /// Waits until the changed partitions are as wanted.
+    pub async fn until(&self, wanted: impl Fn(&HashSet<TopicIdPartition>) -> bool) {
+        loop {
+            // Created before the check, so that nothing is missed.
+            let added = self.added.notified();
+            if wanted(&self.partitions()) {
+                return;
+            }
+            added.await;
+        }
+    }
+
+    pub async fn any(&self) {
+        self.until(|partitions| !partitions.is_empty()).await;
+    }
+}

@@ -1,0 +1,154 @@
+//! Copies a partition's durable batches from the write-ahead log into its segments, one chunk at a time. Records may be
+//! appended and deleted between any two chunks.
+
+use std::io;
+use std::sync::Arc;
+
+use chronik_core::log::{self, CopiedBatches};
+
+use crate::partition::Partition;
+use crate::segments::{Chunk, Limits};
+
+const CHUNK_BYTES: usize = 2 << 20;
+
+pub struct Copying<'a> {
+    partition: &'a Arc<Partition>,
+    limits: Limits,
+    chunk_bytes: usize,
+    state: log::CopyProgress,
+}
+
+impl<'a> Copying<'a> {
+    pub fn begin(partition: &'a Arc<Partition>) -> Copying<'a> {
+        let limits = Limits::of(&partition.settings().topic);
+        let chunk_bytes = CHUNK_BYTES.min(usize::try_from(limits.bytes / 2).unwrap_or(CHUNK_BYTES)).max(1);
+        let (producers, next) = partition.copied();
+        let synced_end = partition.on_disk().segments.end();
+        Copying {
+            partition,
+            limits,
+            chunk_bytes,
+            state: log::CopyProgress::begin(producers, next, synced_end),
+        }
+    }
+
+    /// Copies some runs. Returns false if there was nothing to copy. After an error, the caller must abandon the unsynced
+    /// part of the segments.
+    pub fn chunk(&mut self, now_ms: i64) -> io::Result<bool> {
+        let runs = self.partition.runs_from(self.state.next(), self.chunk_bytes);
+        if runs.is_empty() {
+            return Ok(false);
+        }
+        // One write for the whole chunk, since a run may be as small as a record.
+        let mut copied = CopiedBatches::with_capacity(self.chunk_bytes);
+        for run in runs {
+            let bytes = match &run.bytes {
+                Some(bytes) => bytes.clone(),
+                None => self.partition.read_span(run.span)?.ok_or_else(|| {
+                    io::Error::other(format!(
+                        "WAL position {} was recycled before it was copied",
+                        run.span.position
+                    ))
+                })?,
+            };
+            self.state.take(&run, &bytes, &mut copied, |offset| self.partition.producers_at(offset));
+        }
+        let CopiedBatches { bytes, first, first_timestamp, max_timestamp } = &copied;
+        if let Some(first) = *first {
+            let (next, first_timestamp, max_timestamp) =
+                (self.state.next(), *first_timestamp, *max_timestamp);
+            let chunk = Chunk { bytes, first, next, first_timestamp, max_timestamp, now_ms };
+            self.partition.on_disk().segments.append(&chunk, &self.limits)?;
+        }
+        Ok(true)
+    }
+
+    /// Syncs the segments. From then on, the copied batches are read from there.
+    pub fn finish(self) -> io::Result<()> {
+        let (producers, end) = self.state.finish();
+        let mut on_disk = self.partition.on_disk();
+        on_disk.segments.sync()?;
+        on_disk.segments.close();
+        on_disk.producers = producers;
+        drop(on_disk);
+        self.partition.in_segments(end).map_err(io::Error::other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use chronik_client::{BatchBuilder, NewRecord, Producer};
+
+    use super::*;
+    use crate::partition::Acknowledge;
+    use crate::testing::{Debris, TestStorage};
+
+    const PRODUCERS: i64 = 4;
+    /// The number of records in each batch.
+    const RECORDS: i64 = 3;
+
+    fn batch(storage: &TestStorage, producer: i64) -> Bytes {
+        let mut builder = BatchBuilder::new().producer(Producer { id: producer, epoch: 0 }, 0);
+        for _ in 0..RECORDS {
+            let timestamp = storage.now_ms();
+            builder.push(NewRecord { timestamp, key: None, value: Some(&[7; 400]), headers: &[] });
+        }
+        builder.build()
+    }
+
+    /// Appends one batch of a producer, and waits until it is durable in a run of its own.
+    fn produce(storage: &mut TestStorage, partition: &Arc<Partition>, producer: i64) {
+        let (_, accepted) = storage.append(partition, &batch(storage, producer)).unwrap();
+        match accepted.acknowledge {
+            Acknowledge::When(durable) => _ = storage.wait(durable),
+            Acknowledge::Now => panic!("acknowledged before it was durable"),
+        }
+    }
+
+    /// Records may be deleted at any time during copying, and up to any offset, also within a batch. Afterwards the state of
+    /// all producers is complete, both in the checkpoint and after a recovery from checkpoint and log.
+    #[test]
+    fn deletion_during_copying_keeps_the_producers_state() {
+        let mut storage = TestStorage::new();
+        for chunks in 0..=PRODUCERS {
+            for up_to in 1..=PRODUCERS * RECORDS {
+                for all in [false, true] {
+                    let case = format!("{chunks} chunks, deleted up to {up_to}, copied {all}");
+                    let id = storage.create_topic("t");
+                    let partition = storage.partition(id).unwrap();
+                    // Makes each chunk a single run.
+                    storage.configure(id, |config| config.segment_bytes = 1000);
+                    for producer in 0..PRODUCERS {
+                        produce(&mut storage, &partition, producer);
+                    }
+                    let mut copying = Copying::begin(&partition);
+                    for _ in 0..chunks {
+                        assert!(copying.chunk(0).unwrap(), "{case}");
+                    }
+                    storage.wait(partition.delete_before(up_to).unwrap().unwrap());
+                    while all && copying.chunk(0).unwrap() {}
+                    let copied = partition.state().log.producers().clone();
+                    assert_eq!(copied.len() as i64, PRODUCERS);
+                    // A batch that is appended too late to be copied.
+                    produce(&mut storage, &partition, PRODUCERS);
+                    copying.finish().unwrap();
+                    if all {
+                        let late = batch(&storage, PRODUCERS).len() as u64;
+                        assert_eq!(partition.uncopied_bytes(), late, "{case}");
+                        assert_eq!(partition.segment_producers(), copied, "{case}");
+                    }
+                    let known = partition.state().log.producers().clone();
+                    storage.checkpoint(false).unwrap();
+                    let durable = storage.delivered();
+                    drop(partition);
+                    storage.crash(Debris::default(), durable);
+                    let again = storage.partition(id).unwrap();
+                    assert_eq!(*again.state().log.producers(), known, "{case}");
+                    assert!(!storage.append(&again, &batch(&storage, 0)).unwrap().1.queued, "{case}");
+                    storage.delete_topic("t");
+                }
+            }
+        }
+    }
+}

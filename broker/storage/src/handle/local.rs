@@ -1,0 +1,183 @@
+//! The handle of a partition on this broker's disks.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use chronik_core::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use chronik_core::log::{ActiveProducer, Until};
+use chronik_core::metadata::TopicConfig;
+use chronik_core::record_batch::{BatchSummary, Verified};
+use chronik_core::wal::profile::AckMode;
+
+use super::{
+    Acks, BoxFuture, FoundOffset, Listeners, Offsets, PartitionHandle, Produced, ReadBytes, ReadError,
+};
+use crate::metrics::Traffic;
+use crate::partition::{DeleteRefused, Partition, Refused, check_own};
+use crate::replica::CopyRefused;
+use crate::waiting::Confirmation;
+
+async fn produce(
+    partition: Arc<Partition>,
+    batch: &BatchSummary,
+    body: Bytes,
+    acks: Acks,
+    now_ms: i64,
+) -> Produced {
+    let (records, bytes) = (u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
+    let settings = partition.settings().clone();
+    let profile = &settings.profile;
+    let (room, waited) = match partition.room_now(profile, records, bytes) {
+        Some(room) => (room, None),
+        None => {
+            let began = Instant::now();
+            (partition.find_room(profile, records, bytes).await, Some(began.elapsed()))
+        }
+    };
+    // In `buffered` mode, acks=1 does not wait for the flush. Idempotent producers and acks=all always wait, and so does
+    // a topic that limits how much may be unflushed.
+    let buffered = settings.topic.wal_profile.ack == AckMode::Buffered && !settings.topic.limits_unflushed;
+    let early = buffered && acks == Acks::Leader && !batch.header.has_producer();
+    let until = match acks {
+        Acks::None => None,
+        Acks::Leader => (!early).then_some(Until::Durable),
+        Acks::All => Some(Until::Committed),
+    };
+    let result = partition.append(batch, body, profile.index, until, now_ms);
+    if result.as_ref().is_ok_and(|accepted| accepted.queued) {
+        room.queued();
+        partition.traffic.produced.add(records, bytes);
+        if early {
+            profile.metrics.buffered_acks.inc();
+        }
+    }
+    Produced { result, waited, metrics: profile.metrics.clone() }
+}
+
+impl PartitionHandle for Partition {
+    fn produce<'a>(
+        &'a self,
+        batch: &'a BatchSummary,
+        body: Bytes,
+        acks: Acks,
+        now_ms: i64,
+    ) -> BoxFuture<'a, Produced> {
+        Box::pin(produce(self.arc(), batch, body, acks, now_ms))
+    }
+
+    fn append_own(&self, batch: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {
+        Partition::append_own(&self.arc(), batch, now_ms)
+    }
+
+    fn would_take(&self, batch: &[u8], verified: Verified) -> Result<(), Refused> {
+        let batch = BatchSummary { verified, ..check_own(batch, 0)? };
+        Ok(self.state().log.check_append(&batch)?)
+    }
+
+    fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
+        self.state().log.verification(id, epoch, from_zero)
+    }
+
+    fn batch_bytes_max(&self) -> usize {
+        usize::try_from(self.disk.wal.max_entry_bytes()).unwrap_or(usize::MAX)
+    }
+
+    fn delete_before(&self, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
+        Partition::delete_before(&self.arc(), offset)
+    }
+
+    fn copy_anew(&self) -> Result<(), CopyRefused> {
+        Partition::copy_anew(self)
+    }
+
+    fn config(&self) -> Arc<TopicConfig> {
+        self.settings().topic.clone()
+    }
+
+    fn committed_start(&self) -> Offset {
+        self.state().committed_start()
+    }
+
+    fn size_bytes(&self) -> u64 {
+        Partition::size_bytes(self)
+    }
+
+    fn offsets(&self) -> Offsets {
+        let state = self.state();
+        let log = &state.log;
+        Offsets {
+            log_start: log.log_start(),
+            last_stable: log.last_stable_offset(),
+            high_watermark: log.high_watermark(),
+            log_end: log.log_end(),
+            leader_epoch: log.leading().unwrap_or(LeaderEpoch(-1)),
+            committed_bytes: state.committed_bytes(),
+        }
+    }
+
+    fn is_whole(&self) -> bool {
+        let state = self.state();
+        state.closed().is_none() && !state.log.is_incomplete() && !state.log.is_truncating()
+    }
+
+    fn preferred_read_replica(&self, offset: Offset, is_near: &dyn Fn(BrokerId) -> bool) -> Option<BrokerId> {
+        Partition::preferred_read_replica(self, offset, is_near)
+    }
+
+    fn read(
+        &self,
+        from: Offset,
+        to: Offset,
+        max_bytes: usize,
+        min_one: bool,
+    ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
+        Box::pin(self.arc().read_pieces(from, to, max_bytes, min_one))
+    }
+
+    fn read_committed(
+        &self,
+        from: Offset,
+        to: Offset,
+        max_bytes: usize,
+        min_one: bool,
+    ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
+        Box::pin(self.arc().read_decided(from, to, max_bytes, min_one))
+    }
+
+    fn offset_for_timestamp(
+        &self,
+        timestamp: i64,
+        to: Offset,
+    ) -> BoxFuture<'_, Result<Option<FoundOffset>, ReadError>> {
+        Box::pin(self.arc().search_time(timestamp, 0, to))
+    }
+
+    fn max_timestamp(&self, to: Offset) -> BoxFuture<'_, Result<Option<FoundOffset>, ReadError>> {
+        Box::pin(self.arc().latest_record(to))
+    }
+
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.state().log.leader_epochs().epoch_for(offset)
+    }
+
+    fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        let state = self.state();
+        let end = state.log.leader_epochs().end_offset_for(epoch, state.log.log_end());
+        // As in Kafka, which forgets deleted epochs.
+        let log_start = state.log.log_start();
+        end.map(|(known, end)| if end <= log_start { (epoch, log_start) } else { (known, end) })
+    }
+
+    fn producers(&self) -> Vec<ActiveProducer> {
+        self.state().log.producers().active().collect()
+    }
+
+    fn listeners(&self) -> &Listeners {
+        &self.listeners
+    }
+
+    fn traffic(&self) -> Option<&Traffic> {
+        Some(&self.traffic)
+    }
+}

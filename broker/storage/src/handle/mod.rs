@@ -1,0 +1,293 @@
+//! [`PartitionHandle`]: all that handlers and coordinators can do with a partition on this broker. [`led`] finds it.
+
+pub mod led;
+mod local;
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_core::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
+use chronik_core::log::{AbortedTransaction, ActiveProducer};
+use chronik_core::metadata::TopicConfig;
+use chronik_core::record_batch::{BatchSummary, Verified};
+use kafka_protocol::error::ResponseError;
+use thiserror::Error;
+use tokio::sync::Notify;
+
+use crate::metrics::{ProfileMetrics, Traffic};
+use crate::partition::{Accepted, DeleteRefused, Refused};
+use crate::replica::CopyRefused;
+use crate::waiting::Confirmation;
+
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The partitions of which this broker has a replica. They are found by [`led`] only.
+pub trait Logs: Send + Sync {
+    fn partition(&self, id: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>>;
+    /// How many records the slowest replica of a partition that this broker leads has not flushed yet.
+    fn replica_lag(&self) -> Offset {
+        0
+    }
+    /// How many partitions are not served because records were lost.
+    fn partitions_fenced(&self) -> usize {
+        0
+    }
+    /// Why all produce requests are rejected at the moment, if they are.
+    fn refuses_produce(&self) -> Option<String> {
+        None
+    }
+}
+
+/// Kafka's `acks`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acks {
+    None,
+    Leader,
+    All,
+}
+
+/// The result of [`PartitionHandle::produce`].
+pub struct Produced {
+    pub result: Result<Accepted, Refused>,
+    /// How long the batch has waited for room, if at all.
+    pub waited: Option<Duration>,
+    /// Those of the partition's WAL profile.
+    pub metrics: Arc<ProfileMetrics>,
+}
+
+/// The offsets of a partition: `log_start <= last_stable <= high_watermark <= log_end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Offsets {
+    pub log_start: Offset,
+    pub last_stable: Offset,
+    pub high_watermark: Offset,
+    pub log_end: Offset,
+    pub leader_epoch: LeaderEpoch,
+    /// The bytes of all batches below the high watermark, counted from an arbitrary start.
+    pub committed_bytes: u64,
+}
+
+/// Complete batches, as stored.
+#[derive(Clone, Debug, Default)]
+pub struct ReadBytes {
+    /// The buffers, to be sent in this order.
+    pub pieces: Vec<Bytes>,
+    /// For `read_committed`: the aborted transactions, whose records the consumer skips.
+    pub aborted: Vec<AbortedTransaction>,
+}
+
+impl ReadBytes {
+    pub fn len(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pieces.iter().all(Bytes::is_empty)
+    }
+}
+
+/// The result of looking up an offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FoundOffset {
+    /// -1 if the lookup was not by timestamp.
+    pub timestamp: i64,
+    pub offset: Offset,
+    pub leader_epoch: LeaderEpoch,
+}
+
+/// Why a partition could not be read.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum ReadError {
+    #[error("offset {offset} is outside of the log, {log_start} to {log_end}")]
+    OutOfRange { offset: Offset, log_start: Offset, log_end: Offset },
+    /// The partition is being deleted or moved to another leader.
+    #[error("this broker does not lead the partition now")]
+    NotLeader,
+    #[error("the partition's data cannot be read: {0}")]
+    Storage(String),
+    /// These records are known to be damaged, which has already been logged.
+    #[error("the partition's data is damaged: {0}")]
+    Damaged(String),
+    /// These records are damaged, and will probably be there again in a moment.
+    #[error("a damaged segment is being repaired")]
+    Repairing,
+}
+
+impl ReadError {
+    /// Returns Kafka's error for the client, and logs the details.
+    pub fn respond(self, partition: TopicIdPartition, offset: Option<Offset>) -> ResponseError {
+        match self {
+            ReadError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
+            ReadError::NotLeader => ResponseError::NotLeaderOrFollower,
+            ReadError::Damaged(_) | ReadError::Repairing => {
+                tracing::debug!(%partition, offset, "{self}");
+                ResponseError::KafkaStorageError
+            }
+            ReadError::Storage(_) => {
+                tracing::error!(%partition, offset, "{self}");
+                ResponseError::KafkaStorageError
+            }
+        }
+    }
+}
+
+/// One partition on this broker.
+pub trait PartitionHandle: Send + Sync {
+    /// Waits for room in the queues of the write-ahead log, and appends a validated batch of a client.
+    fn produce<'a>(
+        &'a self,
+        batch: &'a BatchSummary,
+        body: Bytes,
+        acks: Acks,
+        now_ms: i64,
+    ) -> BoxFuture<'a, Produced>;
+
+    /// Appends one of the broker's own batches, such as a transaction's marker, in the order of the calls. It never waits for
+    /// room, and may use the reserved disk space. The result resolves when the batch is committed, or to an error if that will
+    /// not be known here.
+    ///
+    /// # Errors
+    /// If the partition accepts no records at the moment, or the batch is of an old epoch of its producer or coordinator.
+    /// Nothing was appended.
+    fn append_own(&self, batch: Bytes, now_ms: i64) -> Result<Confirmation, Refused>;
+
+    /// Checks whether [`PartitionHandle::append_own`] would accept the producer of this batch now, for callers that can no longer
+    /// handle a rejection when they append it.
+    ///
+    /// # Errors
+    /// Those of the append.
+    fn would_take(&self, batch: &[u8], verified: Verified) -> Result<(), Refused>;
+
+    /// The verification that a producer's records need before they are appended: its coordinator must confirm, after this
+    /// call, that this partition is part of the transaction. `None` if the transaction is already ongoing here.
+    fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified>;
+
+    /// The size of the largest batch for which no file of the write-ahead log has to be extended.
+    fn batch_bytes_max(&self) -> usize;
+
+    /// Deletes all records below `offset` (DeleteRecords). The result resolves when that is committed, like a record. `None` if
+    /// it already is.
+    ///
+    /// # Errors
+    /// When `offset` is beyond the high watermark, or the partition is not served.
+    fn delete_before(&self, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused>;
+
+    /// Has this replica leave the ISR, drop its log, and copy the leader's.
+    ///
+    /// # Errors
+    /// See [`CopyRefused`]; nothing has changed then.
+    fn copy_anew(&self) -> Result<(), CopyRefused>;
+
+    /// The settings of its topic.
+    fn config(&self) -> Arc<TopicConfig>;
+
+    fn offsets(&self) -> Offsets;
+
+    /// The start of the log that no failover takes back.
+    fn committed_start(&self) -> Offset;
+
+    /// The size of the log, in segments and in the write-ahead log.
+    fn size_bytes(&self) -> u64;
+
+    /// Whether the log has all that was committed up to its high watermark, and nothing is being removed from it. Otherwise,
+    /// nobody may read it at a follower.
+    fn is_whole(&self) -> bool;
+
+    /// The broker from which a consumer should read `offset` instead, if this one leads, but is not near to it (KIP-392).
+    fn preferred_read_replica(&self, offset: Offset, is_near: &dyn Fn(BrokerId) -> bool) -> Option<BrokerId>;
+
+    /// Reads complete batches, starting with the one that contains `from`, and ending before `to`. Returns at
+    /// most `max_bytes`, but with `min_one` at least one batch, whatever its size. Empty if `from == to`.
+    fn read(
+        &self,
+        from: Offset,
+        to: Offset,
+        max_bytes: usize,
+        min_one: bool,
+    ) -> BoxFuture<'_, Result<ReadBytes, ReadError>>;
+
+    /// The same for `isolation.level=read_committed`: `to` must not be above the last stable offset, and the
+    /// result lists the aborted transactions.
+    fn read_committed(
+        &self,
+        from: Offset,
+        to: Offset,
+        max_bytes: usize,
+        min_one: bool,
+    ) -> BoxFuture<'_, Result<ReadBytes, ReadError>>;
+
+    /// The first record below `to` whose timestamp is at least `timestamp`.
+    fn offset_for_timestamp(
+        &self,
+        timestamp: i64,
+        to: Offset,
+    ) -> BoxFuture<'_, Result<Option<FoundOffset>, ReadError>>;
+
+    /// The first record below `to` with the largest timestamp (KIP-734).
+    fn max_timestamp(&self, to: Offset) -> BoxFuture<'_, Result<Option<FoundOffset>, ReadError>>;
+
+    /// The epoch of the batch that contains `offset`, or the current epoch at the end of the log.
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch>;
+
+    /// The largest known epoch up to `epoch`, and its end offset (KIP-101). `None` if all known epochs are
+    /// larger.
+    fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)>;
+
+    /// The known producers of this partition.
+    fn producers(&self) -> Vec<ActiveProducer>;
+
+    /// The tasks to notify when the high watermark moves.
+    fn listeners(&self) -> &Listeners;
+
+    /// The counters of the partition's topic.
+    fn traffic(&self) -> Option<&Traffic> {
+        None
+    }
+}
+
+/// The tasks that wait for a partition's high watermark. Without any, [`Listeners::wake`] costs one atomic
+/// load.
+#[derive(Debug, Default)]
+pub struct Listeners {
+    count: AtomicUsize,
+    waiting: Mutex<Vec<Arc<Notify>>>,
+}
+
+impl Listeners {
+    /// Notifies `notify` of every advance, until [`Listeners::remove`].
+    pub fn add(&self, notify: Arc<Notify>) {
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        waiting.push(notify);
+        self.count.store(waiting.len(), Ordering::SeqCst);
+    }
+
+    pub fn remove(&self, notify: &Arc<Notify>) {
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(at) = waiting.iter().position(|w| Arc::ptr_eq(w, notify)) {
+            waiting.swap_remove(at);
+        }
+        self.count.store(waiting.len(), Ordering::SeqCst);
+    }
+
+    /// To be called after the high watermark has moved, or when the partition is closed. To miss no advance,
+    /// a task must read the offsets after it has called [`Listeners::add`].
+    pub fn wake(&self) {
+        std::sync::atomic::fence(Ordering::SeqCst);
+        if self.count.load(Ordering::SeqCst) > 0 {
+            for notify in self.waiting.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+                notify.notify_one();
+            }
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.count.load(Ordering::SeqCst)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}

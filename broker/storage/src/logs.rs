@@ -1,0 +1,526 @@
+//! The partitions of this broker: recovered from disk at startup, and kept in sync with the metadata image.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use chronik_core::clock::Now;
+use chronik_core::controller::LogEnd;
+use chronik_core::expired::Expired;
+use chronik_core::ids::{
+    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, TopicId, TopicIdPartition, WalPosition,
+};
+use chronik_core::log::{Closed, LogError, PartitionLog, ProducerStateMap};
+use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
+use chronik_core::store::checkpoint::{Checkpoint, CheckpointError};
+use chronik_core::store::replay::{Replay, Replayed};
+use chronik_core::wal::format::EntryKind;
+use chronik_core::wal::recovery::{Event, Recovered};
+use thiserror::Error;
+
+use crate::cleaner::Cleaner;
+use crate::clock::now_ms;
+pub use crate::disk::Disk;
+use crate::disk::LiveSettings;
+use crate::durable;
+use crate::handle::{Logs, PartitionHandle};
+use crate::metrics::ScrubMetrics;
+use crate::partition::{OnDisk, Partition, Settings};
+use crate::replica::Links;
+use crate::scrub::Scrub;
+pub use crate::segment_writer::CHECKPOINT_FILE;
+use crate::segment_writer::SegmentWriter;
+use crate::segments::{Chunk, Limits, ROOTS, Segments};
+use crate::wal::{self, Entry, LoggedRun, Recovering, WalClient, WalError, WalOptions};
+
+pub type PartitionMap = ArcSwap<HashMap<TopicIdPartition, Arc<Partition>>>;
+
+/// The maximum number of idempotent producers tracked per partition.
+const PRODUCERS_MAX: usize = 100_000;
+
+#[derive(Debug, Error)]
+pub enum OpenError {
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    #[error("{}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error("{}: {source}", path.display())]
+    Checkpoint { path: PathBuf, source: CheckpointError },
+    #[error(
+        "{}: the checkpoint is missing, but the write-ahead log begins at position {begins}: earlier records cannot be found without it. Restore this file",
+        path.display()
+    )]
+    CheckpointMissing { path: PathBuf, begins: u64 },
+    #[error("partition {0}: {1}")]
+    Partition(TopicIdPartition, LogError),
+    #[error("cannot start the segment writer, the cleaner or the scrub: {0}")]
+    Thread(io::Error),
+}
+
+/// The result of recovery, before the log is opened for writing.
+pub struct Opened {
+    pub wal: Recovering,
+    partitions: RecoveredPartitions,
+}
+
+/// Reads the checkpoint, and replays the write-ahead log from there.
+pub fn open(data_dir: &Path, options: WalOptions) -> Result<Opened, OpenError> {
+    // Make sure that the rename of the newest checkpoint is durable before anything relies on it.
+    wal::files::sync_dir(data_dir)
+        .map_err(|source| OpenError::Io { path: data_dir.to_path_buf(), source })?;
+    let (wal, partitions) =
+        replay(data_dir, |from, sink| wal::recover(options, from, sink), |it| &it.recovered)?;
+    Ok(Opened { wal, partitions })
+}
+
+/// How far the logs of a stopped broker go. Writes nothing.
+pub fn inspect(
+    data_dir: &Path,
+    wal_dir: &Path,
+    wal_id: DiskUuid,
+) -> Result<Vec<(TopicIdPartition, LogEnd)>, OpenError> {
+    let (_, partitions) = replay(data_dir, |from, sink| wal::inspect(wal_dir, wal_id, from, sink), |it| it)?;
+    let end_of = |(id, found): (TopicIdPartition, Replayed)| {
+        let Replayed { log, segments, fenced, is_incomplete, .. } = found.with_other_replicas();
+        let lacks_bytes = Segments::of(data_dir, id, segments).check_lengths().is_err();
+        let is_damaged = is_incomplete || lacks_bytes || fenced.is_some();
+        let epoch = log.leader_epochs.epoch_for(log.log_end - 1);
+        (id, LogEnd { is_damaged, committed: log.high_watermark.max(log.log_start), epoch, end: log.log_end })
+    };
+    Ok(partitions.replayed.into_iter().map(end_of).collect())
+}
+
+/// Replays what `read` finds in the write-ahead log after the checkpoint.
+fn replay<T>(
+    data_dir: &Path,
+    read: impl FnOnce(WalPosition, &mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
+    recovered: fn(&T) -> &Recovered,
+) -> Result<(T, RecoveredPartitions), OpenError> {
+    let path = data_dir.join(CHECKPOINT_FILE);
+    let bytes = durable::read(data_dir, CHECKPOINT_FILE);
+    let bytes = bytes.map_err(|source| OpenError::Io { path: path.clone(), source })?;
+    let decoded = bytes.as_deref().map(Checkpoint::decode).transpose();
+    let checkpoint = decoded.map_err(|source| OpenError::Checkpoint { path: path.clone(), source })?;
+    let known = checkpoint.is_some();
+    let checkpoint = checkpoint.unwrap_or_default();
+    let position = checkpoint.position;
+    let replay = Replay::new(checkpoint, PRODUCERS_MAX);
+    let mut replay = replay.map_err(|source| OpenError::Checkpoint { path: path.clone(), source })?;
+    let result = read(position, &mut |event| match event {
+        Event::Group(group) => replay.group(&group, &mut |_: &[u8]| -> Option<Bytes> { None }),
+        Event::Hole(hole) => {
+            tracing::error!(
+                from = hole.start.0,
+                to = hole.end.0,
+                row = %hole.row,
+                "the write-ahead log is damaged in a range that was already acknowledged"
+            );
+            replay.hole(hole);
+        }
+    })?;
+    let begins = recovered(&result).files.iter().filter(|f| f.end > f.base).map(|f| f.base.0).min();
+    if let Some(begins) = begins.filter(|begins| !known && *begins > 0) {
+        return Err(OpenError::CheckpointMissing { path, begins });
+    }
+    let (replayed, fence_unknown) = replay.finish();
+    Ok((result, RecoveredPartitions { replayed, fence_unknown }))
+}
+
+/// See the module's documentation.
+pub struct LogManager {
+    broker_id: BrokerId,
+    /// The epoch of the broker's last incarnation, until this one has registered. What was decided for that one does not count.
+    last_epoch: Option<BrokerEpoch>,
+    pub links: Arc<Links>,
+    pub disk: Arc<Disk>,
+    pub(super) partitions: Arc<PartitionMap>,
+    pub(super) scrub_metrics: ScrubMetrics,
+    writer: Mutex<Option<std::thread::JoinHandle<()>>>,
+    cleaner: Mutex<Option<std::thread::JoinHandle<()>>>,
+    scrub: Mutex<Option<std::thread::JoinHandle<()>>>,
+}
+
+impl LogManager {
+    /// Opens the partitions, and starts the threads of the segment writer, the cleaner and the scrub.
+    pub fn start(
+        broker_id: BrokerId,
+        disk: Arc<Disk>,
+        recovered: RecoveredPartitions,
+        image: &MetadataImage,
+    ) -> Result<Arc<LogManager>, OpenError> {
+        let manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
+        let metrics = &disk.profiles.metrics;
+        let cleaner = Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone());
+        *manager.cleaner.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(cleaner.map_err(OpenError::Thread)?);
+        let scrub = Scrub::start(disk.clone(), manager.partitions.clone(), metrics.scrub.clone());
+        *manager.scrub.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(scrub.map_err(OpenError::Thread)?);
+        let writer = SegmentWriter::start(disk, manager.partitions.clone());
+        *manager.writer.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(writer.map_err(OpenError::Thread)?);
+        Ok(Arc::new(manager))
+    }
+
+    /// Opens the partitions that the image assigns to this broker, with the recovered data. Recovered partitions that are
+    /// not in the image were deleted; their files are removed. Those that have moved away are discarded after the registration.
+    pub(super) fn open(
+        broker_id: BrokerId,
+        disk: Arc<Disk>,
+        recovered: RecoveredPartitions,
+        image: &MetadataImage,
+    ) -> Result<LogManager, OpenError> {
+        let RecoveredPartitions { mut replayed, fence_unknown } = recovered;
+        let manager = LogManager {
+            broker_id,
+            last_epoch: image.broker(broker_id).map(|broker| broker.broker_epoch),
+            links: Arc::new(Links::new(broker_id)),
+            scrub_metrics: disk.profiles.metrics.scrub.clone(),
+            disk,
+            partitions: Arc::new(ArcSwap::default()),
+            writer: Mutex::new(None),
+            cleaner: Mutex::new(None),
+            scrub: Mutex::new(None),
+        };
+        manager.update_settings(image);
+        let mut partitions = HashMap::new();
+        for topic in image.topics() {
+            for id in partition_ids(topic) {
+                let found = replayed.remove(&id);
+                let partition = match found {
+                    Some(found) => manager.reopen(id, topic, found)?,
+                    None if !manager.has_replica(topic, id) => continue,
+                    None => manager.create(id, topic, fence_unknown.clone().map(Closed::Fenced)),
+                };
+                // It gets its leader once this broker has registered, in a new epoch.
+                partitions.insert(id, partition);
+            }
+        }
+        for id in replayed.keys() {
+            let mut deleted = Segments::of(&manager.disk.data_dir, *id, Vec::new());
+            if let Err(e) = deleted.remove() {
+                tracing::warn!(dir = %deleted.dir().display(), "cannot remove the files of a deleted topic: {e}");
+            }
+        }
+        manager.remove_deleted_topics(image);
+        for partition in partitions.values().filter(|p| p.oldest_needed().is_some()) {
+            partition.list();
+        }
+        manager.partitions.store(Arc::new(partitions));
+        Ok(manager)
+    }
+
+    /// Removes directories of deleted topics that a crash has left behind.
+    fn remove_deleted_topics(&self, image: &MetadataImage) {
+        let roots = ROOTS.iter().filter_map(|root| std::fs::read_dir(self.disk.data_dir.join(root)).ok());
+        for entry in roots.flatten().flatten() {
+            let id = entry.file_name().to_str().and_then(|name| name.parse().ok()).map(TopicId);
+            if id.is_some_and(|id| image.topic_by_id(id).is_none())
+                && let Err(e) = std::fs::remove_dir_all(entry.path())
+            {
+                tracing::warn!(dir = %entry.path().display(), "cannot remove the files of a deleted topic: {e}");
+            }
+        }
+    }
+
+    fn has_replica(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
+        topic.partition(id.partition).is_some_and(|p| p.replicas.contains(&self.broker_id))
+    }
+
+    fn has_others(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
+        topic.partition(id.partition).is_some_and(|p| p.replicas != [self.broker_id])
+    }
+
+    fn settings(&self, topic: &TopicImage) -> Settings {
+        let config = &topic.config;
+        let (profile, changed) = self.disk.profiles.define(&config.wal_profile_name, &config.wal_profile);
+        if changed {
+            self.disk.wal.set_profiles(self.disk.profiles.definitions());
+        }
+        Settings { topic: config.clone(), profile }
+    }
+
+    /// A new, empty partition.
+    fn create(&self, id: TopicIdPartition, topic: &TopicImage, closed: Option<Closed>) -> Arc<Partition> {
+        let on_disk = OnDisk {
+            segments: Segments::of(&self.disk.data_dir, id, Vec::new()),
+            producers: ProducerStateMap::new(0, PRODUCERS_MAX),
+            cleaned_to: 0,
+            failing_since: None,
+        };
+        let mut log = PartitionLog::empty(PRODUCERS_MAX);
+        if closed.is_some() && self.has_others(topic, id) {
+            log.set_commit_limit(0);
+            log.set_incomplete();
+        }
+        let settings = self.settings(topic);
+        Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk)
+    }
+
+    /// A partition with recovered data.
+    fn reopen(
+        &self,
+        id: TopicIdPartition,
+        topic: &TopicImage,
+        found: Replayed,
+    ) -> Result<Arc<Partition>, OpenError> {
+        let has_others = self.has_others(topic, id);
+        let found = if has_others { found.with_other_replicas() } else { found };
+        let mut is_incomplete = found.is_incomplete;
+        let mut segments = Segments::of(&self.disk.data_dir, id, found.segments);
+        let dir = segments.dir().to_path_buf();
+        let io = |source| OpenError::Io { path: dir.clone(), source };
+        let mut producers = found.segment_producers;
+        let closed = if let Some(why) = found.fenced {
+            // Copy the records around the gap into segments, so that the log's files can be reused.
+            for run in &found.salvaged {
+                let read = self.disk.wal.read(run.span.position, run.span.len as usize).map_err(io)?;
+                if let Some(bytes) = read {
+                    let chunk = Chunk {
+                        bytes: &bytes,
+                        first: run.base_offset,
+                        next: run.last_offset + 1,
+                        first_timestamp: run.max_timestamp,
+                        max_timestamp: run.max_timestamp,
+                        now_ms: now_ms(),
+                    };
+                    segments.append(&chunk, &Limits::of(&topic.config)).map_err(io)?;
+                }
+            }
+            segments.sync().map_err(io)?;
+            producers = found.log.producers.clone();
+            Some(why)
+        } else if let Err(e) = segments.check() {
+            segments.seal();
+            is_incomplete = true;
+            Some(format!("a segment is damaged: {e}"))
+        } else {
+            None
+        };
+        if let Some(why) = &closed {
+            tracing::error!(
+                topic = &*topic.name,
+                partition = id.partition,
+                "the partition is fenced and not served (see `chronik wal fenced`): {why}"
+            );
+        }
+        let closed = closed.map(Closed::Fenced);
+        let mut log = PartitionLog::new(found.log).map_err(|e| OpenError::Partition(id, e))?;
+        if has_others && is_incomplete {
+            log.set_incomplete();
+        }
+        let on_disk = OnDisk { segments, producers, cleaned_to: found.cleaned_to, failing_since: None };
+        let settings = self.settings(topic);
+        Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
+    }
+
+    /// Makes this broker the leader of a partition, a follower, or neither, according to the image.
+    fn update_leadership(&self, partition: &Arc<Partition>, topic: &TopicImage) {
+        let Some(image) = topic.partition(partition.id.partition) else { return };
+        let had_others = partition.state().log.has_other_replicas();
+        if !image.replicas.contains(&self.broker_id) {
+            partition.discard(image.leader_epoch);
+        } else if image.replicas.len() > 1 || had_others {
+            partition.decided(&self.links, image, topic.min_in_sync(image));
+        } else if image.leader != self.broker_id {
+            partition.resign();
+        } else if let Err(e) = partition.become_leader(image.leader_epoch) {
+            tracing::error!(partition = partition.name(), "cannot become leader: {e}");
+        }
+    }
+
+    /// Applies a change of the metadata. Called in order, whenever a change is applied.
+    pub fn apply(&self, image: &MetadataImage, changes: &Changes) {
+        let epoch = image.broker(self.broker_id).map(|broker| broker.broker_epoch);
+        let has_registered = epoch != self.last_epoch;
+        let mut map: Option<HashMap<TopicIdPartition, Arc<Partition>>> = None;
+        let current = self.partitions.load_full();
+        let mut created = Vec::new();
+        let of_new_topics = changes.topics_created.iter().flat_map(|topic| partition_ids(topic));
+        let others = changes.partitions_created.iter().chain(&changes.partitions_changed).copied();
+        for id in of_new_topics.chain(others).filter(|id| !current.contains_key(id)) {
+            if let Some(topic) = image.topic_by_id(id.topic_id).filter(|topic| self.has_replica(topic, id)) {
+                let partition = self.create(id, topic, None);
+                self.log_event(&partition, EntryKind::PartitionCreated);
+                created.push(partition.clone());
+                map.get_or_insert_with(|| current.as_ref().clone()).insert(id, partition);
+            }
+        }
+        let mut removed = Vec::new();
+        for topic in &changes.topics_deleted {
+            for id in partition_ids(topic) {
+                let map = map.get_or_insert_with(|| current.as_ref().clone());
+                removed.extend(map.remove(&id));
+            }
+        }
+        if let Some(map) = map {
+            self.partitions.store(Arc::new(map));
+            self.disk.work.lock().partitions_changed = true;
+        }
+        for partition in &removed {
+            partition.close(Closed::Deleted);
+            self.log_event(partition, EntryKind::PartitionDeleted);
+        }
+        if !removed.is_empty() {
+            self.disk.work.request(|tasks| tasks.removed.extend(removed));
+        }
+        self.update_settings(image);
+        let partitions = self.partitions.load();
+        let update = |partition: &Arc<Partition>| {
+            if let Some(topic) = image.topic_by_id(partition.id.topic_id).filter(|_| has_registered) {
+                self.update_leadership(partition, topic);
+            }
+        };
+        // Not before they can be found: a new role is news for other tasks.
+        created.iter().for_each(update);
+        match changes.brokers_changed.contains(&self.broker_id) {
+            true => partitions.values().for_each(update),
+            false => changes.partitions_changed.iter().filter_map(|id| partitions.get(id)).for_each(update),
+        }
+        for topic in &changes.topic_configs_changed {
+            for partition in partition_ids(topic).filter_map(|id| partitions.get(&id)) {
+                partition.set_settings(self.settings(topic));
+                // `min.insync.replicas` may be another.
+                update(partition);
+            }
+        }
+    }
+
+    fn update_settings(&self, image: &MetadataImage) {
+        self.links.draining.store(Arc::new(image.draining()));
+        self.links.feature_level.store(image.feature_level(), Ordering::Relaxed);
+        let live = LiveSettings::of(image);
+        if **self.disk.live.load() != live {
+            self.disk.live.store(Arc::new(live));
+            self.disk.work.lock().partitions_changed = true;
+        }
+    }
+
+    fn log_event(&self, partition: &Arc<Partition>, kind: EntryKind) {
+        self.disk.wal.submit(Entry {
+            kind,
+            tp: partition.id,
+            first: 0,
+            last: 0,
+            leader_epoch: LeaderEpoch(-1),
+            records: 0,
+            patch: false,
+            body: Bytes::new(),
+            profile: partition.settings().profile.index,
+            client: Arc::new(NoClient),
+        });
+    }
+
+    /// The partition, if this broker has a replica of it, or the empty log of one that has moved away.
+    pub fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
+        self.partitions.load().get(&id).cloned()
+    }
+
+    /// All such partitions.
+    pub fn all(&self) -> Vec<Arc<Partition>> {
+        self.partitions.load().values().cloned().collect()
+    }
+
+    /// Removes the state of idempotent producers that have sent nothing for `expiration_ms`.
+    pub fn expire_producers(&self, now: &Now, expiration_ms: i64) {
+        let (mut producers, mut of) = (0, Expired::new("idle producers forgotten in partitions"));
+        for partition in self.partitions.load().values() {
+            let expired = partition.state().log.expire_producers(now.clone(), expiration_ms);
+            if expired > 0 {
+                producers += expired;
+                of.add(partition.name());
+            }
+        }
+        if producers > 0 {
+            tracing::info!(producers, "{of}");
+        }
+    }
+
+    /// The partitions whose replica here must not be in sync, because committed records may be missing in it. Those without
+    /// other replicas are not among them.
+    pub fn damaged(&self) -> BTreeMap<TopicId, Vec<i32>> {
+        let mut damaged: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
+        for partition in self.partitions.load().values() {
+            let state = partition.state();
+            let is_fenced = matches!(state.closed(), Some(Closed::Fenced(_)));
+            if state.log.is_incomplete() || (is_fenced && state.log.has_other_replicas()) {
+                damaged.entry(partition.id.topic_id).or_default().push(partition.id.partition);
+            }
+        }
+        damaged
+    }
+
+    /// The partitions that are fenced, and why.
+    pub fn fenced(&self) -> Vec<(String, String)> {
+        let why = |p: &Arc<Partition>| match p.state().closed() {
+            Some(Closed::Fenced(why)) => Some((p.name(), why.clone())),
+            _ => None,
+        };
+        self.partitions.load().values().filter_map(why).collect()
+    }
+
+    /// Stops all threads, and moves the records that are only in the write-ahead log into segments. Blocks.
+    pub fn stop(&self) {
+        self.disk.cleaner_stop.stop();
+        self.disk.scrub_stop.stop();
+        for thread in [&self.cleaner, &self.scrub] {
+            let thread = thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if let Some(thread) = thread {
+                let _ = thread.join();
+            }
+        }
+        self.disk.wal.stop();
+        self.disk.work.request(|tasks| tasks.stop = true);
+        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(writer) = writer {
+            let _ = writer.join();
+        }
+    }
+}
+
+fn partition_ids(topic: &TopicImage) -> impl Iterator<Item = TopicIdPartition> {
+    (0..).take(topic.partitions.len()).map(|partition| TopicIdPartition { topic_id: topic.id, partition })
+}
+
+/// The recovered data of the partitions, without the write-ahead log itself.
+pub struct RecoveredPartitions {
+    replayed: BTreeMap<TopicIdPartition, Replayed>,
+    /// Why partitions missing from `replayed` must be fenced: damage in the log may have hidden their records.
+    fence_unknown: Option<String>,
+}
+
+impl Opened {
+    pub fn split(self) -> (Recovering, RecoveredPartitions) {
+        (self.wal, self.partitions)
+    }
+}
+
+/// The client of entries that nobody waits for.
+struct NoClient;
+
+impl WalClient for NoClient {
+    fn durable(self: Arc<Self>, _: LoggedRun) {}
+    fn failed(self: Arc<Self>) {}
+}
+
+impl Logs for LogManager {
+    fn partition(&self, id: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>> {
+        Some(self.get(id)?)
+    }
+
+    fn replica_lag(&self) -> Offset {
+        self.partitions.load().values().filter_map(|partition| partition.replica_lag()).max().unwrap_or(0)
+    }
+
+    fn partitions_fenced(&self) -> usize {
+        self.fenced().len()
+    }
+
+    fn refuses_produce(&self) -> Option<String> {
+        self.disk.space.refuses_produce()
+    }
+}

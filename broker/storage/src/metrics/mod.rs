@@ -1,0 +1,62 @@
+//! The metrics of the storage. The hot path keeps handles of them.
+
+mod histogram;
+mod traffic;
+mod upkeep;
+mod wal;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use prometheus_client::registry::Registry;
+
+pub use histogram::{Bucket, Histogram};
+pub use traffic::{Traffic, TrafficByTopic};
+pub use upkeep::{CleanerMetrics, ScrubMetrics};
+pub use wal::{ProduceStages, ProfileMetrics, WalMetrics};
+
+/// The labels of a metric, in output order.
+pub type Labels = Vec<(&'static str, String)>;
+
+#[derive(Debug)]
+pub struct StorageMetrics {
+    pub cleaner: CleanerMetrics,
+    pub scrub: ScrubMetrics,
+    pub traffic: TrafficByTopic,
+    wal: wal::Families,
+    profiles: Mutex<BTreeMap<String, Arc<ProfileMetrics>>>,
+}
+
+/// Metrics that are not exported.
+impl Default for StorageMetrics {
+    fn default() -> StorageMetrics {
+        StorageMetrics::register(&mut Registry::default())
+    }
+}
+
+impl StorageMetrics {
+    pub fn register(registry: &mut Registry) -> StorageMetrics {
+        let (cleaner, scrub) = upkeep::register(registry);
+        let wal = wal::Families::register(registry);
+        StorageMetrics { cleaner, scrub, traffic: TrafficByTopic::default(), wal, profiles: Mutex::default() }
+    }
+
+    /// The metrics of one write-ahead log, `data` or `metadata`.
+    pub fn wal(&self, wal: &str) -> WalMetrics {
+        self.wal.of_wal(wal)
+    }
+
+    /// The metrics of one WAL profile. Returns the same handles each time.
+    pub fn profile(&self, name: &str) -> Arc<ProfileMetrics> {
+        let mut profiles = self.profiles.lock().unwrap_or_else(PoisonError::into_inner);
+        match profiles.get(name) {
+            Some(known) => known.clone(),
+            None => profiles.entry(name.to_string()).or_insert(Arc::new(self.wal.of_profile(name))).clone(),
+        }
+    }
+
+    /// The same, unless the profile has never been used.
+    pub fn existing_profile(&self, name: &str) -> Option<Arc<ProfileMetrics>> {
+        self.profiles.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+    }
+}

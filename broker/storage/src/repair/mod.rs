@@ -1,0 +1,179 @@
+//! Repairs damaged segments with the records of other replicas, while the partition is served and stays in sync.
+//!
+//! A read, the cleaner or the scrub reports a partition. Its suspect segments are verified, and the damaged ones are
+//! [rewritten](rewrite) with [what other replicas send](source). One partition is repaired at a time.
+
+mod rewrite;
+mod source;
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::{Offset, TopicIdPartition};
+
+use crate::changed::ChangedPartitions;
+use crate::logs::LogManager;
+use crate::metrics::ScrubMetrics;
+use crate::partition::Partition;
+use crate::scrub::{log_damage, verify_segment};
+use crate::segments::Change;
+use rewrite::Rewrite;
+pub use source::{OtherReplica, RepairAnswer, RepairRequest, Replicas};
+
+/// For this long, a repair that fails is tried every second, and consumers wait for it.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// How often all remaining damage is tried: another replica may be there by then.
+const RETRY_ALL_EVERY: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trouble {
+    FailingSince(Instant),
+    /// It has been logged, and consumers get errors.
+    Reported,
+}
+
+/// The repairs of a broker.
+#[derive(Default)]
+pub(super) struct Repairs {
+    /// Not set on a broker without a peer listener.
+    replicas: OnceLock<Box<dyn Replicas>>,
+    due: Arc<ChangedPartitions>,
+    troubles: Mutex<HashMap<TopicIdPartition, Trouble>>,
+}
+
+impl Repairs {
+    fn troubles(&self) -> MutexGuard<'_, HashMap<TopicIdPartition, Trouble>> {
+        self.troubles.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The way to the other replicas of a partition, if it has any.
+    fn replicas_of(&self, id: TopicIdPartition) -> Option<&dyn Replicas> {
+        self.replicas.get().map(Box::as_ref).filter(|replicas| !replicas.others(id).is_empty())
+    }
+
+    /// Reports a partition with a suspect or damaged segment. Returns whether a repair can be expected soon.
+    pub fn request(&self, id: TopicIdPartition) -> bool {
+        if self.replicas_of(id).is_none() {
+            return false;
+        }
+        let trouble = self.troubles().get(&id).copied();
+        if trouble.is_none() {
+            self.due.add(id);
+        }
+        trouble != Some(Trouble::Reported)
+    }
+}
+
+/// Repairs the partitions of a broker, until it is dropped.
+pub async fn run(logs: Arc<LogManager>, replicas: Box<dyn Replicas>) {
+    let repairs = &logs.disk.repairs;
+    let _ = repairs.replicas.set(replicas);
+    let mut retries = tokio::time::interval(RETRY_ALL_EVERY);
+    retries.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let mut due = tokio::select! {
+            () = repairs.due.any() => repairs.due.take().into_iter().filter_map(|id| logs.get(id)).collect(),
+            _ = retries.tick() => logs.all(),
+        };
+        let logs = logs.clone();
+        let work = tokio::task::spawn_blocking(move || {
+            due.retain(|partition| !partition.on_disk().segments.is_sound());
+            due.iter().for_each(|partition| attempt(partition, &logs.scrub_metrics));
+            // Retention may have removed the damage.
+            let is_unsound = |id| logs.get(id).is_some_and(|p| !p.on_disk().segments.is_sound());
+            let troubled: Vec<_> = logs.disk.repairs.troubles().keys().copied().collect();
+            for id in troubled.into_iter().filter(|id| !is_unsound(*id)) {
+                logs.disk.repairs.troubles().remove(&id);
+            }
+            let damaged: usize = logs.all().iter().map(|p| p.on_disk().segments.damaged()).sum();
+            logs.scrub_metrics.damaged_segments.set(i64::try_from(damaged).unwrap_or(i64::MAX));
+        });
+        // An error means that the broker is stopping.
+        let _ = work.await;
+    }
+}
+
+/// Tries to repair a partition, and decides when to try again.
+fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
+    let (id, repairs) = (partition.id, &partition.disk.repairs);
+    let Some(replicas) = repairs.replicas_of(id).filter(|_| partition.is_open()) else { return };
+    let Err(why) = repair(partition, replicas, metrics) else {
+        repairs.troubles().remove(&id);
+        if !partition.on_disk().segments.is_sound() {
+            repairs.due.add_later(id);
+        }
+        return;
+    };
+    metrics.repair_failures.inc();
+    let trouble = *repairs.troubles().entry(id).or_insert(Trouble::FailingSince(Instant::now()));
+    match trouble {
+        Trouble::FailingSince(since) if since.elapsed() < PATIENCE => repairs.due.add_later(id),
+        Trouble::FailingSince(_) => {
+            repairs.troubles().insert(id, Trouble::Reported);
+            tracing::warn!(
+                partition = partition.name(),
+                "the repair of a segment failed and will be retried: {why}"
+            );
+            let segments = &partition.on_disk().segments;
+            for (state, damaged) in segments.damage() {
+                log_damage(partition, &segments.path_of(&state), &damaged);
+            }
+        }
+        Trouble::Reported => {}
+    }
+}
+
+/// Verifies the suspect segments, and repairs the damaged ones. Leaves out those that another thread is writing.
+fn repair(partition: &Partition, replicas: &dyn Replicas, metrics: &ScrubMetrics) -> io::Result<()> {
+    let mut result = Ok(());
+    let suspects = partition.on_disk().segments.close_suspects();
+    for base in suspects {
+        result = result.and(verify_suspect(partition, base, metrics));
+    }
+    let Some(_claim) = partition.claim_segments() else { return result };
+    let damage = partition.on_disk().segments.damage();
+    for (state, damaged) in damage {
+        // The repair of another segment may have replaced this one, too.
+        if partition.on_disk().segments.has(&state) {
+            result = result.and(Rewrite::new(partition, replicas, metrics).repair(&state, &damaged));
+        }
+    }
+    result
+}
+
+fn verify_suspect(partition: &Partition, base: Offset, metrics: &ScrubMetrics) -> io::Result<()> {
+    let change = verify_segment(partition, base, metrics, &mut |_| check_running(partition))?;
+    if change == Change::None && !partition.on_disk().segments.is_damaged(base) {
+        let partition = partition.name();
+        tracing::warn!(partition, "a read of the segment at offset {base} failed, but its file is intact");
+    }
+    Ok(())
+}
+
+fn check_running(partition: &Partition) -> io::Result<()> {
+    match partition.disk.scrub_stop.wait(Duration::ZERO) {
+        true => Err(io::Error::other("the broker is shutting down")),
+        false => Ok(()),
+    }
+}
+
+/// The right to write the next revisions of a partition's segments: the cleaner and a repair would give them the same names.
+pub(super) struct Claim<'a>(&'a Partition);
+
+impl Partition {
+    /// `None` while another thread has the claim.
+    pub(super) fn claim_segments(&self) -> Option<Claim<'_>> {
+        if std::mem::replace(&mut self.on_disk().segments.is_claimed, true) {
+            return None;
+        }
+        Some(Claim(self))
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.on_disk().segments.is_claimed = false;
+    }
+}

@@ -1,0 +1,100 @@
+//! What a damaged replica asks of another one, and the answer.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use chronik_core::compaction::Transactions;
+use chronik_core::ids::{BrokerId, Offset, TopicIdPartition};
+use chronik_core::record_batch::{BatchRewriter, Batches, Crc};
+use serde::{Deserialize, Serialize};
+
+use crate::Blob;
+use crate::handle::PartitionHandle;
+use crate::partition::Partition;
+
+/// The records in one answer. A larger batch comes alone.
+const ANSWER_BYTES: usize = 1 << 20;
+
+/// The replicas on other brokers.
+pub trait Replicas: Send + Sync {
+    /// Those that can be asked for a partition's records, the best first.
+    fn others(&self, partition: TopicIdPartition) -> Vec<OtherReplica>;
+
+    /// Asks one of them. Blocks.
+    ///
+    /// # Errors
+    /// The reason why there is no answer.
+    fn read(&self, broker: BrokerId, request: RepairRequest) -> Result<RepairAnswer, String>;
+}
+
+/// A replica on another broker.
+#[derive(Clone, Copy, Debug)]
+pub struct OtherReplica {
+    pub broker: BrokerId,
+    pub is_in_sync: bool,
+}
+
+/// Asks a leader or a follower for the first batches in a range of committed offsets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RepairRequest {
+    pub partition: TopicIdPartition,
+    pub offsets: Range<Offset>,
+    /// The whole log is being copied. It must have no damage, and the range no undecided transactions.
+    pub is_whole_copy: bool,
+}
+
+/// The answer to a [`RepairRequest`].
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub struct RepairAnswer {
+    /// Empty if compaction has left nothing in the range. For a whole copy, aborted batches have no records: the other log may
+    /// have forgotten their transactions.
+    pub batches: Blob,
+    /// How far the log was compacted before and after they were read.
+    pub cleaned_to: (Offset, Offset),
+}
+
+impl Partition {
+    /// Answers a damaged replica.
+    ///
+    /// # Errors
+    /// The reason why this replica does not have the records.
+    pub async fn read_for_repair(self: Arc<Self>, request: RepairRequest) -> Result<RepairAnswer, String> {
+        let RepairRequest { offsets: Range { start, end }, is_whole_copy, .. } = request;
+        let log = self.clone();
+        let check = || {
+            let offsets = log.offsets();
+            let limit = if is_whole_copy { offsets.last_stable } else { offsets.high_watermark };
+            let (damaged, cleaned_to) = {
+                let on_disk = self.on_disk();
+                (on_disk.segments.damaged(), on_disk.cleaned_to)
+            };
+            if !log.is_whole() || is_whole_copy && damaged > 0 {
+                Err("its replica is damaged or incomplete".to_string())
+            } else if start < offsets.log_start || end > limit {
+                Err(format!("it can only send offsets from {} on and below {limit}", offsets.log_start))
+            } else {
+                Ok(cleaned_to)
+            }
+        };
+        let before = check()?;
+        let read = match is_whole_copy {
+            true => log.read_committed(start, end, ANSWER_BYTES, true),
+            false => log.read(start, end, ANSWER_BYTES, true),
+        };
+        let read = read.await.map_err(|e| e.to_string())?;
+        // Records that were deleted meanwhile must not be taken for compacted ones.
+        let cleaned_to = (before, check()?);
+        let (transactions, mut batches) = (Transactions::new(read.aborted), Vec::new());
+        for piece in read.pieces {
+            for batch in Batches::new(&piece, Crc::Skip) {
+                let (header, range) = batch.map_err(|e| e.to_string())?;
+                match !header.is_control() && transactions.is_aborted(&header) {
+                    // The header has the producer's sequence.
+                    true => batches.extend(BatchRewriter::new(&header, None).finish(&[])),
+                    false => batches.extend_from_slice(&piece.slice(range)),
+                }
+            }
+        }
+        Ok(RepairAnswer { batches: Blob(batches.into()), cleaned_to })
+    }
+}

@@ -1,0 +1,363 @@
+use chronik_core::ids::PartitionEpoch;
+use chronik_core::record_batch::BatchBuilder;
+
+use super::*;
+use crate::testing::{Obstacles, TestStorage};
+
+const LEADER: BrokerId = BrokerId(2);
+
+fn values(storage: &TestStorage, partition: &Partition) -> Vec<String> {
+    let (reader, mut values) = (storage.reader(partition.id), Vec::new());
+    while (values.len() as Offset) < partition.high_watermark() {
+        let read = reader.read(values.len() as Offset, partition.high_watermark(), 1 << 20, true);
+        let read = storage.runtime.block_on(read).unwrap();
+        let batches = chronik_client::batches(read.pieces.concat().into());
+        let records = batches.flat_map(|batch| batch.unwrap().records().unwrap());
+        values.extend(records.map(|record| String::from_utf8(record.value.unwrap().to_vec()).unwrap()));
+    }
+    values
+}
+
+fn batch(offset: Offset, epoch: LeaderEpoch, value: &str) -> Bytes {
+    BatchBuilder::new().at(offset, epoch).record(0, None, Some(value.as_bytes())).build().into()
+}
+
+/// Trap: what is not committed has to leave the log that all partitions share.
+#[test]
+fn trap_a_partition_without_its_replicas_does_not_fill_the_log() {
+    let mut storage = TestStorage::new();
+    let (stuck, other) = (storage.create_topic("stuck"), storage.create_topic("other"));
+    storage.set_commit_limit(stuck, 0);
+    let partition = storage.partition(stuck).unwrap();
+    let value = "x".repeat(30_000);
+    let log_bytes: u64 = 4 * storage.wal_file_bytes()[0];
+    let mut written = 0;
+    while written < 2 * log_bytes {
+        storage.append(&partition, &batch(0, LeaderEpoch(0), &value)).unwrap();
+        storage.settle();
+        written += value.len() as u64;
+    }
+    let end = partition.state().log.durable_end();
+    assert_eq!((partition.high_watermark(), end), (0, written as Offset / 30_000));
+    let partition = storage.partition(other).unwrap();
+    storage.append(&partition, &batch(0, LeaderEpoch(0), "a")).unwrap();
+    storage.settle();
+    assert_eq!(values(&storage, &partition), ["a"]);
+    storage.set_commit_limit(stuck, end);
+    let partition = storage.partition(stuck).unwrap();
+    assert_eq!(values(&storage, &partition).len() as Offset, end, "nothing is lost");
+}
+
+/// This broker follows another one from now on.
+fn follow(partition: &Partition) -> PartitionImage {
+    let image = PartitionImage {
+        reassignment: None,
+        replicas: vec![BrokerId(1), LEADER],
+        isr: vec![LEADER],
+        elr: Vec::new(),
+        leader: LEADER,
+        leader_epoch: LeaderEpoch(partition.state().log.epoch().0 + 1),
+        partition_epoch: PartitionEpoch(9),
+        last_leader: None,
+        unclean_epoch: None,
+    };
+    partition.decided(&Arc::new(Links::new(BrokerId(1))), &image, 1);
+    image
+}
+
+#[test]
+fn a_replica_that_moves_away_and_back_has_only_its_new_records_after_any_crash() {
+    for crash_at in 0..4 {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let step = |storage: &mut TestStorage, number| {
+            storage.settle();
+            if number == crash_at {
+                let durable = storage.delivered();
+                storage.crash(Default::default(), durable);
+                storage.settle();
+            }
+            storage.partition(id).unwrap()
+        };
+        // A deleted segment whose file waits for its delay, and records that are only in the WAL.
+        storage.configure(id, |config| config.file_delete_delay_ms = 3_600_000);
+        let partition = storage.partition(id).unwrap();
+        storage.append(&partition, &batch(0, LeaderEpoch(0), "old")).unwrap();
+        storage.settle();
+        storage.checkpoint(true).unwrap();
+        partition.delete_before(1).unwrap();
+        storage.append(&partition, &batch(0, LeaderEpoch(0), "old")).unwrap();
+        storage.settle();
+        storage.checkpoint(false).unwrap();
+
+        storage.move_to(id, &[LEADER]);
+        step(&mut storage, 0);
+        storage.checkpoint(false).unwrap();
+        assert_eq!(storage.files(), Vec::<std::path::PathBuf>::new(), "crash at {crash_at}");
+        step(&mut storage, 1);
+        let epoch = storage.move_to(id, &[LEADER, BrokerId(1)]);
+        let partition = step(&mut storage, 2);
+        let to = partition.next_fetch(LEADER, true).unwrap();
+        let found = Found::Records {
+            batches: batch(0, epoch, "new"),
+            high_watermark: 1,
+            log_start: 0,
+            held_from: None,
+        };
+        partition.fetch_answered(Answer { to, found }).unwrap();
+        let partition = step(&mut storage, 3);
+        storage.move_to(id, &[BrokerId(1)]);
+        assert_eq!(values(&storage, &partition), ["new"], "crash at {crash_at}");
+    }
+}
+
+/// Otherwise, two brokers could wait for each other.
+#[test]
+fn records_for_other_brokers_do_not_wait_behind_producers() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    let partition = storage.partition(id).unwrap();
+    let epoch = follow(&partition).leader_epoch;
+    partition.disk.queue.force(u64::MAX / 2, u64::MAX / 2);
+    assert!(partition.room_now(&partition.settings().profile, 1, 1).is_none(), "producers have to wait");
+    let to = partition.next_fetch(LEADER, true).unwrap();
+    let found =
+        Found::Records { batches: batch(0, epoch, "a"), high_watermark: 9, log_start: 0, held_from: None };
+    assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(Appended::Records));
+    storage.settle();
+    assert_eq!(partition.next_fetch(LEADER, true).map(|next| next.flushed), Some(1));
+}
+
+#[test]
+fn a_replica_is_behind_until_it_has_all_that_is_committed() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    let partition = storage.partition(id).unwrap();
+    let epoch = follow(&partition).leader_epoch;
+    for (offset, taken) in [(0, Appended::Records), (1, Appended::Records), (2, Appended::NothingToWaitFor)] {
+        assert_eq!(partition.is_behind(), Some((LEADER, false)));
+        let to = partition.next_fetch(LEADER, true).unwrap();
+        let batches = batch(offset, epoch, "a");
+        let found = Found::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
+        assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(taken));
+        storage.settle();
+    }
+    assert_eq!((partition.is_behind(), partition.next_fetch(LEADER, true)), (None, None));
+    assert_eq!(partition.next_fetch(LEADER, false).map(|next| next.flushed), Some(3));
+}
+
+#[test]
+fn a_damaged_replica_is_replaced_by_its_leaders_records() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    storage.add_replica(id);
+    let partition = storage.partition(id).unwrap();
+    for value in ["a", "b", "c"] {
+        storage.append(&partition, &batch(0, LeaderEpoch(0), value)).unwrap();
+        storage.settle();
+    }
+    storage.checkpoint(true).unwrap();
+    drop(partition);
+    storage.damage_segment();
+    storage.restart();
+    let partition = storage.partition(id).unwrap();
+    assert!(!partition.is_open() && !storage.reader(id).is_whole());
+    assert_eq!(storage.damaged(), [id]);
+    let epoch = follow(&partition).leader_epoch;
+    let to = partition.next_fetch(LEADER, true).unwrap();
+    assert_eq!((to.from, to.flushed), (0, -1));
+    let found = |batches| Found::Records { batches, high_watermark: 1, log_start: 0, held_from: None };
+    let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
+    assert_eq!(partition.fetch_answered(answer), Ok(Appended::Mismatch));
+    storage.settle();
+    storage.checkpoint(false).unwrap();
+    assert!(partition.is_open() && storage.reader(id).is_whole());
+    assert_eq!(storage.damaged(), []);
+    let to = partition.next_fetch(LEADER, true).unwrap();
+    let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
+    assert_eq!(partition.fetch_answered(answer), Ok(Appended::NothingToWaitFor));
+    storage.settle();
+    drop(partition);
+    for _ in 0..2 {
+        let partition = storage.partition(id).unwrap();
+        assert_eq!(values(&storage, &partition), ["whole"]);
+        drop(partition);
+        storage.restart();
+    }
+}
+
+/// The records that it lacks may be in the middle of a segment, or fill whole ones, whose names are used again.
+#[test]
+fn a_follower_replaces_what_its_leader_does_not_have() {
+    for segment_bytes in [1 << 30, 1] {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        storage.configure(id, |config| config.segment_bytes = segment_bytes);
+        storage.set_commit_limit(id, 0);
+        let partition = storage.partition(id).unwrap();
+        for value in ["a", "b", "c", "d", "e"] {
+            storage.append(&partition, &batch(0, LeaderEpoch(0), value)).unwrap();
+            storage.settle();
+            storage.checkpoint(true).unwrap();
+        }
+        let own = partition.state().log.epoch();
+        let image = follow(&partition);
+        let to = partition.next_fetch(LEADER, true).unwrap();
+        assert_eq!((to.from, to.flushed, to.last_epoch), (5, 5, Some(own)));
+        let found = Found::Diverges { epoch: own, end: 2 };
+        assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(Appended::Mismatch));
+        storage.settle();
+        assert_eq!(partition.next_fetch(LEADER, true), None, "no checkpoint says so yet");
+        storage.checkpoint(false).unwrap();
+
+        let to = partition.next_fetch(LEADER, true).unwrap();
+        assert_eq!(to.from, 2);
+        let batches = batch(2, image.leader_epoch, "new");
+        let found = Found::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
+        assert_eq!(
+            partition.fetch_answered(Answer { to, found }),
+            Ok(Appended::NothingToWaitFor),
+            "it has caught up"
+        );
+        storage.settle();
+        assert_eq!(values(&storage, &partition), ["a", "b", "new"]);
+        storage.checkpoint(true).unwrap();
+        drop(partition);
+        storage.restart();
+        let partition = storage.partition(id).unwrap();
+        assert_eq!(values(&storage, &partition), ["a", "b", "new"], "segments of {segment_bytes} bytes");
+    }
+}
+
+/// A follower with ten committed records and one more in a segment, which its leader tells to cut the last one.
+fn cut_after(damage: impl FnOnce(&std::path::Path)) -> (TestStorage, Arc<Partition>) {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    storage.set_commit_limit(id, 10);
+    let partition = storage.partition(id).unwrap();
+    for _ in 0..11 {
+        storage.append(&partition, &batch(0, LeaderEpoch(0), "a")).unwrap();
+    }
+    storage.settle();
+    storage.checkpoint(true).unwrap();
+    damage(storage.files().iter().find(|path| path.extension().is_some_and(|e| e == "log")).unwrap());
+    let own = partition.state().log.epoch();
+    follow(&partition);
+    let to = partition.next_fetch(LEADER, true).unwrap();
+    partition.fetch_answered(Answer { to, found: Found::Diverges { epoch: own, end: 10 } }).unwrap();
+    storage.settle();
+    storage.checkpoint(true).expect("other partitions get their checkpoint");
+    (storage, partition)
+}
+
+fn overwrite(path: &std::path::Path, batch_number: usize, at: usize, byte: u8) {
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes[batch_number * batch(0, LeaderEpoch(0), "a").len() + at] = byte;
+    std::fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn a_cut_that_cannot_be_verified_has_the_replica_copied_anew() {
+    let damages: [fn(&std::path::Path); 4] = [
+        |path| overwrite(path, 3, 16, 0),
+        // The offset of a batch, which its checksum does not cover.
+        |path| overwrite(path, 8, 7, 9),
+        |path| std::fs::write(path, [0; 10]).unwrap(),
+        |path| std::fs::remove_file(path).unwrap(),
+    ];
+    for damage in damages {
+        let (mut storage, partition) = cut_after(damage);
+        assert_eq!((storage.damaged(), partition.is_open()), (vec![partition.id], false));
+        assert_eq!(partition.next_fetch(LEADER, true), None, "the leader may still count its reports");
+        assert!(partition.withdrawal().is_some());
+        follow(&partition);
+        assert_eq!(partition.withdrawal(), None);
+        let to = partition.next_fetch(LEADER, true).unwrap();
+        partition.fetch_answered(Answer { to, found: Found::Deleted { begins: 0, restart: None } }).unwrap();
+        storage.settle();
+        storage.checkpoint(false).unwrap();
+        assert!(partition.is_open() && storage.damaged().is_empty() && storage.files().is_empty());
+    }
+}
+
+#[test]
+fn damage_in_the_part_that_is_cut_does_not_matter() {
+    let (storage, partition) = cut_after(|path| overwrite(path, 10, 16, 0));
+    assert_eq!(values(&storage, &partition).len(), 10);
+    assert_eq!(partition.next_fetch(LEADER, true).map(|next| next.from), Some(10));
+}
+
+#[test]
+fn a_partition_that_cannot_be_copied_does_not_hold_up_others() {
+    let mut storage = TestStorage::new();
+    let [broken, other] =
+        ["broken", "other"].map(|name| storage.create_topic(name)).map(|id| storage.partition(id).unwrap());
+    let _obstacle = Obstacles::at(vec![broken.on_disk().segments.dir().join(format!("{:020}.log", 0))]);
+    for partition in [&broken, &other] {
+        storage.append(partition, &batch(0, LeaderEpoch(0), "a")).unwrap();
+        storage.settle();
+    }
+    assert!(storage.checkpoint(true).unwrap_err().to_string().starts_with("broken-0: "));
+    assert_eq!(other.uncopied_bytes(), 0);
+}
+
+#[test]
+fn compaction_keeps_a_tombstone_for_a_replica_that_is_away_but_not_for_ever() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    storage.configure(id, |config| {
+        (config.cleanup.compact, config.segment_ms) = (true, 10);
+        (config.compaction.delete_retention_ms, config.compaction.min_dirty_ratio) = (10, 0);
+    });
+    storage.set_commit_limit(id, Offset::MAX);
+    let partition = storage.partition(id).unwrap();
+    let mut exact_from = |value: Option<&[u8]>, key: &[u8], pass_ms| {
+        let batch = BatchBuilder::new().record(storage.now_ms(), Some(key), value).build();
+        storage.append(&partition, &batch.into()).unwrap();
+        storage.settle();
+        storage.checkpoint(true).unwrap();
+        storage.pass_time(pass_ms);
+        storage.prepare_compaction();
+        storage.compact();
+        partition.state().log.removals().exact_from
+    };
+    assert_eq!([exact_from(None, b"gone", 100), exact_from(Some(b"v"), b"k", 100)], [0, 0]);
+    assert_eq!(exact_from(Some(b"v"), b"k", 86_400_000), 1);
+    let removals = partition.state().log.removals();
+    storage.restart();
+    assert_eq!(storage.partition(id).unwrap().state().log.removals(), removals);
+}
+
+#[test]
+fn a_leader_that_lacks_committed_records_takes_none_until_the_controller_has_decided() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    let partition = storage.partition(id).unwrap();
+    let append = |storage: &mut TestStorage| {
+        let is_taken = storage.append(&partition, &batch(0, LeaderEpoch(0), "a")).is_ok();
+        storage.settle();
+        (is_taken, partition.high_watermark())
+    };
+    assert_eq!(append(&mut storage), (true, 1));
+    let last_epoch = partition.state().log.last_epoch();
+    let leader_epoch = storage.move_to(id, &[BrokerId(1), LEADER]);
+    partition.assignment().as_ref().unwrap().links.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
+    let ahead =
+        Fetch { leader_epoch, from: 5, last_epoch, flushed: 5, high_watermark: Some(5), ..Fetch::default() };
+    assert_eq!(partition.fetched((LEADER, BrokerEpoch(7)), &ahead, 0), None);
+    assert_eq!(append(&mut storage), (false, 1));
+
+    // It is elected again before its request has reached the controller.
+    let leader_epoch = storage.move_to(id, &[BrokerId(1), LEADER]);
+    assert_eq!(append(&mut storage), (false, 1));
+    let withdrawal = partition.withdrawal().unwrap();
+    assert_eq!(
+        (withdrawal.leader_epoch, withdrawal.successor),
+        (leader_epoch, Some((LEADER, BrokerEpoch(7))))
+    );
+
+    // The successor is gone, and the controller leaves the partition to this broker.
+    storage.move_to(id, &[BrokerId(1), LEADER]);
+    partition.withdrawn(&withdrawal);
+    assert_eq!((append(&mut storage), partition.withdrawal()), ((true, 2), None));
+}

@@ -1,0 +1,83 @@
+//! Replicas that must not be elected any more leave the ISR through the controller (`core/controller/withdrawal.rs`), and are copied
+//! anew after that.
+
+use std::sync::atomic::Ordering;
+
+use chronik_core::controller::Withdrawal;
+use chronik_core::ids::BrokerId;
+use chronik_core::log::Closed;
+use chronik_core::metadata::PartitionImage;
+use chronik_core::metadata::record::INTEGRITY_LEVEL;
+use thiserror::Error;
+
+use super::Assignment;
+use crate::partition::{Partition, State};
+
+/// Why a replica is not copied anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum CopyRefused {
+    #[error("no other replica of the partition is in sync")]
+    NoOtherInSync,
+    #[error("this needs feature level {INTEGRITY_LEVEL}: run `chronik cluster upgrade`")]
+    FeatureLevel,
+}
+
+/// Whether the controller has to act before this replica is out of the way.
+pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
+    let is_unfit = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
+    match image.is_candidate(me) {
+        true => is_unfit && image.has_candidate_besides(me),
+        false => state.log.is_withdrawn_in(image.leader_epoch),
+    }
+}
+
+impl Partition {
+    /// Has this replica leave the ISR, drop its log, and copy the leader's.
+    ///
+    /// # Errors
+    /// See [`CopyRefused`]; nothing has changed then.
+    pub fn copy_anew(&self) -> Result<(), CopyRefused> {
+        let mut assignment = self.assignment();
+        let assignment = assignment.as_mut().ok_or(CopyRefused::NoOtherInSync)?;
+        let Assignment { links, image, .. } = &*assignment;
+        if links.feature_level.load(Ordering::Relaxed) < INTEGRITY_LEVEL {
+            return Err(CopyRefused::FeatureLevel);
+        }
+        if image.isr.iter().all(|id| *id == links.me) {
+            return Err(CopyRefused::NoOtherInSync);
+        }
+        self.state().log.withdraw();
+        self.take_role(assignment);
+        Ok(())
+    }
+
+    /// Stops serving a damaged replica. It is copied anew as soon as another one leads.
+    pub(crate) fn give_up(&self, why: String) {
+        tracing::error!(partition = self.name(), "this replica is fenced until it is copied anew: {why}");
+        self.state().log.withdraw();
+        self.close(Closed::Fenced(why));
+        self.take_role_again();
+    }
+
+    /// What to ask of the controller for this replica, if anything.
+    pub fn withdrawal(&self) -> Option<Withdrawal> {
+        let assignment = self.assignment();
+        let Assignment { links, image, successor, .. } = assignment.as_ref()?;
+        let successor = successor.filter(|_| image.leader == links.me);
+        (successor.is_some() || must_withdraw(&self.state(), image, links.me)).then_some(Withdrawal {
+            partition: self.id,
+            leader_epoch: image.leader_epoch,
+            successor,
+        })
+    }
+
+    /// The controller has accepted this withdrawal, and begun a new leader epoch.
+    pub fn withdrawn(&self, withdrawal: &Withdrawal) {
+        if let Some(assignment) = self.assignment().as_mut()
+            && assignment.successor.take_if(|successor| withdrawal.successor == Some(*successor)).is_some()
+            && assignment.image.leader_epoch > withdrawal.leader_epoch
+        {
+            self.take_role(assignment);
+        }
+    }
+}

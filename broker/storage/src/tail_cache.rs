@@ -1,0 +1,104 @@
+//! Limits the memory for the newest records (tails) of all partitions. Memory is counted by group buffer, since a slice
+//! keeps its whole buffer alive. So the oldest records are evicted first, whichever partition they belong to.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use chronik_core::ids::Offset;
+
+use crate::partition::Partition;
+
+/// A run that was added to the tail of a partition.
+struct Written {
+    partition: Weak<Partition>,
+    last_offset: Offset,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct List {
+    /// Oldest first.
+    runs: VecDeque<Written>,
+    /// The total size of `runs`.
+    bytes: usize,
+}
+
+#[derive(Default)]
+pub struct TailCache {
+    list: Mutex<List>,
+}
+
+impl TailCache {
+    fn list(&self) -> MutexGuard<'_, List> {
+        self.list.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers a run that was added to the tail of a partition.
+    pub fn push(&self, partition: &Arc<Partition>, last_offset: Offset, bytes: usize) {
+        let mut list = self.list();
+        list.runs.push_back(Written { partition: Arc::downgrade(partition), last_offset, bytes });
+        list.bytes += bytes;
+    }
+
+    /// Evicts the oldest runs while more than `bytes_max` are `cached`, and also while the list itself exceeds this size:
+    /// it still contains runs of deleted records, which would otherwise stay forever if nothing has to be evicted.
+    pub fn evict(&self, bytes_max: usize, cached: impl Fn() -> usize) {
+        loop {
+            let oldest = {
+                let mut list = self.list();
+                if cached() <= bytes_max && list.bytes <= bytes_max {
+                    return;
+                }
+                let Some(oldest) = list.runs.pop_front() else { return };
+                list.bytes -= oldest.bytes;
+                oldest
+            };
+            let Some(partition) = oldest.partition.upgrade() else { continue };
+            let mut state = partition.state();
+            if state.log.tail().start() <= oldest.last_offset {
+                state.log.evict(oldest.bytes);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use chronik_client::{BatchBuilder, NewRecord};
+
+    use crate::partition::Acknowledge;
+    use crate::testing::TestStorage;
+
+    fn batch(len: usize) -> Bytes {
+        let mut builder = BatchBuilder::new();
+        builder.push(NewRecord { timestamp: 0, key: None, value: Some(&vec![7; len]), headers: &[] });
+        builder.build()
+    }
+
+    /// Regression test: the entries of records that were deleted soon after they were written stayed in the list forever.
+    #[test]
+    fn deleted_runs_do_not_stay_in_the_list() {
+        let mut storage = TestStorage::new();
+        let partition = {
+            let id = storage.create_topic("t");
+            storage.partition(id).unwrap()
+        };
+        let batch = batch(3000);
+        for _ in 0..200 {
+            let (_, accepted) = storage.append(&partition, &batch).unwrap();
+            if let Acknowledge::When(durable) = accepted.acknowledge {
+                storage.wait(durable);
+            }
+            // Delete all but the newest.
+            if let Ok(Some(deleted)) = partition.delete_before(partition.high_watermark() - 1) {
+                storage.wait(deleted);
+            }
+        }
+        let list = partition.disk.tails.list();
+        let bytes = list.runs.iter().map(|run| run.bytes).sum::<usize>();
+        assert_eq!(list.bytes, bytes);
+        assert!(bytes <= partition.disk.tail_bytes_max(), "{bytes} bytes in {} runs", list.runs.len());
+        assert!(partition.state().log.tail().memory_bytes() >= batch.len(), "the newest is in memory");
+    }
+}

@@ -1,0 +1,485 @@
+//! The WAL thread: takes queued entries, forms groups, writes them, and notifies their clients in log order.
+//!
+//! The order of work in each iteration matters: the next group is sent to the device first, and the clients of the previous
+//! one are notified while the device is busy. If this thread writes the group itself, it does so after notifying them.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core::ids::WalPosition;
+use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
+use chronik_core::wal::format::FileHeader;
+use chronik_core::wal::tuning::Tuner;
+use tokio::task::JoinSet;
+
+use super::buffer::AlignedBuf;
+use super::engine::{GroupFile, block_on};
+use super::inbox::{Control, Inbox};
+use super::timer::Timer;
+use super::{
+    ChosenMode, Entry, FlushMode, GroupFacts, LoggedRun, Shared, WalClient, WalError, WalObserver,
+    WalOptions, WriteMode, at, files,
+};
+use crate::priority::request_short_slices;
+
+type Commit = GroupCommit<Arc<dyn WalClient>, Bytes>;
+
+/// The time between attempts to create or extend a file on a disk that is full or fails.
+const PREPARE_AGAIN_AFTER_US: u64 = 500_000;
+
+/// Opens the first file of this run, after `end`, and starts the thread.
+pub fn start(
+    options: WalOptions,
+    end: WalPosition,
+    shared: Arc<Shared>,
+    inbox: Arc<Inbox>,
+    observer: Arc<dyn WalObserver>,
+) -> Result<std::thread::JoinHandle<()>, WalError> {
+    let dir = options.dir.clone();
+    let slot = at(&dir, first_free_slot(&options, &shared))?;
+    let flush = options.mode.load().mode.flush;
+    let (file, active) =
+        at(&dir, open_generation(&options, &shared, flush, slot, options.file_bytes, end, end))?;
+    let name = match options.name {
+        "data" => format!("wal-{}", options.engine),
+        other => format!("wal-{other}"),
+    };
+    let run = move || {
+        request_short_slices();
+        let engine = options.engine;
+        let failing = observer.clone();
+        let body = async move { Committer::new(options, file, active, shared, inbox, observer)?.run().await };
+        let result = block_on(engine, body).and_then(|r| r);
+        if let Err(e) = result {
+            failing.failed(&format!("the thread of the write-ahead log failed: {e}"));
+        }
+    };
+    std::thread::Builder::new().name(name).spawn(run).map_err(WalError::Thread)
+}
+
+/// A zeroed file for the first generation. If all files are full, one beyond the limit is created, since without it the
+/// others could never be released.
+fn first_free_slot(options: &WalOptions, shared: &Shared) -> io::Result<u32> {
+    let (free, add) = {
+        let pool = shared.pool();
+        (pool.free_slot(), pool.slot_to_add(true))
+    };
+    match (free, add) {
+        (Some(slot), _) => Ok(slot),
+        (None, Some(slot)) => {
+            files::create_zeroed(&options.dir, &files::file_name(slot), options.file_bytes)?;
+            shared.pool().add_free(slot);
+            Ok(slot)
+        }
+        (None, None) => Err(io::Error::other("no slot is free for a new WAL file")),
+    }
+}
+
+/// Makes `slot` the file being written, with a durable header. A file that was longer for a large entry is cut to
+/// `file_bytes`.
+fn open_generation(
+    options: &WalOptions,
+    shared: &Shared,
+    flush: FlushMode,
+    slot: u32,
+    file_bytes: u64,
+    base: WalPosition,
+    durable: WalPosition,
+) -> io::Result<(std::fs::File, ActiveFile)> {
+    let file = files::open_for_groups(&files::path_of(&options.dir, slot), flush)?;
+    if file.metadata()?.len() > file_bytes {
+        file.set_len(file_bytes)?;
+    }
+    let generation = shared.pool().next_generation();
+    let previous = shared.pool().previous(base);
+    let header = FileHeader { wal: options.id, generation, base, durable, file_bytes, previous };
+    files::write_header(&file, &header)?;
+    let opened = shared.pool().open(slot, base);
+    debug_assert_eq!(opened, generation);
+    Ok((file, ActiveFile { slot, generation, base, file_bytes }))
+}
+
+/// A run, with its bytes in the group.
+fn logged(run: &DoneRun<Arc<dyn WalClient>>, group: &Bytes) -> LoggedRun {
+    let from = run.item.body_at as usize;
+    let bytes = group.slice(from..from + run.item.body_len as usize);
+    LoggedRun { item: run.item, position: run.position, bytes }
+}
+
+struct Committer {
+    options: WalOptions,
+    shared: Arc<Shared>,
+    inbox: Arc<Inbox>,
+    observer: Arc<dyn WalObserver>,
+    commit: Commit,
+    /// The file that groups are written to, and the mode for which it is open.
+    file: (WriteMode, GroupFile),
+    tuner: Tuner<WriteMode>,
+    started: Instant,
+    timer: Timer,
+    /// Groups that are being written: sequence, result, buffer.
+    in_flight: JoinSet<(u64, io::Result<()>, Bytes)>,
+    /// Their sequences, and when they were sent; the oldest first.
+    sent_at: VecDeque<(u64, Instant)>,
+    /// Whether a file is being created or extended.
+    preparing: Cell<bool>,
+    /// After a failure, no file is created or extended before this time, in microseconds.
+    prepare_after_us: u64,
+    /// Whether the observer has been notified that all files are full.
+    reported_full: bool,
+    stopping: bool,
+}
+
+impl Committer {
+    fn new(
+        options: WalOptions,
+        file: std::fs::File,
+        active: ActiveFile,
+        shared: Arc<Shared>,
+        inbox: Arc<Inbox>,
+        observer: Arc<dyn WalObserver>,
+    ) -> io::Result<Committer> {
+        let mode = options.mode.load().mode;
+        let commit = GroupCommit::new(active, &options.profiles, mode.in_flight, 0);
+        Ok(Committer {
+            file: (mode, GroupFile::new(options.engine, mode.in_flight, file)),
+            tuner: Tuner::new(mode, options.other_modes.clone(), 0),
+            timer: Timer::new()?,
+            started: Instant::now(),
+            in_flight: JoinSet::new(),
+            sent_at: VecDeque::new(),
+            preparing: Cell::new(false),
+            prepare_after_us: 0,
+            reported_full: false,
+            stopping: false,
+            options,
+            shared,
+            inbox,
+            observer,
+            commit,
+        })
+    }
+
+    fn now_us(&self) -> u64 {
+        self.started.elapsed().as_micros() as u64
+    }
+
+    async fn run(mut self) -> io::Result<()> {
+        let mut entries: Vec<(Entry, Instant)> = Vec::new();
+        let mut durable: Vec<Done<Arc<dyn WalClient>, Bytes>> = Vec::new();
+        self.create_spare_file();
+        loop {
+            // This thread may hang itself, for example when it opens the next file.
+            self.shared.progress.busy_since(self.oldest_write().or_else(|| Some(Instant::now())));
+            self.take_inbox(&mut entries);
+            let (sent, wait) = self.write_due_groups();
+            if !durable.is_empty() {
+                if sent {
+                    self.file.1.submitted().await;
+                }
+                self.deliver(durable.drain(..));
+                continue; // New entries may have arrived meanwhile.
+            }
+            self.shared.progress.busy_since(self.oldest_write());
+            if self.stopping && (self.commit.is_quiet() || self.commit.has_failed()) {
+                return Ok(());
+            }
+            self.sleep(wait, &mut durable).await?;
+        }
+    }
+
+    fn oldest_write(&self) -> Option<Instant> {
+        self.sent_at.front().map(|(_, at)| *at)
+    }
+
+    fn take_inbox(&mut self, entries: &mut Vec<(Entry, Instant)>) {
+        for control in self.inbox.take(entries) {
+            match control {
+                Control::Profiles(profiles) => self.commit.set_profiles(&profiles),
+                Control::FileFree => self.reported_full = false,
+                Control::FilePrepared(result) => {
+                    self.preparing.set(false);
+                    match result {
+                        Ok(()) => self.reported_full = false,
+                        // The log itself has not failed: it continues with the existing files.
+                        Err(e) => {
+                            self.prepare_after_us = self.now_us() + PREPARE_AGAIN_AFTER_US;
+                            tracing::warn!(wal = self.options.name, "cannot create or extend a WAL file: {e}")
+                        }
+                    }
+                }
+                Control::Stop => self.stopping = true,
+            }
+        }
+        for (entry, arrived) in entries.drain(..) {
+            if self.commit.has_failed() {
+                entry.client.failed();
+                continue;
+            }
+            let arrived_us = arrived.saturating_duration_since(self.started).as_micros() as u64;
+            self.commit.push(entry, arrived_us);
+        }
+    }
+
+    /// Sends groups to the device until the log has to wait. Returns whether any were sent, and until when to wait.
+    fn write_due_groups(&mut self) -> (bool, Option<u64>) {
+        let mut sent = false;
+        self.use_mode(self.tuner.way());
+        let flush = self.file.0.flush;
+        loop {
+            let now_us = self.now_us();
+            match self.commit.poll(now_us, self.stopping) {
+                Step::Write => {
+                    let cached = &self.shared.cached;
+                    let s = self.commit.take(now_us, |len| AlignedBuf::new(len, Some(cached.clone())));
+                    let (file, group) = (self.file.1.clone(), s.buf.into_bytes());
+                    for run in self.commit.newest_runs() {
+                        run.client.sealed(logged(run, &group));
+                    }
+                    self.sent_at.push_back((s.sequence, self.started + Duration::from_micros(now_us)));
+                    self.in_flight.spawn_local(async move {
+                        let (result, group) = file.write(flush, group, s.file_offset).await;
+                        (s.sequence, result, group)
+                    });
+                    sent = true;
+                }
+                Step::Roll { base, min_file_bytes } => {
+                    if !self.roll(base, min_file_bytes) {
+                        return (sent, Some(self.prepare_after_us).filter(|at| *at > now_us));
+                    }
+                }
+                Step::Wait { until_us } => return (sent, until_us),
+            }
+        }
+    }
+
+    /// Writes the next groups in this mode.
+    fn use_mode(&mut self, mode: WriteMode) {
+        self.commit.set_max_in_flight(mode.in_flight);
+        if self.file.0 != mode {
+            let path = files::path_of(&self.options.dir, self.commit.file().slot);
+            match files::open_for_groups(&path, mode.flush) {
+                Ok(file) => self.file = (mode, GroupFile::new(self.options.engine, mode.in_flight, file)),
+                // Each mode makes groups durable, so the open file serves as well.
+                Err(e) => tracing::debug!("cannot open {} for {mode}: {e}", path.display()),
+            }
+        }
+    }
+
+    /// Continues in the next file. Returns false if there is none yet that is long enough.
+    fn roll(&mut self, base: WalPosition, min_file_bytes: u64) -> bool {
+        let free = self.shared.pool().free_slot();
+        let Some(slot) = free else {
+            self.create_file(true);
+            if !self.preparing.get() && !self.reported_full {
+                self.reported_full = true;
+                self.observer.pool_is_full();
+            }
+            return false;
+        };
+        let file_bytes = self.options.file_bytes.max(min_file_bytes);
+        if file_bytes > self.options.file_bytes && !self.is_long_enough(slot, file_bytes) {
+            return false;
+        }
+        let (durable, mode) = (self.commit.durable(), self.file.0);
+        match open_generation(&self.options, &self.shared, mode.flush, slot, file_bytes, base, durable) {
+            Ok((file, active)) => {
+                self.file.1 = GroupFile::new(self.options.engine, mode.in_flight, file);
+                self.commit.rolled(active, durable);
+                self.create_spare_file();
+                true
+            }
+            Err(e) => {
+                self.fail(&e);
+                false
+            }
+        }
+    }
+
+    /// Creates the next file in advance, unless the log is stopping.
+    fn create_spare_file(&self) {
+        self.create_file(!self.stopping);
+    }
+
+    /// Creates a zeroed file if none is free, on a separate thread: zeroing takes longer than many flushes.
+    fn create_file(&self, needed: bool) {
+        let add = {
+            let pool = self.shared.pool();
+            if pool.free() > 0 { None } else { pool.slot_to_add(false) }
+        };
+        let Some(slot) = add.filter(|_| needed) else { return };
+        let (dir, file_bytes) = (self.options.dir.clone(), self.options.file_bytes);
+        let shared = self.shared.clone();
+        self.prepare_file(move || {
+            files::create_zeroed(&dir, &files::file_name(slot), file_bytes)?;
+            shared.pool().add_free(slot);
+            Ok(())
+        });
+    }
+
+    /// Whether a free file has this length. If not, it is extended on a separate thread.
+    fn is_long_enough(&self, slot: u32, file_bytes: u64) -> bool {
+        if self.preparing.get() {
+            return false; // It has its length before it is filled.
+        }
+        let path = files::path_of(&self.options.dir, slot);
+        if std::fs::metadata(&path).is_ok_and(|file| file.len() >= file_bytes) {
+            return true;
+        }
+        self.prepare_file(move || files::extend(&path, file_bytes));
+        false
+    }
+
+    /// Runs `work`, which makes a file usable, on a separate thread, unless it is already busy.
+    fn prepare_file(&self, work: impl FnOnce() -> io::Result<()> + Send + 'static) {
+        if self.now_us() < self.prepare_after_us || self.preparing.replace(true) {
+            return;
+        }
+        let inbox = self.inbox.clone();
+        tokio::task::spawn_blocking(move || inbox.control(Control::FilePrepared(work())));
+    }
+
+    async fn sleep(
+        &mut self,
+        until_us: Option<u64>,
+        durable: &mut Vec<Done<Arc<dyn WalClient>, Bytes>>,
+    ) -> io::Result<()> {
+        let accepts_entries = self.commit.has_free_slot();
+        if accepts_entries && !self.inbox.prepare_sleep() {
+            return Ok(());
+        }
+        let wait = until_us.map(|until| Duration::from_micros(until.saturating_sub(self.now_us())));
+        let timed = async {
+            match wait {
+                Some(wait) => self.timer.sleep(wait).await,
+                None => std::future::pending().await,
+            }
+        };
+        let done = tokio::select! {
+            biased;
+            Some(done) = self.in_flight.join_next() => Some(done),
+            () = self.inbox.wait() => None,
+            result = timed => {
+                result?;
+                None
+            }
+        };
+        self.inbox.end_sleep();
+        let mut done = done;
+        while let Some(finished) = done {
+            let (sequence, result, buf) = finished.map_err(io::Error::other)?;
+            self.sent_at.retain(|(sent, _)| *sent != sequence);
+            match result {
+                Ok(()) => durable.extend(self.commit.written(sequence, buf, self.now_us())),
+                Err(e) => self.fail(&e),
+            }
+            done = self.in_flight.try_join_next();
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, groups: impl Iterator<Item = Done<Arc<dyn WalClient>, Bytes>>) {
+        for group in groups {
+            let len = (group.end.0 - group.position.0) as usize;
+            for run in group.runs {
+                let logged = logged(&run, &group.buf);
+                run.client.durable(logged);
+            }
+            self.shared.delivered.store(group.end.0, Ordering::Release);
+            self.observer.group(&GroupFacts {
+                end: group.end,
+                bytes: len,
+                padding: group.padding,
+                queued_us: group.queued_us,
+                flush_us: group.flush_us,
+                tallies: &group.tallies,
+            });
+            if !group.is_seal {
+                self.measure(group.tallies.iter().map(|tally| tally.bytes).sum());
+            }
+        }
+    }
+
+    /// Counts a durable group for the choice of the write mode.
+    fn measure(&mut self, bytes: u64) {
+        let busy = self.commit.in_flight() > 0 || self.commit.waiting() > 0;
+        if let Some(gain) = self.tuner.wrote(bytes, busy, self.now_us()) {
+            let (mode, previous) = (self.tuner.way(), self.options.mode.load().mode);
+            let reason = format!("measured under load: {gain:.2} times as fast as {previous}");
+            tracing::info!(wal = self.options.name, "the write-ahead log changes to {mode} ({reason})");
+            self.options.mode.store(Arc::new(ChosenMode { mode, reason }));
+        }
+    }
+
+    /// Stops the log after an error. After a failed write or flush the kernel may have dropped the pages, so nothing is
+    /// retried, and nothing is acknowledged any more (invariant 12).
+    fn fail(&mut self, e: &io::Error) {
+        if self.commit.has_failed() {
+            return;
+        }
+        self.shared.failed.store(true, Ordering::Release);
+        let waiting = self.commit.fail();
+        let dir = self.options.dir.display();
+        self.observer.failed(&format!("a write or flush of the write-ahead log in {dir} failed: {e}"));
+        for client in waiting {
+            client.failed();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use chronik_client::{BatchBuilder, NewRecord};
+
+    use crate::partition::Acknowledge;
+    use crate::testing::{Debris, TestStorage};
+
+    fn batch(storage: &TestStorage, bytes: usize) -> Bytes {
+        let mut batch = BatchBuilder::new();
+        let value = vec![7; bytes];
+        batch.push(NewRecord { timestamp: storage.now_ms(), key: None, value: Some(&value), headers: &[] });
+        batch.build()
+    }
+
+    /// The log's usual files have 192 KiB. A longer one is cut when it is used again.
+    #[test]
+    fn a_large_batch_gets_a_file_of_its_size() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let usual = storage.wal_file_bytes();
+        let sizes = [600 << 10, 100, 900 << 10];
+        for bytes in sizes {
+            let partition = storage.partition(id).unwrap();
+            let (_, accepted) = storage.append(&partition, &batch(&storage, bytes)).unwrap();
+            let Acknowledge::When(durable) = accepted.acknowledge else { panic!("not durable yet") };
+            storage.wait(durable);
+        }
+        assert!(storage.wal_file_bytes().iter().any(|bytes| *bytes > 900 << 10));
+        storage.settle();
+        let durable = storage.delivered();
+        storage.crash(Debris { wal_filled_with: Some(0), ..Debris::default() }, durable);
+        let read = |storage: &TestStorage| -> Vec<usize> {
+            let reader = storage.reader(id);
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let one = |offset| runtime.block_on(reader.read(offset, offset + 1, 1, true)).unwrap().len();
+            (0..3).map(one).collect()
+        };
+        let written = sizes.map(|bytes| batch(&storage, bytes).len());
+        assert_eq!(read(&storage), written, "from the write-ahead log");
+        storage.checkpoint(true).unwrap();
+        assert_eq!(read(&storage), written, "from segments");
+        for _ in 0..20 {
+            let partition = storage.partition(id).unwrap();
+            let (_, accepted) = storage.append(&partition, &batch(&storage, 100 << 10)).unwrap();
+            let Acknowledge::When(durable) = accepted.acknowledge else { panic!("not durable yet") };
+            storage.wait(durable);
+        }
+        assert_eq!(storage.wal_file_bytes().iter().max(), usual.iter().max());
+    }
+}

@@ -1,0 +1,233 @@
+//! The two I/O engines for several groups in flight: io_uring through tokio-uring, and `pwrite` on ordinary threads. A lone
+//! group is written by the calling thread. In each way, a group is reported as written only after it has been flushed.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::future::Future;
+use std::os::unix::fs::FileExt;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use super::FlushMode;
+use crate::priority::request_short_slices;
+
+/// The configured engine (`chronik.wal.engine`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EngineChoice {
+    /// io_uring if the kernel allows it, else `pwrite`.
+    Auto,
+    /// io_uring; without it, the broker does not start.
+    Required,
+    /// `pwrite`.
+    Disabled,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Engine {
+    IoUring,
+    Pwrite,
+}
+
+impl fmt::Display for Engine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Engine::IoUring => "io_uring",
+            Engine::Pwrite => "pwrite",
+        })
+    }
+}
+
+/// Small enough for several rings to fit into a limit of 8 MiB of locked memory.
+const RING_ENTRIES: u32 = 64;
+
+/// Longer than nearly every flush.
+const SUBMIT_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+fn ring() -> io::Result<tokio_uring::Runtime> {
+    tokio_uring::Runtime::new(tokio_uring::builder().entries(RING_ENTRIES))
+}
+
+/// Chooses the engine. The text is the reason, shown in the log, `/v1/identity` and a metric's label.
+pub fn choose(choice: EngineChoice) -> Result<(Engine, String), String> {
+    if choice == EngineChoice::Disabled {
+        return Ok((Engine::Pwrite, "chronik.wal.engine=disabled".to_string()));
+    }
+    // On a separate thread, since a tokio runtime cannot be created inside another.
+    let probed = std::thread::scope(|s| {
+        let probe = s.spawn(|| ring()?.block_on(async { tokio_uring::no_op().await }));
+        probe.join().unwrap_or_else(|_| Err(io::Error::other("the probe of io_uring panicked")))
+    });
+    match (probed, choice) {
+        (Ok(()), _) => Ok((Engine::IoUring, "the kernel offers io_uring".to_string())),
+        (Err(e), EngineChoice::Required) => {
+            Err(format!("chronik.wal.engine=required, but io_uring cannot be used here: {} ({e})", hint(&e)))
+        }
+        (Err(e), _) => Ok((Engine::Pwrite, format!("io_uring cannot be used: {} ({e})", hint(&e)))),
+    }
+}
+
+fn hint(e: &io::Error) -> &'static str {
+    match e.raw_os_error() {
+        Some(libc::ENOSYS) => "the kernel is older than io_uring",
+        Some(libc::EPERM) => "a seccomp profile or kernel.io_uring_disabled forbids it",
+        Some(libc::ENOMEM) => "the limit on locked memory (memlock) is too small",
+        _ => "the kernel refused a ring",
+    }
+}
+
+/// Runs a future on the engine's runtime, on the current thread.
+pub fn block_on<T>(engine: Engine, future: impl Future<Output = T>) -> io::Result<T> {
+    match engine {
+        Engine::IoUring => Ok(ring()?.block_on(async {
+            tokio_uring::spawn(wake_while_pending());
+            future.await
+        })),
+        Engine::Pwrite => {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .max_blocking_threads(32)
+                .thread_name("wal-pwrite-io")
+                .on_thread_start(request_short_slices)
+                .build()?;
+            Ok(tokio::task::LocalSet::new().block_on(&runtime, future))
+        }
+    }
+}
+
+/// The operations of io_uring that this thread waits for.
+///
+/// tokio-uring submits operations when its thread goes to sleep, and ignores an error (EAGAIN if the kernel is short of
+/// memory). Without another wake-up, an operation that was not submitted would be waited for forever. So the thread is woken
+/// from time to time while it waits for any; a timer for each operation would cost several system calls.
+#[derive(Default)]
+struct Pending {
+    count: Cell<usize>,
+    begun: Notify,
+}
+
+thread_local! {
+    static PENDING: Rc<Pending> = Rc::default();
+}
+
+async fn wake_while_pending() {
+    let pending = PENDING.with(Rc::clone);
+    loop {
+        while pending.count.get() == 0 {
+            pending.begun.notified().await;
+        }
+        tokio::time::sleep(SUBMIT_AGAIN_AFTER).await;
+    }
+}
+
+/// Waits for an operation of io_uring.
+async fn submitted<T>(operation: impl Future<Output = T>) -> T {
+    let _operation = Operation::begin();
+    operation.await
+}
+
+/// Counts as pending until it is dropped.
+struct Operation(Rc<Pending>);
+
+impl Operation {
+    fn begin() -> Operation {
+        let pending = PENDING.with(Rc::clone);
+        if pending.count.replace(pending.count.get() + 1) == 0 {
+            pending.begun.notify_one();
+        }
+        Operation(pending)
+    }
+}
+
+impl Drop for Operation {
+    fn drop(&mut self) {
+        self.0.count.set(self.0.count.get() - 1);
+    }
+}
+
+/// An open WAL file, ready for groups.
+#[derive(Clone)]
+pub enum GroupFile {
+    /// The calling thread writes each group itself, and does nothing else meanwhile.
+    Blocking(Rc<File>),
+    IoUring(Rc<tokio_uring::fs::File>),
+    Pwrite(Arc<File>),
+}
+
+impl GroupFile {
+    /// A single group in flight needs no engine: any other thread would only add its wake-ups to the time of a flush.
+    pub fn new(engine: Engine, in_flight: usize, file: File) -> GroupFile {
+        match engine {
+            _ if in_flight == 1 => GroupFile::Blocking(Rc::new(file)),
+            Engine::IoUring => GroupFile::IoUring(Rc::new(tokio_uring::fs::File::from_std(file))),
+            Engine::Pwrite => GroupFile::Pwrite(Arc::new(file)),
+        }
+    }
+
+    /// Writes a group and makes it durable. In `fdatasync` mode, the flush is sent only after the complete write: with
+    /// linked requests, the flush could happen before the rest of a short write.
+    pub async fn write(&self, flush: FlushMode, buf: Bytes, at: u64) -> (io::Result<()>, Bytes) {
+        match self {
+            GroupFile::Blocking(file) => (write_and_flush(file, flush, &buf, at), buf),
+            GroupFile::IoUring(file) => {
+                let (mut result, buf) = submitted(file.write_all_at(buf, at)).await;
+                if result.is_ok() && flush == FlushMode::Fdatasync {
+                    result = submitted(file.sync_data()).await;
+                }
+                (result, buf)
+            }
+            GroupFile::Pwrite(file) => {
+                let file = file.clone();
+                let write = move || (write_and_flush(&file, flush, &buf, at), buf);
+                match tokio::task::spawn_blocking(write).await {
+                    Ok(done) => done,
+                    Err(e) => (Err(io::Error::other(e)), Bytes::new()),
+                }
+            }
+        }
+    }
+
+    /// Returns after all writes have been submitted to the kernel. tokio-uring would submit them only when its thread goes
+    /// to sleep, but there is other work to do while the device is busy.
+    pub async fn submitted(&self) {
+        if let GroupFile::IoUring(_) = self {
+            let _ = submitted(tokio_uring::no_op()).await;
+        }
+    }
+}
+
+fn write_and_flush(file: &File, flush: FlushMode, buf: &[u8], at: u64) -> io::Result<()> {
+    file.write_all_at(buf, at)?;
+    if flush == FlushMode::Fdatasync { file.sync_data() } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operation_that_was_not_submitted_is_tried_again() {
+        // As tokio-uring does, submits when the thread goes to sleep, but succeeds only the third time.
+        let (submit, operation) = tokio::sync::oneshot::channel();
+        let (submit, tries) = (std::sync::Mutex::new(Some(submit)), std::sync::atomic::AtomicUsize::new(0));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .on_thread_park(move || {
+                if tries.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == 2 {
+                    let submit = submit.lock().unwrap().take();
+                    submit.unwrap().send(()).unwrap();
+                }
+            })
+            .build()
+            .unwrap();
+        tokio::task::LocalSet::new().block_on(&runtime, async {
+            tokio::task::spawn_local(wake_while_pending());
+            submitted(operation).await.unwrap();
+        });
+        PENDING.with(|pending| assert_eq!(pending.count.get(), 0));
+    }
+}
