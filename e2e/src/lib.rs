@@ -1,4 +1,4 @@
-//! End-to-end tests: a real Kubernetes cluster (`bed`), functions to use it like a user (`stage`), the test scenarios,
+//! End-to-end tests, not a stable interface: a real Kubernetes cluster (`bed`), functions to use it like a user (`stage`), the test scenarios,
 //! brokers without Kubernetes under faults (`failover`) and under maintenance (`lifecycle`), and a Kafka client that checks
 //! every record (`client`). Chronik itself is only accessed over the network.
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_e2e::bed::programs::{self, Programs};
-use chronik_e2e::bed::{Bed, Lock, able, clean};
+use chronik_e2e::bed::{Bed, Lock, clean, requirements};
 use chronik_e2e::scenarios;
 use chronik_e2e::stage::{BROKER_IMAGE, CLIENT_IMAGE, FAILED, OPERATOR_IMAGE, Stage};
 use clap::{Args, Parser, Subcommand};
@@ -106,7 +106,7 @@ struct Scenarios {
 
 fn main() -> ExitCode {
     let result = match Cli::parse().task {
-        Task::Check => match able::why_not() {
+        Task::Check => match requirements::why_not() {
             None => Ok(()),
             Some(why) => {
                 println!("{why}");

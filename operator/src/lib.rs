@@ -1,4 +1,5 @@
-//! The Kubernetes operator: reconciles `ChronikCluster`, `ChronikTopic` and `ChronikUser` resources.
+//! The inside of the Kubernetes operator, not a stable interface: reconciles `ChronikCluster`, `ChronikTopic` and
+//! `ChronikUser` resources.
 
 pub mod broker;
 pub mod certificates;

@@ -179,7 +179,7 @@ pub fn pack(image: &Image, reference: &str, programs: &Path, file: &Path) -> Res
     Ok(rootfs.libraries())
 }
 
-/// Removes the debug information, which is most of a program's size. Function names are kept for backtraces. Returns
+/// Removes the debug information, if the build profile has any. Function names are kept for backtraces. Returns
 /// `false` if this fails, such as without `strip`: the image is then larger.
 pub fn strip(program: &Path, to: &Path) -> bool {
     let strip = Command::new("strip").arg("--strip-debug").arg("-o").arg(to).arg(program).output();

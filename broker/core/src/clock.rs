@@ -21,6 +21,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::planted::Bug;
+
 /// The longest time between two moments at which the broker stores its spans, as long as the clock does not step.
 pub const STORE_EVERY_MS: u64 = 60_000;
 /// For how long after the end of a stored span a killed broker may have gone on.
@@ -149,6 +151,9 @@ impl Now {
     /// A time that the clock has shown twice counts as the later one. One that no span contains was stored by a program
     /// that did not store its spans: only what was seen since counts.
     pub fn age_ms(&self, stored_ms: i64) -> i64 {
+        if Bug::ClockBelieved.is_planted() {
+            return self.clock_ms.saturating_sub(stored_ms);
+        }
         let mut later_ms: i64 = 0;
         let (mut before_a_kill, mut between_spans) = (None, None);
         for (n, span) in self.newest_first().enumerate() {

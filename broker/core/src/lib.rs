@@ -1,8 +1,7 @@
-//! Chronik's decisions, pure.
+//! The inside of the program `chronik`, not a stable interface: its decisions, without I/O.
 //!
 //! No tokio, no files, no sockets, no clock, no randomness: time (`now_us`, `now_ms`, `Now`) and random values are
-//! arguments, and a state machine returns what is to be done instead of doing it. The simulator
-//! (`chronik-sim`) therefore runs the code that ships.
+//! arguments, and a state machine returns what is to be done instead of doing it.
 
 pub mod clock;
 pub mod compaction;
@@ -15,6 +14,7 @@ pub mod ids;
 pub mod log;
 pub mod metadata;
 mod pattern;
+pub mod planted;
 pub mod record_batch;
 pub mod replication;
 pub mod scrub;

@@ -1,5 +1,5 @@
-//! Fault injection for a real broker: a file system that loses unflushed data in simulated power cuts, and programs
-//! that load a broker, kill it or cut its power at a random moment, and check that everything it ever acknowledged is
+//! Test support, not a stable interface: a file system that loses unflushed data in simulated power cuts, and programs
+//! that load a real broker, kill it or cut its power at a random moment, and check that everything it ever acknowledged is
 //! still there.
 //!
 //! - [`state`]: the file system as a pure state machine;

@@ -13,12 +13,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
-use chronik_core::metadata::config::broker_value_of;
+use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::setting;
 use chronik_service::panic::ExitOnPanic;
-use chronik_storage::clock;
 use chronik_storage::filesystem::needs_space_to_overwrite;
+use chronik_storage::handle::Logs;
 use chronik_storage::logs::LogManager;
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
@@ -43,24 +45,37 @@ const CLIENTS_PART: u32 = 2;
 /// Runs a broker until it receives SIGTERM or SIGINT, or fails.
 pub fn run(config: Config) -> Result<()> {
     let fail_stop = ExitOnPanic::install("chronik");
-    let descriptors = Shares::of(&config, descriptors::raise_limit())?;
-    let workers = config.worker_threads.unwrap_or_else(default_workers);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers)
+    let runtime = runtime(&config)?;
+    let result = runtime.block_on(async {
+        let mut signals = Signals::new()?;
+        run_until(config, signals.any()).await
+    });
+    drop(fail_stop);
+    // A task that still blocks must not keep the process from ending.
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    result
+}
+
+/// The runtime for [`run_until`].
+pub fn runtime(config: &Config) -> Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(config.worker_threads.unwrap_or_else(default_workers))
         .max_blocking_threads(64)
         .thread_name("chronik")
         .on_thread_start(chronik_storage::priority::request_short_slices)
         .enable_all()
         .build()
-        .context("cannot start the runtime")?;
+        .context("cannot start the runtime")
+}
+
+/// Runs a broker until `stop` resolves, or it fails. Its process must end afterwards.
+pub async fn run_until(config: Config, stop: impl Future<Output = ()>) -> Result<()> {
+    let descriptors = Shares::of(&config, descriptors::raise_limit())?;
     let metrics = Arc::new(Metrics::new(api::names()));
     let audit = AuditLog::open(&config.audit, config.broker_id, &metrics.audit)
         .context("cannot open chronik.audit.log")?;
-    let result = runtime.block_on(serve(config, descriptors, metrics, audit.clone()));
+    let result = serve(config, descriptors, metrics, audit.clone(), stop).await;
     audit.close();
-    drop(fail_stop);
-    // A task that still blocks must not keep the process from ending.
-    runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }
 
@@ -94,9 +109,15 @@ impl Signals {
     }
 }
 
-async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit: AuditLog) -> Result<()> {
+async fn serve(
+    config: Config,
+    descriptors: Shares,
+    metrics: Arc<Metrics>,
+    audit: AuditLog,
+    stop: impl Future<Output = ()>,
+) -> Result<()> {
     let (started, started_at) = (Instant::now(), SystemTime::now());
-    let mut signals = Signals::new()?;
+    let mut stop = std::pin::pin!(stop);
     let health = Arc::new(Health::new());
     for warning in &config.warnings {
         tracing::warn!("{warning}");
@@ -145,7 +166,7 @@ async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit
     let (failure, mut failed) = watch::channel(None);
     let opened = tokio::select! {
         opened = open::open(config, descriptors.peers, &health, &metrics, audit, failure, started_at) => opened?,
-        () = signals.any() => {
+        () = &mut stop => {
             // Nothing has been served yet, and the disk is in a consistent state at any time.
             tracing::info!("stopped during startup");
             return Ok(());
@@ -176,7 +197,7 @@ async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit
     }
     accepting.spawn(connections.clone().sweep());
     accepting.spawn(expire_producers(logs.clone(), broker.clone()));
-    accepting.spawn(clock::watch(broker.config.data_dir.clone()));
+    accepting.spawn(logs.clock().clone().watch(broker.config.data_dir.clone()));
     if let Some(watcher) = placement_watcher {
         accepting.spawn(placement::watch(watcher));
     }
@@ -195,7 +216,7 @@ async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit
     };
     // It runs on the main thread, since workers may wait for the disk.
     let failure = tokio::select! {
-        () = signals.any() => None,
+        () = &mut stop => None,
         why = watchdog.run() => Some(why),
         why = wal_failure(&mut failed) => Some(format!("records can no longer be made durable: {why}")),
         why = broker.metadata.failed() => {
@@ -229,7 +250,7 @@ async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit
     let closing = tokio::task::spawn_blocking({
         let (logs, data_dir) = (logs.clone(), broker.config.data_dir.clone());
         move || {
-            clock::store(&data_dir);
+            logs.clock().store(&data_dir);
             logs.stop();
         }
     });
@@ -251,16 +272,18 @@ async fn serve(config: Config, descriptors: Shares, metrics: Arc<Metrics>, audit
 
 /// Removes the state of inactive idempotent producers. Runs until dropped.
 async fn expire_producers(logs: Arc<LogManager>, broker: Arc<Broker>) {
-    let setting_ms =
-        |name: &str| -> u32 { broker_value_of(&broker.metadata.image(), name).parse().unwrap_or(u32::MAX) };
-    let expiration_ms = || setting_ms("producer.id.expiration.ms");
-    let interval = Duration::from_millis(setting_ms("producer.id.expiration.check.interval.ms").into());
+    let setting_ms = |setting: &'static BrokerSetting| -> u32 {
+        setting.value(&broker.metadata.image()).parse().unwrap_or(u32::MAX)
+    };
+    let expiration_ms = || setting_ms(setting!("producer.id.expiration.ms"));
+    let interval =
+        Duration::from_millis(setting_ms(setting!("producer.id.expiration.check.interval.ms")).into());
     loop {
         // Not at once: recovery knows producers only by the timestamps of their records, which may be old. Those that are
         // still active write again until the first check.
         let expiration = Duration::from_millis(u64::from(expiration_ms()));
         tokio::time::sleep(interval.min(expiration.max(Duration::from_secs(1)))).await;
-        logs.expire_producers(&clock::now(), i64::from(expiration_ms()));
+        logs.expire_producers(&logs.clock().now(), i64::from(expiration_ms()));
     }
 }
 
@@ -316,7 +339,7 @@ fn log_startup_summary(
     }
     let current = wal.mode.load();
     tracing::info!("WAL flush mode {} ({})", current.mode, current.reason);
-    tracing::info!("default WAL profile {}", broker_value_of(&image, "chronik.wal.profile"));
+    tracing::info!("default WAL profile {}", setting!("chronik.wal.profile").value(&image));
     if image.feature_level() < FEATURE_LEVEL {
         tracing::info!(
             "the cluster has feature level {}. `chronik cluster upgrade` raises it to {FEATURE_LEVEL}, after which older versions cannot run it",

@@ -1,4 +1,4 @@
-//! What the broker and the operator share as server processes.
+//! The inside of Chronik's programs, not a stable interface: what the broker and the operator share as server processes.
 
 pub mod http;
 pub mod http_client;

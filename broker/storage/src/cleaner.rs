@@ -18,6 +18,7 @@ use chronik_core::compaction::{
 };
 use chronik_core::compression::Codec;
 use chronik_core::ids::{Offset, ProducerId, TopicIdPartition, WalPosition};
+use chronik_core::planted::Bug;
 use chronik_core::record_batch::{BatchHeader, NO_TIMESTAMP};
 use chronik_core::store::checkpoint::SegmentState;
 
@@ -170,11 +171,12 @@ impl Cleaner {
         // Later batches may still be truncated.
         let last_of: HashMap<ProducerId, Offset> =
             partition.producers_at(partition.high_watermark()).last_offsets().collect();
+        let delete_retention_ms = partition.settings().topic.compaction.delete_retention_ms;
         let mut pass = Pass {
             keys: &keys,
             keys_end,
             now: self.disk.now(),
-            delete_retention_ms: partition.settings().topic.compaction.delete_retention_ms,
+            delete_retention_ms: if Bug::DropTombstonesEarly.is_planted() { 0 } else { delete_retention_ms },
             transactions,
             hold: Hold::NOTHING,
             removed_below: None,
@@ -286,7 +288,9 @@ impl Cleaner {
         if new.bytes == 0 {
             return Ok(None);
         }
-        sync_dir(&dir)?;
+        if !Bug::SwapWithoutDirSync.is_planted() {
+            sync_dir(&dir)?;
+        }
         // Build the index while the file is still in the page cache, so that the first reader does not have to.
         index::complete(&path, new.bytes)?;
         Ok(Some(new))
@@ -385,7 +389,7 @@ fn replace(work: &Work, old: &[SegmentState], new: &[SegmentState], pass: &mut P
         return false;
     }
     log.remove_markers(&pass.transactions.take_removed_markers());
-    if let Some(end) = pass.removed_below.take() {
+    if let Some(end) = pass.removed_below.take().filter(|_| !Bug::RemovalsForgotten.is_planted()) {
         log.removed_below(end, random_id());
     }
     log.compacted_to(old.last().map_or(0, |s| s.end_offset).min(pass.keys_end));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chronik_core::clock::{Clock, Now, STORE_EVERY_MS, Span};
@@ -23,12 +23,17 @@ const READ_WITHIN_MS: i64 = 100;
 /// Further steps within this time are only logged with the level `debug`.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// The machine has one clock, so the process has one, too.
-static CLOCK: Mutex<Option<Clock>> = Mutex::new(None);
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
-/// For each partition of the coordinators' topics. They are times of [`CLOCK`], and stored with it.
-static TERMS: Mutex<BTreeMap<TopicId, Vec<Terms>>> = Mutex::new(BTreeMap::new());
-static HAS_UNSTORED_TERMS: AtomicBool = AtomicBool::new(false);
+
+/// The system clock as one broker knows it.
+#[derive(Default)]
+pub struct SystemClock {
+    clock: Mutex<Option<Clock>>,
+    /// For each partition of the coordinators' topics. They are times of this clock, and stored with it.
+    terms: Mutex<BTreeMap<TopicId, Vec<Terms>>>,
+    has_unstored_terms: AtomicBool,
+    storing: Mutex<()>,
+}
 
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
@@ -63,8 +68,8 @@ pub fn steady_ms() -> i64 {
     i64::try_from(STARTED.elapsed().as_millis()).unwrap_or(i64::MAX)
 }
 
-fn lock() -> MutexGuard<'static, Option<Clock>> {
-    CLOCK.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Both clocks at the same moment.
@@ -77,20 +82,6 @@ fn read() -> (i64, i64) {
             return (clock_ms, after_ms);
         }
     }
-}
-
-/// The time, and the age of stored times.
-pub fn now() -> Now {
-    let (now, step_ms) = {
-        // Read while locked: an older time after a newer one would look like a step.
-        let mut clock = lock();
-        let (clock_ms, steady_ms) = read();
-        clock.get_or_insert_with(|| Clock::start(Vec::new(), clock_ms, steady_ms)).now(clock_ms, steady_ms)
-    };
-    if let Some(step_ms) = step_ms {
-        log_step(step_ms);
-    }
-    now
 }
 
 fn log_step(step_ms: i64) {
@@ -110,82 +101,95 @@ fn log_step(step_ms: i64) {
     );
 }
 
-fn lock_terms() -> MutexGuard<'static, BTreeMap<TopicId, Vec<Terms>>> {
-    TERMS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Notes who leads the partitions of a coordinator's topic now.
-pub fn see_terms(topic: &TopicImage) {
-    let (now_ms, mut all) = (now().clock_ms, lock_terms());
-    let known = all.entry(topic.id).or_default();
-    known.resize_with(topic.partitions.len(), Terms::default);
-    for (terms, partition) in known.iter_mut().zip(&topic.partitions) {
-        if terms.see(partition.leader_epoch, partition.leader, now_ms) {
-            HAS_UNSTORED_TERMS.store(true, Ordering::Relaxed);
-        }
-    }
-}
-
-/// Forgets the terms of a deleted topic.
-pub fn forget_terms(topic: TopicId) {
-    lock_terms().remove(&topic);
-}
-
-/// Who has led a partition of a coordinator's topic, and since when.
-pub fn terms(id: TopicIdPartition) -> Terms {
-    let number = usize::try_from(id.partition).unwrap_or(usize::MAX);
-    lock_terms().get(&id.topic_id).and_then(|known| known.get(number)).cloned().unwrap_or_default()
-}
-
-/// Continues with the spans of earlier lives. Must be called before anything stored is read.
-pub fn open(data_dir: &Path) {
-    let read = durable::read(data_dir, FILE).and_then(|bytes| match bytes {
-        Some(bytes) => Ok(serde_json::from_slice(&bytes)?),
-        None => Ok(Stored::default()),
-    });
-    let Stored { mut spans, terms } = read.unwrap_or_else(|e| {
-        tracing::warn!(
-            "cannot read {FILE}; all retention times of offsets and transactions start again: {e}"
-        );
-        Stored::default()
-    });
-    lock_terms().extend(terms);
-    spans.retain(|span| span.from_ms <= span.to_ms);
-    let mut clock = lock();
-    let (clock_ms, steady_ms) = self::read();
-    if let Some(last) = spans.last().filter(|last| last.to_ms > clock_ms) {
-        let by = Duration::from_millis(last.to_ms.abs_diff(clock_ms));
-        tracing::warn!("the system clock was set back by at least {by:?} since the broker was stopped");
-    }
-    *clock = Some(Clock::start(spans, clock_ms, steady_ms));
-}
-
-/// Stores the spans of the clock. Blocks.
-pub fn store(data_dir: &Path) {
-    static STORING: Mutex<()> = Mutex::new(());
-    let _one_at_a_time = STORING.lock().unwrap_or_else(PoisonError::into_inner);
-    let terms = lock_terms().clone();
-    let stored = serde_json::to_vec(&Stored { spans: now().spans(), terms }).map_err(std::io::Error::from);
-    if let Err(e) = stored.and_then(|bytes| durable::replace(data_dir, FILE, &bytes)) {
-        // Only the last minutes are missing then: what was stored in them expires later.
-        tracing::debug!("cannot write {FILE}: {e}");
-    }
-}
-
-/// Notices steps of the clock, and stores its spans. Runs until dropped.
-pub async fn watch(data_dir: PathBuf) {
-    let mut stored: Option<(i64, Instant)> = None;
-    loop {
-        let from_ms = now().span().from_ms;
-        let is_stored = |(known_ms, at): (i64, Instant)| {
-            known_ms == from_ms && at.elapsed() < Duration::from_millis(STORE_EVERY_MS)
+impl SystemClock {
+    /// The time, and the age of stored times.
+    pub fn now(&self) -> Now {
+        let (now, step_ms) = {
+            // Read while locked: an older time after a newer one would look like a step.
+            let mut clock = lock(&self.clock);
+            let (clock_ms, steady_ms) = read();
+            clock
+                .get_or_insert_with(|| Clock::start(Vec::new(), clock_ms, steady_ms))
+                .now(clock_ms, steady_ms)
         };
-        if HAS_UNSTORED_TERMS.swap(false, Ordering::Relaxed) || !stored.is_some_and(is_stored) {
-            stored = Some((from_ms, Instant::now()));
-            let data_dir = data_dir.clone();
-            let _ = tokio::task::spawn_blocking(move || store(&data_dir)).await;
+        if let Some(step_ms) = step_ms {
+            log_step(step_ms);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        now
+    }
+
+    /// Notes who leads the partitions of a coordinator's topic now.
+    pub fn see_terms(&self, topic: &TopicImage) {
+        let (now_ms, mut all) = (self.now().clock_ms, lock(&self.terms));
+        let known = all.entry(topic.id).or_default();
+        known.resize_with(topic.partitions.len(), Terms::default);
+        for (terms, partition) in known.iter_mut().zip(&topic.partitions) {
+            if terms.see(partition.leader_epoch, partition.leader, now_ms) {
+                self.has_unstored_terms.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Forgets the terms of a deleted topic.
+    pub fn forget_terms(&self, topic: TopicId) {
+        lock(&self.terms).remove(&topic);
+    }
+
+    /// Who has led a partition of a coordinator's topic, and since when.
+    pub fn terms(&self, id: TopicIdPartition) -> Terms {
+        let number = usize::try_from(id.partition).unwrap_or(usize::MAX);
+        lock(&self.terms).get(&id.topic_id).and_then(|known| known.get(number)).cloned().unwrap_or_default()
+    }
+
+    /// Continues with the spans of the broker's earlier runs.
+    pub fn open(data_dir: &Path) -> SystemClock {
+        let read = durable::read(data_dir, FILE).and_then(|bytes| match bytes {
+            Some(bytes) => Ok(serde_json::from_slice(&bytes)?),
+            None => Ok(Stored::default()),
+        });
+        let Stored { mut spans, terms } = read.unwrap_or_else(|e| {
+            tracing::warn!(
+                "cannot read {FILE}; all retention times of offsets and transactions start again: {e}"
+            );
+            Stored::default()
+        });
+        spans.retain(|span| span.from_ms <= span.to_ms);
+        let (clock_ms, steady_ms) = self::read();
+        if let Some(last) = spans.last().filter(|last| last.to_ms > clock_ms) {
+            let by = Duration::from_millis(last.to_ms.abs_diff(clock_ms));
+            tracing::warn!("the system clock was set back by at least {by:?} since the broker was stopped");
+        }
+        let clock = Mutex::new(Some(Clock::start(spans, clock_ms, steady_ms)));
+        SystemClock { clock, terms: Mutex::new(terms), ..SystemClock::default() }
+    }
+
+    /// Stores the spans of the clock. Blocks.
+    pub fn store(&self, data_dir: &Path) {
+        let _one_at_a_time = lock(&self.storing);
+        let terms = lock(&self.terms).clone();
+        let stored =
+            serde_json::to_vec(&Stored { spans: self.now().spans(), terms }).map_err(std::io::Error::from);
+        if let Err(e) = stored.and_then(|bytes| durable::replace(data_dir, FILE, &bytes)) {
+            // Only the last minutes are missing then: what was stored in them expires later.
+            tracing::debug!("cannot write {FILE}: {e}");
+        }
+    }
+
+    /// Notices steps of the clock, and stores its spans. Runs until dropped.
+    pub async fn watch(self: Arc<Self>, data_dir: PathBuf) {
+        let mut stored: Option<(i64, Instant)> = None;
+        loop {
+            let from_ms = self.now().span().from_ms;
+            let is_stored = |(known_ms, at): (i64, Instant)| {
+                known_ms == from_ms && at.elapsed() < Duration::from_millis(STORE_EVERY_MS)
+            };
+            if self.has_unstored_terms.swap(false, Ordering::Relaxed) || !stored.is_some_and(is_stored) {
+                stored = Some((from_ms, Instant::now()));
+                let (clock, data_dir) = (self.clone(), data_dir.clone());
+                let _ = tokio::task::spawn_blocking(move || clock.store(&data_dir)).await;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
     }
 }
 
@@ -193,21 +197,19 @@ pub async fn watch(data_dir: PathBuf) {
 mod tests {
     use super::*;
 
-    /// One test, since the process has one clock.
     #[test]
-    fn the_spans_of_earlier_lives_are_kept() {
+    fn the_spans_of_earlier_runs_are_kept() {
         let dir = tempfile::tempdir().unwrap();
+        let open = || SystemClock::open(dir.path());
         let begin = now_ms() - 3_600_000;
-        open(dir.path());
-        assert!(now().age_ms(begin) < 1_800_000, "the broker has not run for so long");
+        assert!(open().now().age_ms(begin) < 1_800_000, "the broker has not run for so long");
         std::fs::write(dir.path().join(FILE), "{").unwrap();
-        open(dir.path());
+        open();
         let spans = vec![Span { from_ms: begin, to_ms: begin + 1_000_000 }, Span { from_ms: 9, to_ms: 1 }];
         std::fs::write(dir.path().join(FILE), serde_json::json!({ "spans": spans }).to_string()).unwrap();
-        open(dir.path());
-        store(dir.path());
-        open(dir.path());
-        assert!((1_000_000..2_800_000).contains(&now().age_ms(begin)), "{:?}", now().spans());
-        assert_eq!(now().spans().len(), 3);
+        open().store(dir.path());
+        let now = open().now();
+        assert!((1_000_000..2_800_000).contains(&now.age_ms(begin)), "{:?}", now.spans());
+        assert_eq!(now.spans().len(), 3);
     }
 }

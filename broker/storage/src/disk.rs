@@ -9,15 +9,18 @@ use arc_swap::ArcSwap;
 use chronik_core::clock::Now;
 use chronik_core::ids::Offset;
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::config::broker_value_of;
+use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::scrub;
+use chronik_core::setting;
 use tokio::sync::watch;
 
 use crate::admission::Admission;
+use crate::clock::SystemClock;
 use crate::free_space::FreeSpace;
 use crate::metrics::WalMetrics;
 use crate::partition::Partition;
 use crate::profiles::ProfileTable;
+use crate::readers::Readers;
 use crate::repair::Repairs;
 use crate::tail_cache::TailCache;
 use crate::throttle::StopSignal;
@@ -44,19 +47,21 @@ impl Default for LiveSettings {
 impl LiveSettings {
     pub fn of(image: &MetadataImage) -> LiveSettings {
         // The values were validated when they were set.
-        let number = |name: &str| broker_value_of(image, name).parse::<u64>().unwrap_or_default();
+        let number =
+            |setting: &'static BrokerSetting| setting.value(image).parse::<u64>().unwrap_or_default();
         LiveSettings {
             feature_level: image.feature_level(),
-            retention_check_ms: number("log.retention.check.interval.ms"),
-            cleaner_backoff_ms: number("log.cleaner.backoff.ms"),
-            cleaner_key_bytes: usize::try_from(number("log.cleaner.dedupe.buffer.size"))
+            retention_check_ms: number(setting!("log.retention.check.interval.ms")),
+            cleaner_backoff_ms: number(setting!("log.cleaner.backoff.ms")),
+            cleaner_key_bytes: usize::try_from(number(setting!("log.cleaner.dedupe.buffer.size")))
                 .unwrap_or(usize::MAX),
-            cleaner_bytes_per_second: number("log.cleaner.io.max.bytes.per.second"),
-            replica_wait_ms: i64::try_from(number("chronik.compaction.replica.wait.ms")).unwrap_or(i64::MAX),
+            cleaner_bytes_per_second: number(setting!("log.cleaner.io.max.bytes.per.second")),
+            replica_wait_ms: i64::try_from(number(setting!("chronik.compaction.replica.wait.ms")))
+                .unwrap_or(i64::MAX),
             scrub: scrub::Policy {
                 // -1 turns the scrub off.
-                interval_ms: broker_value_of(image, "chronik.scrub.interval.ms").parse().unwrap_or_default(),
-                bytes_per_second_max: number("chronik.scrub.bytes.per.second"),
+                interval_ms: setting!("chronik.scrub.interval.ms").value(image).parse().unwrap_or_default(),
+                bytes_per_second_max: number(setting!("chronik.scrub.bytes.per.second")),
             },
         }
     }
@@ -79,7 +84,9 @@ pub struct Disk {
     pub(super) tails: TailCache,
     tail_bytes_max: usize,
     pub(super) space: FreeSpace,
-    /// Tests replace it.
+    pub(super) readers: Readers,
+    pub(super) system_clock: Arc<SystemClock>,
+    /// Reads `system_clock`, unless a test replaces it.
     pub(super) clock: Box<dyn Fn() -> Now + Send + Sync>,
 }
 
@@ -91,6 +98,7 @@ impl Disk {
         wal_dir: PathBuf,
         tail_bytes_max: usize,
         reserve_bytes: u64,
+        system_clock: Arc<SystemClock>,
     ) -> Disk {
         let space = FreeSpace::new(data_dir.clone(), wal_dir.clone(), reserve_bytes);
         Disk {
@@ -107,7 +115,9 @@ impl Disk {
             tails: TailCache::default(),
             tail_bytes_max,
             space,
-            clock: Box::new(crate::clock::now),
+            readers: Readers::default(),
+            system_clock: system_clock.clone(),
+            clock: Box::new(move || system_clock.now()),
         }
     }
 

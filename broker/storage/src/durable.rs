@@ -2,10 +2,28 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::filesystem::overwrite_in_place;
 use crate::wal::files::sync_dir;
+
+/// Creates a directory with its parents, unless it exists, and makes their names durable. Without that, a power failure may take
+/// the directory away with all that was flushed in it.
+pub fn create_dir(dir: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    let device = std::fs::metadata(dir)?.dev();
+    let dir = std::path::absolute(dir)?;
+    let is_on_device = |parent: &&Path| std::fs::metadata(parent).is_ok_and(|found| found.dev() == device);
+    for parent in dir.ancestors().skip(1).take_while(is_on_device) {
+        match sync_dir(parent) {
+            // A broker has created nothing in a directory that it may not open.
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => break,
+            result => result?,
+        }
+    }
+    Ok(())
+}
 
 /// Replaces the contents of `dir/name` with `bytes`. After a crash at any moment, the file has either the old or the new
 /// contents.

@@ -60,6 +60,11 @@ pub enum IdentityError {
     )]
     NotPaired { path: PathBuf, found: DiskUuid, wanted: DiskUuid },
     #[error(
+        "{}: this data directory is empty, but the WAL directory is in use, and belongs to data directory {data}. Check chronik.data.dir, or restore the directory",
+        path.display()
+    )]
+    DataMissing { path: PathBuf, data: DiskUuid },
+    #[error(
         "{}: this WAL directory is empty, but the data directory is in use. Its WAL ({wal}) is missing, which contains acknowledged records. Check chronik.wal.dir, or restore the WAL",
         path.display()
     )]
@@ -84,7 +89,7 @@ pub struct DirLock {
 
 /// Locks a directory, and creates it if it does not exist.
 pub fn lock(dir: &Path) -> Result<DirLock, IdentityError> {
-    std::fs::create_dir_all(dir).map_err(io_at(dir))?;
+    durable::create_dir(dir).map_err(io_at(dir))?;
     let path = dir.join(LOCK);
     let file =
         OpenOptions::new().write(true).create(true).truncate(false).open(&path).map_err(io_at(&path))?;
@@ -172,11 +177,9 @@ pub fn open(
         (Some(data), None) if data.bootstrapped => {
             Err(IdentityError::WalMissing { path: wal_dir.to_path_buf(), wal: data.paired_with })
         }
-        (None, Some(wal)) if wal.bootstrapped => Err(IdentityError::NotPaired {
-            path: wal_dir.to_path_buf(),
-            found: wal.paired_with,
-            wanted: DiskUuid::default(),
-        }),
+        (None, Some(wal)) if wal.bootstrapped => {
+            Err(IdentityError::DataMissing { path: data_dir.to_path_buf(), data: wal.paired_with })
+        }
         // Both are new, or their first start was not completed: they contain no records.
         _ => format(data_dir, wal_dir, cluster_id, broker_id),
     }

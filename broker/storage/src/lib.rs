@@ -22,6 +22,7 @@ pub mod partition;
 pub mod priority;
 pub mod profiles;
 pub mod read;
+mod readers;
 pub mod repair;
 pub mod replica;
 mod scrub;

@@ -23,7 +23,7 @@ use chronik_core::wal::recovery::{Event, Recovered};
 use thiserror::Error;
 
 use crate::cleaner::Cleaner;
-use crate::clock::now_ms;
+use crate::clock::{SystemClock, now_ms};
 pub use crate::disk::Disk;
 use crate::disk::LiveSettings;
 use crate::durable;
@@ -375,7 +375,7 @@ impl LogManager {
                 self.update_leadership(partition, topic);
             }
         };
-        // Not before they can be found: a new role is news for other tasks.
+        // Not before they can be found: other tasks are told of a new role.
         created.iter().for_each(update);
         match changes.brokers_changed.contains(&self.broker_id) {
             true => partitions.values().for_each(update),
@@ -510,6 +510,10 @@ impl WalClient for NoClient {
 impl Logs for LogManager {
     fn partition(&self, id: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>> {
         Some(self.get(id)?)
+    }
+
+    fn clock(&self) -> &Arc<SystemClock> {
+        &self.disk.system_clock
     }
 
     fn replica_lag(&self) -> Offset {

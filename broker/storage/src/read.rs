@@ -1,7 +1,7 @@
 //! Reads records of a partition: from memory, from the write-ahead log, or from segments.
 
 use std::io;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use chronik_core::compression;
@@ -13,17 +13,13 @@ use chronik_core::log::{
 use chronik_core::record_batch::{
     BatchError, BatchHeader, Batches, Compression, Crc, NO_TIMESTAMP, RecordIter,
 };
-use tokio::runtime::{Builder, Runtime};
 
 use crate::handle::{FoundOffset, ReadBytes, ReadError};
 use crate::partition::{Partition, State};
-use crate::priority::lower_priority;
 use crate::segments::{self, KnownDamage, Place};
 
 /// The number of bytes that a search by timestamp reads from a segment at a time.
 const SEARCH_BYTES: usize = 1 << 20;
-/// The maximum number of threads that read records from disk.
-const READERS_MAX: usize = 32;
 /// How often a read is tried. It fails if the segment writer moves the bytes from the write-ahead log into a segment
 /// meanwhile.
 const MAX_ATTEMPTS: usize = 4;
@@ -127,7 +123,7 @@ impl Partition {
         Err(ReadError::Storage("the records were moved repeatedly while they were read".to_string()))
     }
 
-    /// Runs a read of segments like [`blocking`], and has the damage repaired that it finds.
+    /// Runs a read of segments like [`crate::readers::Readers::run`], and has the damage repaired that it finds.
     async fn read_or_repair<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -135,11 +131,13 @@ impl Partition {
         let this = self.clone();
         let is_repaired =
             move |e: &io::Error| e.kind() == io::ErrorKind::InvalidData && this.disk.repairs.request(this.id);
-        blocking(move || match read() {
-            Err(e) if is_repaired(&e) => Ok(Err(ReadError::Repairing)),
-            read => read.map(Ok),
-        })
-        .await?
+        self.disk
+            .readers
+            .run(move || match read() {
+                Err(e) if is_repaired(&e) => Ok(Err(ReadError::Repairing)),
+                read => read.map(Ok),
+            })
+            .await?
     }
 
     /// Reads about `max_bytes` for a follower: also records that are still being flushed here.
@@ -296,7 +294,7 @@ impl Partition {
         while at < up_to {
             let read = self.clone().read_pieces(at, up_to, SEARCH_BYTES, true).await?;
             let Some(end) = end_of(&read) else { break };
-            latest = blocking(move || latest_in(&read.pieces, from, latest)).await?;
+            latest = self.disk.readers.run(move || latest_in(&read.pieces, from, latest)).await?;
             at = end;
         }
         Ok(latest)
@@ -322,7 +320,7 @@ impl Partition {
                 TimestampPlan::Found(found) => Some(found),
                 TimestampPlan::Wal { span, from: start, up_to } => {
                     from = up_to;
-                    let run = blocking(move || this.read_span(span)).await?;
+                    let run = self.disk.readers.run(move || this.read_span(span)).await?;
                     match run {
                         Some(run) => find_timestamp(&run, timestamp, start, up_to),
                         None => {
@@ -359,7 +357,7 @@ impl Partition {
         timestamp: i64,
         to: Offset,
     ) -> Result<SearchResult, ReadError> {
-        let read = self.read_pieces(found.offset, to, 1, true).await?;
+        let read = self.clone().read_pieces(found.offset, to, 1, true).await?;
         let Some(batch) = read.pieces.into_iter().next() else {
             return Ok(SearchResult::Exactly(place_of(found)));
         };
@@ -368,7 +366,7 @@ impl Partition {
         if header.compression().map_err(storage)? == Compression::None {
             return Ok(SearchResult::Exactly(place_of(found)));
         }
-        let opened = blocking(move || {
+        let opened = self.disk.readers.run(move || {
             let mut times = times_of(&batch)?.into_iter();
             Ok(times.find(|(offset, time)| *offset >= found.offset && *time >= timestamp))
         });
@@ -454,30 +452,4 @@ enum SearchResult {
 
 fn place_of(found: TimestampAndOffset) -> FoundOffset {
     FoundOffset { timestamp: found.timestamp, offset: found.offset, leader_epoch: found.leader_epoch }
-}
-
-/// The threads for reading from disk. A tokio runtime is used only for its pool of blocking threads, which starts them when
-/// they are needed, and ends idle ones.
-static READERS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-    Builder::new_current_thread()
-        .max_blocking_threads(READERS_MAX)
-        .thread_name("reader")
-        .on_thread_start(lower_priority)
-        .build()
-});
-
-/// Runs blocking disk I/O on the threads of [`READERS`].
-async fn blocking<T: Send + 'static>(
-    io: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, ReadError> {
-    let readers = READERS.as_ref().map_err(|e| ReadError::Storage(e.to_string()))?;
-    match readers.spawn_blocking(io).await {
-        Ok(Ok(done)) => Ok(done),
-        Ok(Err(e)) if KnownDamage::is(&e) => Err(ReadError::Damaged(e.to_string())),
-        Ok(Err(e)) => {
-            tracing::error!("cannot read records: {e}");
-            Err(ReadError::Storage(e.to_string()))
-        }
-        Err(e) => Err(ReadError::Storage(format!("the read was cancelled: {e}"))),
-    }
 }

@@ -21,9 +21,10 @@ use chronik_core::log::{Closed, LogError, Replicated};
 use chronik_core::metadata::PartitionImage;
 use chronik_core::metadata::image::{NO_LEADER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_core::metadata::record::{INTEGRITY_LEVEL, SAFE_DEFAULTS_LEVEL};
+use chronik_core::planted::Bug;
 use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::replication::{
-    Answer, Fetch, FollowError, Follower, Found, IsrProposal, Leader, RestartReason, Step,
+    Answer, Fetch, FetchResult, FollowError, Follower, IsrProposal, Leader, RestartReason, Step,
 };
 use chronik_core::wal::format::EntryKind;
 
@@ -63,24 +64,27 @@ impl Links {
     }
 
     pub fn leader(&self, id: BrokerId) -> Arc<ChangedPartitions> {
-        news_of(&self.leaders, id)
+        changes_for(&self.leaders, id)
     }
 
     pub fn follower(&self, id: BrokerId) -> Arc<ChangedPartitions> {
-        news_of(&self.followers, id)
+        changes_for(&self.followers, id)
     }
 
     pub fn behind(&self, leader: BrokerId) -> Arc<ChangedPartitions> {
-        news_of(&self.behind, leader)
+        changes_for(&self.behind, leader)
     }
 
-    /// Where a follower of `leader` says that it has something to ask.
-    fn questions(&self, leader: BrokerId, is_behind: bool) -> Arc<ChangedPartitions> {
+    /// Where a follower of `leader` says that it has a request to send.
+    fn fetcher(&self, leader: BrokerId, is_behind: bool) -> Arc<ChangedPartitions> {
         if is_behind { self.behind(leader) } else { self.leader(leader) }
     }
 }
 
-fn news_of(all: &Mutex<HashMap<BrokerId, Arc<ChangedPartitions>>>, id: BrokerId) -> Arc<ChangedPartitions> {
+fn changes_for(
+    all: &Mutex<HashMap<BrokerId, Arc<ChangedPartitions>>>,
+    id: BrokerId,
+) -> Arc<ChangedPartitions> {
     all.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().clone()
 }
 
@@ -135,6 +139,15 @@ fn answer(waiter: Waiter) {
 
 fn not_leader(waiter: Waiter) {
     let _ = waiter.send(Err(Unconfirmed::NotLeader));
+}
+
+/// Why a follower does not append what its leader has sent.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AppendRefused {
+    #[error("{}", free_space::REFUSED)]
+    NoSpace,
+    #[error(transparent)]
+    Invalid(#[from] chronik_core::log::ReplicationError),
 }
 
 impl Partition {
@@ -218,7 +231,7 @@ impl Partition {
             Role::Follower { follower, is_behind } if follower.epoch() == epoch => {
                 follower.decided(me, image);
                 *is_behind = !image.isr.contains(&me);
-                *subscribers = vec![links.questions(image.leader, *is_behind)];
+                *subscribers = vec![links.fetcher(image.leader, *is_behind)];
                 Ok(())
             }
             _ if image.leader == me => state.log.become_leader(epoch).map(|()| {
@@ -237,7 +250,7 @@ impl Partition {
                         NO_LEADER => (Role::None, Vec::new()),
                         leader => {
                             let (follower, is_behind) = (Follower::new(me, image), !image.isr.contains(&me));
-                            (Role::Follower { follower, is_behind }, vec![links.questions(leader, is_behind)])
+                            (Role::Follower { follower, is_behind }, vec![links.fetcher(leader, is_behind)])
                         }
                     };
                 })
@@ -315,14 +328,14 @@ impl Partition {
     ///
     /// # Errors
     /// The reason why this replica cannot continue at the moment.
-    pub fn fetch_answered(self: &Arc<Self>, mut answer: Answer) -> Result<Appended, String> {
-        if let Found::Records { batches, .. } = &mut answer.found
+    pub fn fetch_answered(self: &Arc<Self>, mut answer: Answer) -> Result<Appended, AppendRefused> {
+        if let FetchResult::Records { batches, .. } = &mut answer.found
             && !batches.is_empty()
             && !self.has_space_for(batches)
         {
             // A later start of the log still applies, and may free the space.
             batches.clear();
-            return self.apply_answer(answer, true).and(Err(free_space::REFUSED.to_string()));
+            return self.apply_answer(answer, true).and(Err(AppendRefused::NoSpace));
         }
         self.apply_answer(answer, false)
     }
@@ -373,7 +386,11 @@ impl Partition {
         }
     }
 
-    fn apply_answer(self: &Arc<Self>, answer: Answer, lacks_records: bool) -> Result<Appended, String> {
+    fn apply_answer(
+        self: &Arc<Self>,
+        answer: Answer,
+        lacks_records: bool,
+    ) -> Result<Appended, AppendRefused> {
         let mut assignment = self.assignment();
         let Some(Assignment { links, image, role, to_set_aside, subscribers, .. }) = assignment.as_mut()
         else {
@@ -393,9 +410,12 @@ impl Partition {
                 if *is_behind && !lacks_records && (!writes || state.log.log_end() >= high_watermark) {
                     // From here on, it keeps up with those that are in sync, and may join them.
                     *is_behind = false;
-                    *subscribers = vec![links.questions(image.leader, false)];
+                    *subscribers = vec![links.fetcher(image.leader, false)];
                     subscribers.iter().for_each(|leader| leader.add(self.id));
                     return Ok(Appended::NothingToWaitFor);
+                }
+                if Bug::UnflushedEndsCounted.is_planted() {
+                    subscribers.iter().for_each(|leader| leader.add(self.id));
                 }
                 Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
             }
@@ -423,13 +443,13 @@ impl Partition {
         }
     }
 
-    fn log_truncation(&self, state: &State, found: &Found, end: Offset, leader: BrokerId) {
+    fn log_truncation(&self, state: &State, found: &FetchResult, end: Offset, leader: BrokerId) {
         let (partition, log_end) = (self.name(), state.log.log_end());
         let why = match found {
-            Found::Deleted { restart: Some(restart), .. } => restart.why,
+            FetchResult::Deleted { restart: Some(restart), .. } => restart.why,
             _ if state.log.is_incomplete() => RestartReason::Incomplete,
-            Found::Deleted { restart: None, .. } => RestartReason::Deleted,
-            Found::Records { .. } | Found::Diverges { .. } => {
+            FetchResult::Deleted { restart: None, .. } => RestartReason::Deleted,
+            FetchResult::Records { .. } | FetchResult::Diverges { .. } => {
                 return tracing::info!(
                     partition,
                     "the log ends at offset {log_end}, but the leader's at {end}: the rest was never committed, and is removed"
@@ -450,9 +470,15 @@ impl Partition {
 
     /// Appends what the leader has sent, and follows the start of its log. Returns whether there were any records, and the leader's
     /// high watermark.
-    fn replicate(self: &Arc<Self>, state: &mut State, found: Found) -> Result<(bool, Offset), String> {
-        let Found::Records { batches, high_watermark, log_start, .. } = found else { return Ok((false, 0)) };
-        let entries = state.replicate(&batches, now_ms()).map_err(|e| e.to_string())?;
+    fn replicate(
+        self: &Arc<Self>,
+        state: &mut State,
+        found: FetchResult,
+    ) -> Result<(bool, Offset), AppendRefused> {
+        let FetchResult::Records { batches, high_watermark, log_start, .. } = found else {
+            return Ok((false, 0));
+        };
+        let entries = state.replicate(&batches, now_ms())?;
         for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in &entries {
             let body = batches.slice(bytes.clone());
             self.submit(EntryKind::Append, *first..*last_offset, *leader_epoch, *records, body);
@@ -499,7 +525,7 @@ impl Partition {
         (follower, broker_epoch): (BrokerId, BrokerEpoch),
         fetch: &Fetch,
         now_ms: i64,
-    ) -> Option<Result<Offset, Found>> {
+    ) -> Option<Result<Offset, FetchResult>> {
         let mut assignment = self.assignment();
         let assignment = assignment.as_mut()?;
         let Assignment { links, image, role, successor, subscribers, .. } = assignment;
@@ -509,7 +535,8 @@ impl Partition {
             // A late request of an earlier incarnation.
             return None;
         }
-        if std::mem::replace(known, broker_epoch) != broker_epoch {
+        if std::mem::replace(known, broker_epoch) != broker_epoch && !Bug::StaleIncarnationInSync.is_planted()
+        {
             // It may have lost its disk since (KIP-903).
             leader.forget(follower);
         }
@@ -545,9 +572,9 @@ impl Partition {
 
     /// The answer to a follower, with the records that were read for it. `None` if this broker was deposed meanwhile: its high
     /// watermark is that of another leader's log then.
-    pub fn found(&self, to: &Fetch, batches: Bytes) -> Option<Found> {
+    pub fn found(&self, to: &Fetch, batches: Bytes) -> Option<FetchResult> {
         let state = self.state();
-        (state.log.leading() == Some(to.leader_epoch)).then(|| Found::records(to, batches, &state.log))
+        (state.log.leading() == Some(to.leader_epoch)).then(|| FetchResult::records(to, batches, &state.log))
     }
 
     /// Whether there are records for followers from `offset` on.
@@ -556,9 +583,9 @@ impl Partition {
     }
 
     /// The answer to a follower that has all records, if this broker leads in this epoch.
-    pub fn bounds(&self, epoch: LeaderEpoch) -> Option<Found> {
+    pub fn bounds(&self, epoch: LeaderEpoch) -> Option<FetchResult> {
         let state = self.state();
-        (state.log.leading() == Some(epoch)).then(|| Found::bounds(Bytes::new(), &state.log))
+        (state.log.leading() == Some(epoch)).then(|| FetchResult::bounds(Bytes::new(), &state.log))
     }
 
     /// The tombstones and markers that compaction has to keep for other replicas.

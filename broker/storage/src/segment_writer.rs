@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 
 use chronik_core::expired::Expired;
 use chronik_core::ids::{TopicIdPartition, WalPosition};
-use chronik_core::log::Closed;
 use chronik_core::log::retention::{Retention, deletable};
+use chronik_core::log::{Closed, PartitionLog};
 use chronik_core::metadata::TopicConfig;
 use chronik_core::metadata::record::INTEGRITY_LEVEL;
+use chronik_core::planted::Bug;
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
 
 use crate::copying::Copying;
@@ -218,7 +219,10 @@ impl SegmentWriter {
         for partition in self.partitions.load().values() {
             let config = partition.settings().topic.clone();
             partition.on_disk().segments.close_old(closing_age_ms(&config), now.clock_ms);
-            if !config.cleanup.delete {
+            // Followers take the start of the log from their leader. By a wrong clock or smaller segments of their own they would
+            // delete more, and the records would be gone for everybody as soon as they lead.
+            let is_follower = |log: &PartitionLog| log.has_other_replicas() && log.leading().is_none();
+            if !config.cleanup.delete || is_follower(&partition.state().log) {
                 continue;
             }
             let limit = |value: i64| (value >= 0).then_some(value);
@@ -357,6 +361,9 @@ impl SegmentWriter {
             let files = p.on_disk().segments.take_released();
             files.into_iter().map(move |path| (path, due))
         }));
+        if Bug::DeleteBeforeLogged.is_planted() {
+            self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path));
+        }
         // Read the positions before the states: if data is copied meanwhile, the position is only lower than necessary.
         let position = Checkpoint::position_for(delivered, all.values().filter_map(|p| p.oldest_needed()));
         let partitions = all.values().map(|p| (p.id, state_of(p))).collect();
@@ -400,7 +407,7 @@ impl SegmentWriter {
         } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
             on_disk.segments.seal();
             drop(on_disk);
-            if self.is_wal_short() {
+            if self.is_wal_short() && !Bug::CheckpointBlocked.is_planted() {
                 self.free_wal_of(partition, &e);
             }
         }
@@ -501,7 +508,11 @@ fn state_of(partition: &Partition) -> PartitionState {
     let producers = partition.segment_producers();
     let end = producers.end_offset();
     // Without the lock, since there may be many.
-    let producers = producers.encode();
+    let producers = if Bug::SnapshotAheadOfLog.is_planted() {
+        partition.state().log.producers().encode()
+    } else {
+        producers.encode()
+    };
     // Under both locks: a repair replaces segments together with their aborted transactions.
     let (segments, cleaned_to, state) = {
         let on_disk = partition.on_disk();

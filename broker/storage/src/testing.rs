@@ -101,6 +101,12 @@ pub struct TestStorage {
     pub runtime: Runtime,
 }
 
+impl Default for TestStorage {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl TestStorage {
     pub fn new() -> TestStorage {
         let local = LocalConfig { broker_id: BROKER, ..LocalConfig::default() };
@@ -460,7 +466,7 @@ impl TestStorage {
         };
         let (wal, recovered) = logs::open(&data_dir, options).unwrap().split();
         let wal = wal.start(observer.clone()).unwrap();
-        let mut disk = Disk::new(wal, &observer, data_dir, wal_dir, TAIL_BYTES, 0);
+        let mut disk = Disk::new(wal, &observer, data_dir, wal_dir, TAIL_BYTES, 0, Arc::default());
         let clock = self.clock.clone();
         disk.clock = Box::new(move || clock.load(Ordering::Relaxed).into());
         let disk = Arc::new(disk);

@@ -1,5 +1,5 @@
-//! TLS with Kafka's `ssl.*` settings, for servers and clients. Certificates can be renewed: new connections get the
-//! new ones, and open connections stay as they are.
+//! The inside of Chronik's programs, not a stable interface: TLS with Kafka's `ssl.*` settings, for servers and clients.
+//! Certificates can be renewed: new connections get the new ones, and open connections stay as they are.
 
 mod build;
 mod certificate;

@@ -10,13 +10,13 @@
 //! a lock sees to that. State lies in a tmpfs (`run`): no flush of etcd or containerd waits for a disk. Volumes of the
 //! brokers lie on the disk beside it.
 
-pub mod able;
 pub mod clean;
 mod control;
 mod net;
 mod node;
 pub mod process;
 pub mod programs;
+pub mod requirements;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

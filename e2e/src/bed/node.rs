@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::process::{self, output, signal, wait};
-use super::{Bed, NODES_MAX, able};
+use super::{Bed, NODES_MAX, requirements};
 
 /// Runs containerd where a node's directories are the usual ones. The CNI plugins' names for network namespaces stay
 /// inside.
@@ -139,7 +139,7 @@ impl Bed {
         for name in ["containerd", "kubelet", "cni/net.d", "cnidata", "logs/pods", "logs/containers"] {
             std::fs::create_dir_all(dir.join(name))?;
         }
-        for cgroup in able::cgroups(node) {
+        for cgroup in requirements::cgroups(node) {
             std::fs::create_dir_all(&cgroup).with_context(|| cgroup.display().to_string())?;
         }
         // A new cpuset takes no processes before it has processors and memory.
@@ -168,8 +168,10 @@ impl Bed {
 /// The processes in the node's cgroups.
 pub(super) fn processes_of_node(node: u32) -> Vec<u32> {
     let mut pids = Vec::new();
-    let mut dirs: Vec<PathBuf> =
-        able::cgroups(node).into_iter().filter(|dir| dir.starts_with("/sys/fs/cgroup/pids")).collect();
+    let mut dirs: Vec<PathBuf> = requirements::cgroups(node)
+        .into_iter()
+        .filter(|dir| dir.starts_with("/sys/fs/cgroup/pids"))
+        .collect();
     while let Some(dir) = dirs.pop() {
         let procs = std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
         pids.extend(procs.lines().filter_map(|line| line.parse::<u32>().ok()));

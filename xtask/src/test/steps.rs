@@ -57,7 +57,7 @@ pub static STEPS: [Step; 18] = [
         clients,
     ),
     step("lints", "clippy finds nothing; generated files are up to date", Load::Computes, &[], lints),
-    step("sim", "the simulator: a faulty disk, by seed", Load::Computes, &["build"], sim),
+    step("sim", "the simulator: clusters with faults, by seed", Load::Computes, &["build"], sim),
     step("fuzz", "every decoder under libFuzzer, 10 s each", Load::Computes, &[], fuzz),
     step("deny", "licences, sources and bans of all dependencies", Load::Computes, &[], deny),
     // It mostly waits, but at the end the processors are free, and the steps that wait take longer than the others.
@@ -176,7 +176,9 @@ fn unit(shell: &Shell<'_>) -> Result<()> {
 }
 
 fn sim(shell: &Shell<'_>) -> Result<()> {
-    shell.run(&mut Command::new(binary(shell, "chronik-sim")?))
+    let simulator = binary(shell, "chronik-sim")?;
+    shell.run(Command::new(&simulator).args(["--seeds", "100"]))?;
+    shell.run(Command::new(&simulator).args(["--planted", "common", "--aimed"]))
 }
 
 fn crash(shell: &Shell<'_>) -> Result<()> {

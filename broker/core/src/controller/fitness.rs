@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Backoff, HEARTBEAT_MS, Heartbeat, Phase};
 use crate::metadata::Impairment;
+use crate::planted::Bug;
 
 /// After a slow write, a broker takes over nothing for this long. Brokers that share a disk report its stall, and the end of it,
 /// up to a heartbeat apart.
@@ -20,7 +21,7 @@ pub struct DiskDelay {
 
 impl DiskDelay {
     pub fn is_stalled(self) -> bool {
-        self.limit_ms > 0 && self.write_age_ms >= self.limit_ms
+        self.limit_ms > 0 && self.write_age_ms >= self.limit_ms && !Bug::HungDiskIgnored.is_planted()
     }
 
     fn is_slow(self) -> bool {

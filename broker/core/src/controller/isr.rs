@@ -10,6 +10,7 @@ use super::brokers::check_epoch;
 use super::replicas::{partition_change, with_isr};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
 use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage, TopicImage};
+use crate::planted::Bug;
 
 /// The in-sync replicas that the leader of a partition proposes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +83,9 @@ fn change_isr(
     };
     check_state(topic, p, leader, change)?;
     for (id, epoch) in &change.isr {
-        let known = image.broker(*id).filter(|broker| broker.is_active() && broker.broker_epoch == *epoch);
+        let known = image.broker(*id).filter(|broker| {
+            broker.is_active() && (broker.broker_epoch == *epoch || Bug::StaleIncarnationInSync.is_planted())
+        });
         if known.is_none() {
             let message = format!("Broker {id} with epoch {epoch} is fenced, or has started again.");
             return reject(ResponseError::IneligibleReplica, message);

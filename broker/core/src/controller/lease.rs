@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{ControllerError, require_level};
 use crate::metadata::record::MAINTENANCE_LEVEL;
 use crate::metadata::{Lease, MetadataImage, MetadataRecord};
+use crate::planted::Bug;
 
 const TTL_MAX_MS: i64 = 24 * 3_600_000;
 const NAME_BYTES_MAX: usize = 256;
@@ -75,7 +76,9 @@ pub fn release_lease(image: &MetadataImage, number: u64) -> Result<Vec<MetadataR
 /// Checks that this is the number of the current lease.
 pub(super) fn check_lease(image: &MetadataImage, number: u64) -> Result<(), ControllerError> {
     let holder = match image.lease() {
-        Some(lease) if lease.number == number => return Ok(()),
+        Some(lease) if lease.number == number || Bug::StaleLeaseAccepted.is_planted() => {
+            return Ok(());
+        }
         Some(lease) => format!("the operation {:?} holds it", lease.operation_id),
         None => "nobody holds it".to_string(),
     };

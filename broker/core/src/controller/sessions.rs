@@ -27,10 +27,10 @@ use super::replicas::{
 };
 use super::unclean::elect_where_enabled;
 use crate::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
-use crate::metadata::config::broker_value_of;
 use crate::metadata::image::{NO_LEADER, PartitionImage};
 use crate::metadata::record::INTEGRITY_LEVEL;
 use crate::metadata::{BrokerRegistration, Changes, MetadataImage, MetadataRecord, TopicImage};
+use crate::setting;
 
 /// How often a broker sends its heartbeat.
 pub const HEARTBEAT_MS: u64 = 500;
@@ -364,7 +364,7 @@ impl Sessions {
             }
         }
         self.settle(image);
-        if now_ms < self.balance_at_ms || broker_value_of(image, "auto.leader.rebalance.enable") == "false" {
+        if now_ms < self.balance_at_ms || setting!("auto.leader.rebalance.enable").value(image) == "false" {
             return Ok(Vec::new());
         }
         let balanced = partition_changes(some_partitions(image, &self.moved), PART, |(topic, _, p)| {

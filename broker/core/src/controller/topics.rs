@@ -9,12 +9,12 @@ use super::internal::internal_topic;
 use super::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
 use super::{ControllerError, after, configs};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
-use crate::metadata::config::{
-    ConfigEntry, DEFAULT_FACTOR, DELETION_PROTECTION, broker_value_of, describe_topic,
-};
+use crate::metadata::config::table::BrokerSetting;
+use crate::metadata::config::{ConfigEntry, DEFAULT_FACTOR, DELETION_PROTECTION, describe_topic};
 use crate::metadata::image::{INTERNAL_TOPICS, NO_LEADER};
 use crate::metadata::record::KAFKA_PLACEMENT_LEVEL;
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord, TopicImage};
+use crate::setting;
 
 /// A topic to create (CreateTopics).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -234,9 +234,9 @@ fn placed_partitions(
     topic: &NewTopic,
     topic_id: TopicId,
 ) -> Result<Vec<NewPartition>, ControllerError> {
-    let default = |name: &str| broker_value_of(image, name).parse::<i32>().unwrap_or(1);
+    let default = |setting: &'static BrokerSetting| setting.value(image).parse::<i32>().unwrap_or(1);
     let count = match topic.num_partitions {
-        -1 => default("num.partitions"),
+        -1 => default(setting!("num.partitions")),
         count if count > 0 => count,
         _ => {
             let message = "Number of partitions was set to an invalid non-positive value.";
@@ -244,7 +244,7 @@ fn placed_partitions(
         }
     };
     let factor = match topic.replication_factor {
-        -1 => i16::try_from(default(DEFAULT_FACTOR)).unwrap_or(i16::MAX),
+        -1 => i16::try_from(default(setting!(DEFAULT_FACTOR))).unwrap_or(i16::MAX),
         factor if factor > 0 => factor,
         _ => {
             let message = "Replication factor must be larger than 0, or -1 to use the default value.";
@@ -326,7 +326,7 @@ pub fn auto_create_topics(
     names: &[String],
     fresh_id: &mut dyn FnMut() -> TopicId,
 ) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
-    if broker_value_of(image, "auto.create.topics.enable") != "true" {
+    if setting!("auto.create.topics.enable").value(image) != "true" {
         let message = "This server does not host this topic-partition.";
         let answer = |name: &String| (name.clone(), reject(ResponseError::UnknownTopicOrPartition, message));
         return (Vec::new(), names.iter().map(answer).collect());

@@ -26,6 +26,7 @@ use super::tail::Tail;
 use super::transactions::EndedTransactions;
 use super::undo::UndoLog;
 use crate::ids::{LeaderEpoch, Offset, WalPosition};
+use crate::planted::Bug;
 use crate::record_batch::{BatchError, Batches, Crc, EndMarker, NO_TIMESTAMP};
 
 /// Batches of one leader epoch, to be written to the WAL as one entry, unchanged.
@@ -178,7 +179,7 @@ impl PartitionLog {
         now_ms: i64,
     ) -> Result<(), SnapshotError> {
         let mut replacement = self.empty_at(offset);
-        if !state.producers.is_empty() {
+        if !state.producers.is_empty() && !Bug::StartStateDropped.is_planted() {
             replacement.producers = self.producers.decode_foreign(&state.producers, now_ms)?;
         }
         for EpochStart { epoch, start_offset } in &state.epochs {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{Reader, SnapshotError, Writer};
 use crate::ids::{LeaderEpoch, Offset};
+use crate::planted::Bug;
 use crate::record_batch::{Batches, Crc, empty_batch, patch_base};
 
 const VERSION: u16 = 1;
@@ -86,13 +87,14 @@ impl LeaderEpochs {
     /// the start of a batch, unlike that of the log perhaps.
     pub fn truncate_from_start(&mut self, log_start: Offset) {
         let after = self.entries.partition_point(|entry| entry.start_offset <= log_start);
-        self.entries.drain(..after.saturating_sub(1 + DELETED_KEPT));
+        let kept = if Bug::DeletedEpochsForgotten.is_planted() { 0 } else { DELETED_KEPT };
+        self.entries.drain(..after.saturating_sub(1 + kept));
     }
 
     /// If `epoch` is older than all that is known, although the log had records before: where the known history begins.
     pub fn forgotten_until(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let first = self.entries.first().filter(|first| first.epoch > epoch && first.start_offset > 0)?;
-        Some(first.start_offset)
+        (!Bug::DeletedEpochsForgotten.is_planted()).then_some(first.start_offset)
     }
 
     /// The batches for a follower whose log ends at `from`, with an empty one wherever compaction has removed the first batch of
@@ -106,7 +108,7 @@ impl LeaderEpochs {
                 break;
             }
             while let Some(start) = starts.next_if(|start| start.start_offset < header.next_offset()) {
-                if start.start_offset < header.base_offset {
+                if start.start_offset < header.base_offset && !Bug::EpochStartsNotSent.is_planted() {
                     marked.extend_from_slice(&batches[copied..range.start]);
                     marked.extend(empty_batch(start.start_offset, start.epoch));
                     copied = range.start;

@@ -13,6 +13,7 @@ use super::transactions::{AbortedTransaction, EndedTransactions};
 use super::undo::UndoLog;
 use crate::clock::Now;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
+use crate::planted::Bug;
 use crate::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified};
 
 /// The result of recovery. All of it is durable: recovered data was flushed again before.
@@ -266,7 +267,7 @@ impl PartitionLog {
     ///
     /// A transaction whose marker is not committed yet counts as ongoing.
     pub fn last_stable_offset(&self) -> Offset {
-        let undecided = self.producers.first_undecided();
+        let undecided = self.producers.first_undecided().filter(|_| !Bug::LsoIgnoresOngoing.is_planted());
         let uncommitted = self.transactions.first_uncommitted(self.high_watermark);
         let unstable = [undecided, uncommitted].into_iter().flatten().min();
         unstable.map_or(self.high_watermark, |first| first.clamp(self.log_start, self.high_watermark))
@@ -282,7 +283,8 @@ impl PartitionLog {
     /// ongoing here.
     pub fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
         let marker_offset = self.producers.marker_offset(id);
-        (!self.has_ongoing(id, epoch)).then_some(Verified::Since { marker_offset, from_zero })
+        (!self.has_ongoing(id, epoch) && !Bug::ZombieAccepted.is_planted())
+            .then_some(Verified::Since { marker_offset, from_zero })
     }
 
     /// The transactions that have ended here, as long as their markers are in the log.
@@ -298,7 +300,9 @@ impl PartitionLog {
     /// The producers' state at `offset`: exact from the high watermark on, and before it as far as it is still known.
     pub fn producers_at(&self, offset: Offset) -> ProducerStateMap {
         let mut producers = self.producers.clone();
-        self.undo.rewind(&mut producers, offset);
+        if !Bug::TruncationForgetsProducer.is_planted() {
+            self.undo.rewind(&mut producers, offset);
+        }
         producers.truncated(offset, &self.transactions)
     }
 

@@ -14,6 +14,7 @@ use super::codec::SnapshotError;
 use super::transactions::{AbortedTransaction, Ended, EndedTransactions};
 use crate::clock::Now;
 use crate::ids::{Offset, ProducerEpoch, ProducerId};
+use crate::planted::Bug;
 use crate::record_batch::{BatchHeader, EndMarker, Verified};
 
 /// A Java producer has at most this many batches in flight, so that many are recognised when they are retried.
@@ -278,6 +279,7 @@ impl ProducerStateMap {
     fn check_verified(&self, id: ProducerId, sequence: i32, verified: Verified) -> Result<(), ProducerError> {
         match verified {
             Verified::Own => Ok(()),
+            _ if Bug::ZombieAccepted.is_planted() => Ok(()),
             Verified::Since { marker_offset, from_zero } if marker_offset == self.marker_offset(id) => {
                 match from_zero && sequence != 0 && !self.producers.contains_key(&id) {
                     true => Err(ProducerError::OutOfOrder { id, sequence, expected: 0 }),

@@ -78,9 +78,6 @@ pub struct Replica<W> {
     start_limit: Option<Offset>,
     committed_bytes: u64,
     uncopied_bytes: u64,
-    /// A bug for the simulator to find: duplicates are acknowledged before their original is durable.
-    #[cfg(feature = "planted-bugs")]
-    pub answer_duplicates_early: bool,
 }
 
 impl<W> Replica<W> {
@@ -95,8 +92,6 @@ impl<W> Replica<W> {
             start_limit: None,
             committed_bytes: 0,
             uncopied_bytes: 0,
-            #[cfg(feature = "planted-bugs")]
-            answer_duplicates_early: false,
         };
         replica.count_uncopied();
         replica
@@ -183,10 +178,6 @@ impl<W> Replica<W> {
     /// Whether the batch that ends at `last_offset` is durable or committed already, so that it may be acknowledged
     /// (invariant 1). Otherwise, [`wait`](Self::wait) for it.
     pub fn has_reached(&self, last_offset: Offset, until: Until) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if self.answer_duplicates_early {
-            return true;
-        }
         last_offset
             < match until {
                 Until::Durable => self.log.durable_end(),

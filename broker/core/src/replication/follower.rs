@@ -19,10 +19,11 @@
 
 use thiserror::Error;
 
-use super::{Answer, Fetch, Found, RestartReason};
+use super::{Answer, Fetch, FetchResult, RestartReason};
 use crate::ids::{BrokerId, LeaderEpoch, Offset};
 use crate::log::{PartitionLog, SnapshotError, StartState};
 use crate::metadata::PartitionImage;
+use crate::planted::Bug;
 
 /// See the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +105,7 @@ impl Follower {
         Some(Fetch {
             from: log.log_end(),
             last_epoch: log.last_epoch(),
-            flushed: log.durable_end(),
+            flushed: if Bug::UnflushedEndsCounted.is_planted() { log.log_end() } else { log.durable_end() },
             log_start: log.log_start(),
             high_watermark: Some(log.high_watermark()),
             copy_of: log.copy_of(),
@@ -131,7 +132,7 @@ impl Follower {
             return Ok(Step::Ignore);
         }
         let end = match &answer.found {
-            Found::Deleted { begins, restart: Some(restart) } => {
+            FetchResult::Deleted { begins, restart: Some(restart) } => {
                 if let RestartReason::Unproven { known_from } = restart.why {
                     self.check_cut(known_from, log)?;
                 }
@@ -139,14 +140,21 @@ impl Follower {
                 *begins
             }
             _ if log.is_incomplete() => log.replace_at(0, &StartState::default(), now_ms).map(|()| 0)?,
-            Found::Deleted { begins, restart: None } => {
+            FetchResult::Deleted { begins, restart: None } => {
                 log.replace_at(*begins, &StartState::default(), now_ms).map(|()| *begins)?
             }
-            Found::Records { high_watermark, held_from, .. } => {
+            FetchResult::Records { .. }
+                if Bug::TruncatedByHighWatermark.is_planted()
+                    && log.last_epoch() < Some(self.epoch)
+                    && log.high_watermark() < log.log_end() =>
+            {
+                log.high_watermark()
+            }
+            FetchResult::Records { high_watermark, held_from, .. } => {
                 log.set_held_from(held_from.unwrap_or(*high_watermark));
                 return Ok(Step::Append);
             }
-            Found::Diverges { epoch, end } => {
+            FetchResult::Diverges { epoch, end } => {
                 let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());
                 let end = own.map_or(log.log_end(), |(_, own_end)| own_end).min(*end);
                 self.check_cut(end, log).map(|()| end)?
@@ -158,8 +166,8 @@ impl Follower {
 
     /// How far the logs are known to be the same, if this answer has led to a cut at `end`. An answer about an epoch that this log
     /// lacks gives only an upper bound, and the next one may be lower.
-    pub fn common_end(found: &Found, end: Offset, log: &PartitionLog) -> Offset {
-        let Found::Diverges { epoch, .. } = found else { return end };
+    pub fn common_end(found: &FetchResult, end: Offset, log: &PartitionLog) -> Offset {
+        let FetchResult::Diverges { epoch, .. } = found else { return end };
         let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());
         if own.is_some_and(|(own, _)| own == *epoch) { end } else { log.log_start() }
     }

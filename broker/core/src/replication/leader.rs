@@ -13,10 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Fetch, Found};
+use super::{Fetch, FetchResult};
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionEpoch};
 use crate::log::{PartitionLog, Replica};
 use crate::metadata::PartitionImage;
+use crate::planted::Bug;
 
 /// The time between two marks of a follower that is behind.
 const MARK_MS: i64 = 250;
@@ -109,7 +110,8 @@ impl Leader {
     /// from a snapshot. Not if an unclean election explains that, or if records that only this log has may be committed.
     pub fn should_hand_over(&self, follower: BrokerId, fetch: &Fetch, log: &PartitionLog) -> bool {
         let common_end = || log.leader_epochs().end_offset_for(fetch.last_epoch?, log.log_end());
-        log.high_watermark() <= self.start
+        !Bug::RestoredDiskLeads.is_planted()
+            && log.high_watermark() <= self.start
             && fetch.high_watermark > Some(self.start)
             && fetch.leader_epoch == self.epoch
             && fetch.last_epoch >= self.unclean_epoch
@@ -172,14 +174,14 @@ impl Leader {
     }
 
     /// A follower's request has arrived. Returns the answer if the follower's log does not match. Otherwise, the answer is
-    /// the records from the returned offset on ([`Found::records`]). `None` if it follows the leader of another epoch.
+    /// the records from the returned offset on ([`FetchResult::records`]). `None` if it follows the leader of another epoch.
     pub fn fetched(
         &mut self,
         follower: BrokerId,
         fetch: &Fetch,
         log: &PartitionLog,
         now_ms: i64,
-    ) -> Option<Result<Offset, Found>> {
+    ) -> Option<Result<Offset, FetchResult>> {
         if fetch.leader_epoch != self.epoch || !self.replicas.contains(&follower) {
             return None;
         }
@@ -192,7 +194,7 @@ impl Leader {
             None => (self.epoch, log_end),
         };
         if fetch.last_epoch.is_some_and(|last| last != epoch) || fetch.from > end {
-            return Some(Err(Found::Diverges { epoch, end }));
+            return Some(Err(FetchResult::Diverges { epoch, end }));
         }
         // From here on, the follower's log is the beginning of this one.
         let (flushed, durable_end) = (fetch.flushed.min(fetch.from), log.durable_end());
@@ -272,7 +274,10 @@ impl Leader {
     pub fn commit<W>(&self, replica: &mut Replica<W>, mut answer: impl FnMut(W)) -> bool {
         let has_moved = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer);
         let start_limit = if self.can_commit() { self.lowest(|progress| progress.log_start) } else { 0 };
-        replica.set_start_limit(start_limit, answer);
+        replica.set_start_limit(
+            if Bug::DeletionNotReplicated.is_planted() { Offset::MAX } else { start_limit },
+            answer,
+        );
         let others = self.replicas.iter().filter(|id| **id != self.id);
         let needed =
             others.map(|id| self.followers.get(id).map_or(0, |known| known.needs_from(&replica.log)));

@@ -35,7 +35,7 @@ pub struct Fetch {
     pub last_epoch: Option<LeaderEpoch>,
     /// The end of what it has flushed.
     pub flushed: Offset,
-    /// Its first offset: followers apply retention by themselves.
+    /// Its first offset. Followers of earlier versions apply retention by themselves.
     pub log_start: Offset,
     /// What it knows to be committed. A follower that does not say it cannot take a [`Restart`] either.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,7 +60,7 @@ impl Fetch {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     pub to: Fetch,
-    pub found: Found,
+    pub found: FetchResult,
 }
 
 impl Answer {
@@ -71,14 +71,14 @@ impl Answer {
 
     /// The follower's next request, if this has records. The leader goes on from there without being asked.
     pub fn next(&self) -> Option<Fetch> {
-        let Found::Records { batches, .. } = &self.found else { return None };
+        let FetchResult::Records { batches, .. } = &self.found else { return None };
         let (last, _) = Batches::new(batches, Crc::Skip).map_while(Result::ok).last()?;
         Some(Fetch { from: last.next_offset(), last_epoch: Some(last.leader_epoch), ..self.to })
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Found {
+pub enum FetchResult {
     /// The follower's log is the beginning of the leader's. These are the next batches, if there are any.
     Records {
         /// Sent apart from the rest.
@@ -124,10 +124,10 @@ pub enum RestartReason {
     WithinBatch,
 }
 
-impl Found {
+impl FetchResult {
     /// The answer to a follower whose log does not diverge. `batches` were read where [`Leader::fetched`] has said, and before
     /// this is called: so they were read from the log as it is, or the follower learns that they were not.
-    pub fn records(to: &Fetch, batches: Bytes, log: &PartitionLog) -> Found {
+    pub fn records(to: &Fetch, batches: Bytes, log: &PartitionLog) -> FetchResult {
         let (log_start, removals) = (log.log_start(), log.removals());
         // The log may start within a batch.
         let first = BatchHeader::parse(&batches).ok().map(|first| first.base_offset);
@@ -135,7 +135,7 @@ impl Found {
         let lacks_deleted = log_start > to.from && begins > to.from;
         let why = match to.unproven_from(log) {
             _ if to.high_watermark.is_none() && lacks_deleted => {
-                return Found::Deleted { begins, restart: None };
+                return FetchResult::Deleted { begins, restart: None };
             }
             _ if to.high_watermark.is_none() => None,
             _ if to.flushed < 0 => Some(RestartReason::Incomplete),
@@ -147,34 +147,37 @@ impl Found {
             None => first.filter(|first| *first < to.from).map(|_| RestartReason::WithinBatch),
         };
         let Some(why) = why else {
-            return Found::bounds(log.leader_epochs().mark_starts(batches, to.from), log);
+            return FetchResult::bounds(log.leader_epochs().mark_starts(batches, to.from), log);
         };
         let begins = begins.min(log_start);
-        Found::Deleted { begins, restart: Some(Box::new(Restart { why, state: log.start_state(begins) })) }
+        FetchResult::Deleted {
+            begins,
+            restart: Some(Box::new(Restart { why, state: log.start_state(begins) })),
+        }
     }
 
     /// These batches, with what else a follower has to know of the leader's log.
-    pub fn bounds(batches: Bytes, log: &PartitionLog) -> Found {
+    pub fn bounds(batches: Bytes, log: &PartitionLog) -> FetchResult {
         let (high_watermark, log_start) = (log.high_watermark(), log.log_start());
         let held_from = Some(log.held_from()).filter(|held_from| *held_from < high_watermark);
-        Found::Records { batches, high_watermark, log_start, held_from }
+        FetchResult::Records { batches, high_watermark, log_start, held_from }
     }
 
     /// What is sent apart from the rest.
     pub fn bytes(&self) -> Option<&Bytes> {
         match self {
-            Found::Records { batches, .. } => Some(batches),
-            Found::Deleted { restart, .. } => restart.as_ref().map(|restart| &restart.state.producers),
-            Found::Diverges { .. } => None,
+            FetchResult::Records { batches, .. } => Some(batches),
+            FetchResult::Deleted { restart, .. } => restart.as_ref().map(|restart| &restart.state.producers),
+            FetchResult::Diverges { .. } => None,
         }
     }
 
     /// Puts back what was sent apart from the rest.
     pub fn attach(&mut self, bytes: Bytes) {
         match self {
-            Found::Records { batches, .. } => *batches = bytes,
-            Found::Deleted { restart: Some(restart), .. } => restart.state.producers = bytes,
-            Found::Deleted { restart: None, .. } | Found::Diverges { .. } => {}
+            FetchResult::Records { batches, .. } => *batches = bytes,
+            FetchResult::Deleted { restart: Some(restart), .. } => restart.state.producers = bytes,
+            FetchResult::Deleted { restart: None, .. } | FetchResult::Diverges { .. } => {}
         }
     }
 }

@@ -111,17 +111,17 @@ impl Node {
                 Ok(from) => {
                     let next = at.batches.iter().filter(|batch| offset_of(batch) >= from);
                     let batches = next.take(2).flatten().copied().collect::<Vec<u8>>();
-                    Found::records(&fetch, batches.into(), at.log())
+                    FetchResult::records(&fetch, batches.into(), at.log())
                 }
                 Err(found) => found,
             };
             let answer = Answer { to: fetch, found };
             match (follower.answered(&answer, &mut self.replica.log, 0).unwrap(), answer.found) {
-                (Step::Append, Found::Records { batches, .. }) if batches.is_empty() => return cuts,
-                (Step::Append, Found::Records { batches, .. }) => self.replicate(&batches),
+                (Step::Append, FetchResult::Records { batches, .. }) if batches.is_empty() => return cuts,
+                (Step::Append, FetchResult::Records { batches, .. }) => self.replicate(&batches),
                 (Step::Truncate(end), _) => {
                     assert_eq!(follower.next(self.log()), None, "it waits for the truncation");
-                    let late = Answer { to: fetch, found: Found::Deleted { begins: 0, restart: None } };
+                    let late = Answer { to: fetch, found: FetchResult::Deleted { begins: 0, restart: None } };
                     assert_eq!(follower.answered(&late, &mut self.replica.log, 0), Ok(Step::Ignore));
                     self.truncate(end, leader.epoch());
                     cuts.push(end);
@@ -169,9 +169,9 @@ fn a_follower_keeps_what_its_leader_has_whatever_its_high_watermark() {
     assert_eq!((node.log().high_watermark(), node.follow(&mut leader, &other)), (0, vec![]));
 }
 
-/// Trap: an old leader has records that were never committed, at offsets below the new leader's high watermark.
+/// An old leader has records that were never committed, at offsets below the new leader's high watermark.
 #[test]
-fn trap_the_high_watermark_is_not_taken_before_the_log_is_truncated() {
+fn the_high_watermark_is_not_taken_before_the_log_is_truncated() {
     let (mut old, mut new) = (Node::with(&[(1, 5)]), Node::with(&[(1, 3), (2, 2)]));
     old.replica.set_commit_limit(2, drop);
     new.replica.set_commit_limit(5, drop);
@@ -179,15 +179,19 @@ fn trap_the_high_watermark_is_not_taken_before_the_log_is_truncated() {
     old.replica.follow(LeaderEpoch(3)).unwrap();
     let to = follower_in(3).next(old.log()).unwrap();
     let found = leader.fetched(BrokerId(2), &to, new.log(), 0).unwrap();
-    assert_eq!(found, Err(Found::Diverges { epoch: LeaderEpoch(1), end: 3 }), "it has no high watermark");
+    assert_eq!(
+        found,
+        Err(FetchResult::Diverges { epoch: LeaderEpoch(1), end: 3 }),
+        "it has no high watermark"
+    );
     assert_eq!((old.follow(&mut leader, &new), old.log().high_watermark()), (vec![3], 2));
     assert_eq!(old.batches, new.batches);
 }
 
-/// Trap: a marker that was not committed may be lost with its leader. The next one has an open transaction, until the marker is
+/// A marker that was not committed may be lost with its leader. The next one has an open transaction, until the marker is
 /// written again.
 #[test]
-fn trap_a_transaction_ends_with_a_committed_marker() {
+fn a_transaction_ends_with_a_committed_marker() {
     let producer = (ProducerId(7), ProducerEpoch(0));
     let begun = BatchBuilder::new().at(0, LeaderEpoch(1)).producer(producer.0, producer.1, 0).transactional();
     let marker =
@@ -268,13 +272,13 @@ fn only_what_all_in_sync_replicas_have_flushed_is_committed() {
     assert_eq!(leader.fetched(BrokerId(2), &fetch(1, 8, 8), node.log(), 0), None, "of another epoch");
     assert_eq!(leader.fetched(BrokerId(4), &fetch(2, 8, 8), node.log(), 0), None, "no replica");
     let diverges = leader.fetched(BrokerId(2), &fetch(2, 9, 9), node.log(), 0);
-    assert_eq!(diverges, Some(Err(Found::Diverges { epoch: LeaderEpoch(1), end: 8 })));
+    assert_eq!(diverges, Some(Err(FetchResult::Diverges { epoch: LeaderEpoch(1), end: 8 })));
     assert_eq!(limit(&leader), 6, "what differs does not count");
 }
 
-/// Trap: the controller may not have accepted a removal yet, or have accepted an addition already.
+/// The controller may not have accepted a removal yet, or have accepted an addition already.
 #[test]
-fn trap_proposed_members_count_already_and_removed_ones_still() {
+fn proposed_members_count_already_and_removed_ones_still() {
     let mut node = Node::with(&[(1, 8)]);
     let mut leader = node.lead(&image(2, 1, &[1, 2]), 1);
     leader.fetched(BrokerId(2), &fetch(2, 8, 5), node.log(), 0);
@@ -294,9 +298,9 @@ fn trap_proposed_members_count_already_and_removed_ones_still() {
     assert_eq!(leader.commit_limit(node.log()), 8);
 }
 
-/// Trap: a follower that has started again may have lost its disk, and the controller may refuse it (KIP-903).
+/// A follower that has started again may have lost its disk, and the controller may refuse it (KIP-903).
 #[test]
-fn trap_a_follower_that_has_started_again_counts_from_nothing() {
+fn a_follower_that_has_started_again_counts_from_nothing() {
     let mut node = Node::with(&[(1, 8)]);
     let mut leader = node.lead(&image(2, 1, &[1, 2]), 1);
     for follower in [2, 3] {
@@ -431,10 +435,13 @@ fn deleted_records_are_not_waited_for() {
     let to = fetch(2, 4, 4);
     assert_eq!(leader.fetched(BrokerId(3), &to, node.log(), 0), Some(Ok(6)));
     let sixth = || Bytes::from(node.batches[6].clone());
-    let deleted = Found::records(&to, sixth(), node.log());
-    assert_eq!(deleted, Found::Deleted { begins: 6, restart: None });
-    assert!(matches!(Found::records(&fetch(2, 6, 6), sixth(), node.log()), Found::Records { .. }));
-    assert_eq!(Found::records(&to, Bytes::new(), node.log()), deleted, "nothing is left");
+    let deleted = FetchResult::records(&to, sixth(), node.log());
+    assert_eq!(deleted, FetchResult::Deleted { begins: 6, restart: None });
+    assert!(matches!(
+        FetchResult::records(&fetch(2, 6, 6), sixth(), node.log()),
+        FetchResult::Records { .. }
+    ));
+    assert_eq!(FetchResult::records(&to, Bytes::new(), node.log()), deleted, "nothing is left");
 
     let mut behind = Node::with(&[(1, 4)]);
     behind.replica.follow(LeaderEpoch(2)).unwrap();
@@ -454,7 +461,7 @@ fn deleted_records_are_not_waited_for() {
 fn logs_are_known_to_agree_only_in_an_epoch_that_both_have() {
     let node = Node::with(&[(1, 2), (2, 3), (4, 1)]);
     let common_end = |epoch, end| {
-        Follower::common_end(&Found::Diverges { epoch: LeaderEpoch(epoch), end }, end, node.log())
+        Follower::common_end(&FetchResult::Diverges { epoch: LeaderEpoch(epoch), end }, end, node.log())
     };
     assert_eq!(common_end(2, 4), 4);
     assert_eq!(common_end(3, 4), 0, "the leader may lack epoch 2, too");

@@ -15,6 +15,7 @@ use crate::log::retention::Stretch;
 use crate::log::{
     AbortedTransaction, Ended, LeaderEpochs, PartitionLog, ProducerStateMap, Removals, SnapshotError, UndoLog,
 };
+use crate::planted::Bug;
 
 /// Version 1 had neither segment revisions nor compaction, version 2 no transactions, version 3 only partitions with one
 /// replica. As long as there are no others, version 3 is written, which older programs can read.
@@ -314,7 +315,11 @@ impl PartitionState {
             segments,
             leader_epochs: log.leader_epochs().clone(),
             producers,
-            aborted: log.transactions().aborted_below(end).collect(),
+            aborted: log
+                .transactions()
+                .aborted_below(end)
+                .filter(|_| !Bug::AbortIndexDropped.is_planted())
+                .collect(),
             cleaned_to,
             fenced: None,
             // A truncation that this checkpoint completes replaces it.

@@ -44,7 +44,7 @@ pub struct CutReport {
 }
 
 /// The contents of a regular file.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct FileData {
     durable: HashMap<u64, Block>,
     durable_len: u64,
@@ -109,7 +109,7 @@ impl FileData {
             // Zero-filling a new write-ahead log ends here: zeros over a block that is not kept.
             if self.block(piece.block).is_none()
                 && !self.dirty.contains_key(&piece.block)
-                && bytes.iter().all(|&byte| byte == 0)
+                && *bytes == [0; BLOCK_BYTES][..bytes.len()]
             {
                 continue;
             }
@@ -264,7 +264,7 @@ impl FileData {
 }
 
 /// Which blocks of a file are used on the disk.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Allocation {
     words: Vec<u64>,
     count: u64,

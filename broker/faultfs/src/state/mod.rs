@@ -63,7 +63,7 @@ pub struct Attr {
     pub modified: SystemTime,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Node {
     /// `None` for a directory; its entries are in [`Names`].
     data: Option<FileData>,
@@ -91,7 +91,7 @@ pub struct NewAttr {
 }
 
 /// The whole file system.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct FileSystem {
     nodes: BTreeMap<Ino, Node>,
     names: Names,

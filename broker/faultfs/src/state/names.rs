@@ -18,7 +18,7 @@ type Key = (Ino, OsString);
 pub struct Change(pub Vec<(Ino, OsString, Option<Ino>)>);
 
 /// All directory entries of the file system.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Names {
     now: BTreeMap<Ino, BTreeMap<OsString, Ino>>,
     durable: BTreeMap<Key, Ino>,

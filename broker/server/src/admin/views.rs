@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::metadata::config::broker_value_of;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Impairment, MetadataImage, PartitionImage};
+use chronik_core::setting;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,7 @@ impl Identity {
             flush_mode: wal.mode.flush.to_string(),
             wal_in_flight: wal.mode.in_flight,
             wal_mode_reason: wal.reason.clone(),
-            wal_profile: broker_value_of(&image, "chronik.wal.profile").to_string(),
+            wal_profile: setting!("chronik.wal.profile").value(&image).to_string(),
             incarnation: image
                 .broker(broker.config.broker_id)
                 .map(|b| b.incarnation.to_string())

@@ -17,6 +17,7 @@ use chronik_core::ids::{
 use chronik_core::log::{AbortedTransaction, ActiveProducer, AppendError, ProducerStateMap};
 use chronik_core::metadata::{Listener, MetadataRecord, SecurityProtocol, TopicConfig};
 use chronik_core::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified, patch_base};
+use chronik_storage::clock::SystemClock;
 use chronik_storage::handle::{Acks, Produced};
 use chronik_storage::handle::{FoundOffset, Listeners, Logs, Offsets, PartitionHandle, ReadBytes, ReadError};
 use chronik_storage::metrics::StorageMetrics;
@@ -36,7 +37,7 @@ use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::peer::message::transactions::{TransactionAnswers, TransactionBatch};
 use crate::quorum::MetadataStore;
-use crate::txn::remote::OtherBrokers;
+use crate::txn::remote::{OtherBrokers, Unanswered};
 use crate::txn::verifier::TransactionVerifier;
 
 /// All operations on the cluster, a topic and a group, with Kafka's codes as the numbers of the bits.
@@ -389,12 +390,12 @@ impl OtherBrokers for (BrokerId, Arc<FakeLink>) {
         &self,
         to: BrokerId,
         batch: TransactionBatch,
-    ) -> BoxFuture<'_, Result<TransactionAnswers, String>> {
+    ) -> BoxFuture<'_, Result<TransactionAnswers, Unanswered>> {
         let (from, link) = self;
         let broker = link.brokers.lock().unwrap().get(&to).and_then(Weak::upgrade);
         let broker = broker.filter(|_| !link.cut.load(Ordering::SeqCst));
         Box::pin(async move {
-            let broker = broker.ok_or("nothing arrives")?;
+            let broker = broker.ok_or(Unanswered::NotConnected)?;
             link.carried.fetch_add(batch.requests.len(), Ordering::SeqCst);
             Ok(encoded(&broker.txn.serve(*from, encoded(&batch)).await?))
         })
@@ -406,9 +407,14 @@ pub struct FakeLogs(
     pub Mutex<HashMap<TopicIdPartition, Arc<FakePartition>>>,
     /// Real ones, to which clients can produce.
     Mutex<HashMap<TopicIdPartition, Arc<Partition>>>,
+    Arc<SystemClock>,
 );
 
 impl Logs for FakeLogs {
+    fn clock(&self) -> &Arc<SystemClock> {
+        &self.2
+    }
+
     fn partition(&self, id: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>> {
         let real = self.1.lock().unwrap().get(&id).map(|p| p.clone() as _);
         real.or_else(|| self.0.lock().unwrap().get(&id).map(|p| p.clone() as _))

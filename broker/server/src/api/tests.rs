@@ -248,9 +248,9 @@ async fn a_transaction_spans_brokers() {
     assert!(!markers(&log).await[1].commit);
 }
 
-/// Trap: a marker may be lost with its leader before it is committed. Without another one, the transaction would hang.
+/// A marker may be lost with its leader before it is committed. Without another one, the transaction would hang.
 #[tokio::test]
-async fn trap_a_marker_that_was_lost_with_its_leader_is_written_again() {
+async fn a_marker_that_was_lost_with_its_leader_is_written_again() {
     let [first, _second, _third] = cluster().await;
     coordinated(&first, "tx").await;
     first.lead(TRANSACTIONS_TOPIC, 0, 1).await;

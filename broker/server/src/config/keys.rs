@@ -73,6 +73,9 @@ impl Key {
                 }
                 Check::Ratio => "a number from 0 to 1".to_string(),
                 Check::Only { value, why } => format!("{value}: {why}"),
+                Check::Level { min, max, default } if (min..=max).contains(&default) => {
+                    format!("a whole number from {min} to {max}")
+                }
                 Check::Level { min, max, default } => {
                     format!("a whole number from {min} to {max}, or {default}")
                 }

@@ -95,6 +95,7 @@ pub struct Config {
     pub wal_in_flight: Option<usize>,
     pub wal_file_bytes: u64,
     pub wal_size_bytes: u64,
+    pub metadata_limits: crate::quorum::MetadataLimits,
     pub tail_cache_bytes: usize,
     pub request_memory_bytes: usize,
     pub requests_max: usize,

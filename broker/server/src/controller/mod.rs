@@ -18,6 +18,7 @@ use chronik_core::controller::{
 use chronik_core::ids::{BrokerEpoch, BrokerId};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Impairment, MetadataImage, MetadataRecord};
+use chronik_core::planted::Bug;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::BoxFuture;
 use kafka_protocol::error::ResponseError;
@@ -53,7 +54,7 @@ pub struct Controller {
     session_timeout_ms: i64,
     sessions: Mutex<Option<Term>>,
     /// Something may have to be decided.
-    news: Arc<Notify>,
+    due: Arc<Notify>,
     /// What this broker tells others of itself; `None` until it has registered.
     state: watch::Sender<Option<(BrokerEpoch, Phase)>>,
     /// The last answer of the active controller.
@@ -91,7 +92,7 @@ impl Controller {
             metadata: metadata.clone(),
             session_timeout_ms: session_timeout_ms.max(SESSION_MIN_MS),
             sessions: Mutex::default(),
-            news: Arc::default(),
+            due: Arc::default(),
             state: watch::Sender::new(None),
             answer: watch::Sender::new(None),
             is_full: OnceLock::new(),
@@ -109,7 +110,7 @@ impl Controller {
                 if let Some(term) = &mut *controller.sessions() {
                     term.sessions.changed(image, changes);
                 }
-                controller.news.notify_one();
+                controller.due.notify_one();
             }
         }));
         let (weak, control) = (Arc::downgrade(&controller), metadata.control());
@@ -237,7 +238,7 @@ impl Controller {
             Err(ControllerError::new(ResponseError::NotController, why))
         })?;
         if answer.fenced || phase != Phase::Serving {
-            self.news.notify_one();
+            self.due.notify_one();
         }
         Ok(answer)
     }
@@ -270,7 +271,7 @@ impl Controller {
         while let Some(Ok((id, is_refused))) = looking.join_next().await {
             self.with_sessions(|sessions| sessions.asked(id, is_refused, steady_ms()));
             if is_refused {
-                self.news.notify_one();
+                self.due.notify_one();
             }
         }
     }
@@ -308,7 +309,7 @@ impl Controller {
     ) -> Result<HeartbeatAnswer, String> {
         let metadata_offset = self.metadata.applied_offset();
         let is_full = phase == Phase::Serving && self.is_full.get().is_some_and(|is_full| is_full());
-        let phase = if is_full { Phase::Full } else { phase };
+        let phase = if is_full && !Bug::FullDiskIgnored.is_planted() { Phase::Full } else { phase };
         let heartbeat = Heartbeat {
             broker_id: self.broker_id,
             broker_epoch,
@@ -412,16 +413,16 @@ async fn look_for_silent(controller: Weak<Controller>, peers: Arc<Peers>) {
 /// often as heartbeats come.
 async fn do_duties(controller: Weak<Controller>) {
     loop {
-        let news = {
+        let due = {
             let Some(controller) = controller.upgrade() else { return };
             match controller.do_duties().await {
                 Ok(()) => {}
                 Err(e) if e.code == ResponseError::NotController => {}
                 Err(e) => tracing::warn!("cannot write what follows from the heartbeats: {e}"),
             }
-            controller.news.clone()
+            controller.due.clone()
         };
         // An error means that the time is up.
-        let _ = timeout(HEARTBEAT, news.notified()).await;
+        let _ = timeout(HEARTBEAT, due.notified()).await;
     }
 }

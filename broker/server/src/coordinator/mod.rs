@@ -19,10 +19,9 @@ use arc_swap::ArcSwap;
 use chronik_core::controller::BrokerRequest;
 use chronik_core::coordinator::partition_of_id;
 use chronik_core::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId};
-use chronik_core::metadata::config::broker_value_of;
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_core::record_batch::Verified;
-use chronik_storage::clock;
+use chronik_core::setting;
 use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::LedPartition;
 use kafka_protocol::error::ResponseError;
@@ -96,7 +95,7 @@ impl<M: Machine> Coordinator<M> {
     pub fn start(setup: Setup<M>) -> Arc<Coordinator<M>> {
         let loads = Arc::new(Semaphore::new(MAX_CONCURRENT_LOADS));
         // The value was validated when it was set.
-        let limit_ms = broker_value_of(&setup.metadata.image(), "offsets.commit.timeout.ms").parse();
+        let limit_ms = setting!("offsets.commit.timeout.ms").value(&setup.metadata.image()).parse();
         let commit_limit = Duration::from_millis(limit_ms.unwrap_or_default());
         let parts = Parts { setup: Arc::new(setup), timer: Arc::default(), loads, commit_limit };
         let coordinator =
@@ -197,9 +196,10 @@ impl<M: Machine> Coordinator<M> {
         if self.stopping.load(Ordering::SeqCst) {
             return;
         }
-        changes.topics_deleted.iter().for_each(|topic| clock::forget_terms(topic.id));
+        let clock = self.parts.setup.logs.clock();
+        changes.topics_deleted.iter().for_each(|topic| clock.forget_terms(topic.id));
         if let Some(topic) = image.topic(M::TOPIC) {
-            clock::see_terms(topic);
+            clock.see_terms(topic);
         }
         let current = self.shards.load_full();
         if !changes.is_empty() {

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use chronik_core::clock::Now;
 use chronik_core::ids::{LeaderEpoch, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_core::log::AppendError;
+use chronik_core::planted::Bug;
 use chronik_core::record_batch::Verified;
-use chronik_storage::clock::{self, steady_ms};
+use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::handle::led::LedPartition;
 use chronik_storage::partition::Refused;
@@ -114,9 +115,14 @@ impl<M: Machine> Slot<M> {
                     if is_closed() {
                         return;
                     }
-                    let (terms, me) = (clock::terms(self.id), self.parts.setup.broker_id);
-                    let now_ms = clock::now().clock_ms;
-                    let times = move |epoch| terms.replacement_ms(epoch, me, now_ms);
+                    let (terms, me) =
+                        (self.parts.setup.logs.clock().terms(self.id), self.parts.setup.broker_id);
+                    let now_ms = self.parts.setup.logs.clock().now().clock_ms;
+                    let times = move |epoch| {
+                        terms
+                            .replacement_ms(epoch, me, now_ms)
+                            .filter(|_| !Bug::ForeignClockBelieved.is_planted())
+                    };
                     load::load(&self.log, self.empty(), to, times).await
                 }
                 Err(closed) => Err(closed),
@@ -161,7 +167,7 @@ impl<M: Machine> Slot<M> {
         let batch_bytes_max = allowed.unwrap_or(usize::MAX).min(self.log.batch_bytes_max());
         let mut machine = M::new(&self.parts.setup.config, batch_bytes_max);
         // An empty machine has nothing to write.
-        machine.metadata(clock::now(), image);
+        machine.metadata(self.parts.setup.logs.clock().now(), image);
         machine
     }
 
@@ -223,7 +229,9 @@ impl<M: Machine> Slot<M> {
         self.act(state, |active, now| {
             let (mut outcome, ticket) = active.handle(now, call);
             let own = outcome.answers.iter().position(|(answered, _)| *answered == ticket);
-            match own.filter(|_| is_answered_at_once && outcome.records.is_empty()) {
+            match own.filter(|_| {
+                is_answered_at_once && (outcome.records.is_empty() || Bug::EpochsBeforeDurable.is_planted())
+            }) {
                 // Fails if the request was cancelled.
                 Some(own) => _ = sender.send(Ok(outcome.answers.remove(own).1)),
                 None => _ = active.waiting.insert(ticket, sender),
@@ -282,7 +290,7 @@ impl<M: Machine> Slot<M> {
         change: impl FnOnce(&mut Active<M>, Now) -> Outcome<M>,
     ) {
         let State::Active(active) = &mut **state else { return };
-        let outcome = change(active, clock::now());
+        let outcome = change(active, self.parts.setup.logs.clock().now());
         let appended = self.append(&outcome);
         let Outcome { answers, effects, expired, .. } = outcome;
         match appended {
@@ -393,7 +401,7 @@ impl<M: Machine> Release<M> {
     /// Whether its records are committed, as soon as that is known.
     async fn is_committed(&mut self) -> bool {
         match &mut self.committed {
-            Some(committed) => committed.await.is_ok(),
+            Some(committed) => Bug::AnswerBeforeDurable.is_planted() || committed.await.is_ok(),
             None => true,
         }
     }

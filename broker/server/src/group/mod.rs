@@ -13,10 +13,13 @@ use chronik_core::clock::Now;
 use chronik_core::group::{Answer, AssignorKind, Call, GroupConfig, MigrationPolicy, Shard, Step, Ticket};
 use chronik_core::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
 use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::config::table::broker_setting;
-use chronik_core::metadata::config::{ConfigSource, broker_value_of, broker_values};
+use chronik_core::metadata::config::{ConfigSource, broker_values};
 use chronik_core::metadata::image::OFFSETS_TOPIC;
+use chronik_core::planted::Bug;
 use chronik_core::record_batch::EndMarker;
+use chronik_core::setting;
 use chronik_storage::handle::Logs;
 use kafka_protocol::error::ResponseError;
 
@@ -61,7 +64,13 @@ impl Machine for Shard {
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), String> {
-        let producer = (origin != Origin::NONE).then_some(origin.producer_id);
+        if Bug::GenerationsForgotten.is_planted() && key.starts_with(&[0, 2])
+            || Bug::AssignmentsForgotten.is_planted() && key.starts_with(&[0, 8])
+        {
+            return Ok(());
+        }
+        let producer =
+            (origin != Origin::NONE && !Bug::OffsetsBeforeMarker.is_planted()).then_some(origin.producer_id);
         Shard::replay_at(self, at_ms, producer, key, value).map_err(|e| e.to_string())
     }
 
@@ -109,6 +118,7 @@ impl Machine for Shard {
     /// While a replica does not answer, offsets cannot be committed. Members must not lose their place for that.
     fn is_answered_at_once(call: &Call) -> bool {
         matches!(call, Call::Heartbeat(..))
+            || Bug::EpochsBeforeDurable.is_planted() && matches!(call, Call::ConsumerGroupHeartbeat(..))
     }
 
     fn tick(&mut self, now: Now) -> Outcome<Shard> {
@@ -174,26 +184,26 @@ pub(crate) fn host_of(address: IpAddr) -> String {
 
 fn config_of(image: &MetadataImage) -> GroupConfig {
     // The values were validated when they were set.
-    let number = |name: &str| broker_value_of(image, name).parse::<i64>().unwrap_or_default();
-    let int = |name: &str| i32::try_from(number(name)).unwrap_or(i32::MAX);
-    let size = |name: &str| usize::try_from(number(name)).unwrap_or(usize::MAX);
-    let assignors = broker_value_of(image, "group.consumer.assignors").split(',');
-    let policy = MigrationPolicy::parse(broker_value_of(image, "group.consumer.migration.policy"));
+    let number = |setting: &'static BrokerSetting| setting.value(image).parse::<i64>().unwrap_or_default();
+    let int = |setting: &'static BrokerSetting| i32::try_from(number(setting)).unwrap_or(i32::MAX);
+    let size = |setting: &'static BrokerSetting| usize::try_from(number(setting)).unwrap_or(usize::MAX);
+    let assignors = setting!("group.consumer.assignors").value(image).split(',');
+    let policy = MigrationPolicy::parse(setting!("group.consumer.migration.policy").value(image));
     GroupConfig {
-        min_session_timeout_ms: int("group.min.session.timeout.ms"),
-        max_session_timeout_ms: int("group.max.session.timeout.ms"),
-        initial_rebalance_delay_ms: int("group.initial.rebalance.delay.ms"),
-        max_size: size("group.max.size"),
-        consumer_session_timeout_ms: int("group.consumer.session.timeout.ms"),
-        consumer_heartbeat_interval_ms: int("group.consumer.heartbeat.interval.ms"),
+        min_session_timeout_ms: int(setting!("group.min.session.timeout.ms")),
+        max_session_timeout_ms: int(setting!("group.max.session.timeout.ms")),
+        initial_rebalance_delay_ms: int(setting!("group.initial.rebalance.delay.ms")),
+        max_size: size(setting!("group.max.size")),
+        consumer_session_timeout_ms: int(setting!("group.consumer.session.timeout.ms")),
+        consumer_heartbeat_interval_ms: int(setting!("group.consumer.heartbeat.interval.ms")),
         consumer_assignment_interval_ms: fixed_int(image, "group.consumer.assignment.interval.ms"),
-        consumer_max_size: size("group.consumer.max.size"),
+        consumer_max_size: size(setting!("group.consumer.max.size")),
         consumer_assignors: assignors.filter_map(AssignorKind::parse).collect(),
         consumer_migration_policy: policy.unwrap_or(MigrationPolicy::Bidirectional),
-        consumer_regex_refresh_interval_ms: int("group.consumer.regex.refresh.interval.ms"),
-        offset_metadata_max_bytes: size("offset.metadata.max.bytes"),
-        offsets_retention_ms: number("offsets.retention.minutes").saturating_mul(60_000),
-        offsets_retention_check_interval_ms: number("offsets.retention.check.interval.ms"),
+        consumer_regex_refresh_interval_ms: int(setting!("group.consumer.regex.refresh.interval.ms")),
+        offset_metadata_max_bytes: size(setting!("offset.metadata.max.bytes")),
+        offsets_retention_ms: number(setting!("offsets.retention.minutes")).saturating_mul(60_000),
+        offsets_retention_check_interval_ms: number(setting!("offsets.retention.check.interval.ms")),
         ..GroupConfig::default()
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use chronik_core::group::lag::{GroupLag, Oldest, PartitionLag, SeriesBudget, Unread};
 use chronik_core::ids::{BrokerId, Offset, TopicIdPartition};
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::config::broker_value_of;
 use chronik_core::record_batch::{Batches, Crc};
+use chronik_core::setting;
 use chronik_storage::handle::{Offsets, PartitionHandle};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
@@ -70,7 +70,7 @@ pub(super) async fn measure(broker: Arc<Broker>, last: Option<Arc<Lags>>) -> Lag
 /// The groups of all partitions that have been loaded, and the number of those beyond the limit.
 fn committed(broker: &Broker, image: &MetadataImage) -> (Vec<GroupLag>, usize) {
     // The value was validated when it was set.
-    let left = broker_value_of(image, "chronik.metrics.lag.series.max").parse().unwrap_or(0);
+    let left = setting!("chronik.metrics.lag.series.max").value(image).parse().unwrap_or(0);
     let budget = RefCell::new(SeriesBudget { left, omitted: 0 });
     let groups = broker.groups.look(|shard| shard.lags(&mut budget.borrow_mut()));
     (groups.into_iter().flatten().collect(), budget.into_inner().omitted)

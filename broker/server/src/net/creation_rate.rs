@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use chronik_core::metadata::config::broker_value_of;
 use chronik_core::security::quota::Limit;
+use chronik_core::setting;
 use tokio::sync::Semaphore;
 
 use crate::broker::Broker;
@@ -40,7 +40,7 @@ impl Gate {
             return None;
         }
         let rate =
-            broker_value_of(&metadata.image(), "max.connection.creation.rate").parse().unwrap_or(i32::MAX);
+            setting!("max.connection.creation.rate").value(&metadata.image()).parse().unwrap_or(i32::MAX);
         if rate < i32::MAX {
             let limit = Limit::of_all_connections(f64::from(rate));
             let pause = throttler.charge(limit, 1.0);

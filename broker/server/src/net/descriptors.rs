@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::config::broker_value_of;
+use chronik_core::setting;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::Config;
@@ -53,7 +53,7 @@ impl Shares {
 
     /// Tells the administrator if `max.connections` cannot be reached.
     pub fn warn_if_short(&self, image: &MetadataImage) {
-        let wanted: usize = broker_value_of(image, "max.connections").parse().unwrap_or(0);
+        let wanted: usize = setting!("max.connections").value(image).parse().unwrap_or(0);
         if self.clients < wanted {
             tracing::warn!(
                 "the limit of {} open files leaves {} connections for clients, fewer than max.connections={wanted}; raise the hard limit (ulimit -Hn, LimitNOFILE)",

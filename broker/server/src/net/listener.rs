@@ -6,7 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use chronik_core::metadata::config::broker_value_of;
+use chronik_core::metadata::config::table::BrokerSetting;
+use chronik_core::setting;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -81,8 +82,8 @@ impl Connections {
     /// connections.
     fn limits(&self) -> (usize, usize) {
         let image = self.broker.metadata.image();
-        let number = |name: &str| broker_value_of(&image, name).parse().unwrap_or(usize::MAX);
-        (number("max.connections"), number("max.connections.per.ip"))
+        let number = |setting: &'static BrokerSetting| setting.value(&image).parse().unwrap_or(usize::MAX);
+        (number(setting!("max.connections")), number(setting!("max.connections.per.ip")))
     }
 
     fn open_connection(

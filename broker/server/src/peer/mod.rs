@@ -73,6 +73,8 @@ pub enum PeerError {
     /// The broker has answered that it cannot serve the request.
     #[error("{address}: {why}")]
     Failed { address: String, why: String },
+    #[error("the answer belongs to another kind of request")]
+    UnexpectedAnswer,
 }
 
 /// Where a broker may be reached. An address that is wrong does no harm, since the handshake tells who answers.

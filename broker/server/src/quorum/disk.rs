@@ -4,9 +4,9 @@
 //! The file `checkpoint` next to it contains the position where replay begins. It moves forward only after a durable
 //! snapshot has made everything before it obsolete.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::{fs, io};
 
 use bytes::Bytes;
 use chronik_core::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
@@ -26,7 +26,7 @@ use super::wal::{Done, MetaEntry, MetaEntryKind, MetaWal, Replayed};
 
 /// Large enough for the largest batch of metadata records: the registration of a broker that leads some hundred thousand
 /// partitions.
-const FILE_BYTES: u64 = 16 << 20;
+pub(super) const FILE_BYTES: u64 = 16 << 20;
 const MAX_FILES: usize = 6;
 /// A snapshot is due once this many files are in use. Each start uses a new file.
 const CROWDED_FILES: usize = 3;
@@ -76,18 +76,19 @@ impl DiskWal {
     pub fn open(
         dir: &Path,
         id: DiskUuid,
+        file_bytes: u64,
         engine: Engine,
         flush: FlushMode,
         metrics: WalMetrics,
     ) -> Result<(Arc<DiskWal>, Vec<Replayed>), DiskWalError> {
         let io_error = |source| DiskWalError::Io { path: dir.to_path_buf(), source };
-        fs::create_dir_all(dir).map_err(io_error)?;
+        durable::create_dir(dir).map_err(io_error)?;
         let checkpoint = read_checkpoint(dir)?;
         let options = WalOptions {
             name: "metadata",
             dir: dir.to_path_buf(),
             id,
-            file_bytes: FILE_BYTES,
+            file_bytes,
             max_files: MAX_FILES,
             engine,
             // Metadata changes are few and small, and each depends on the one before.
@@ -97,7 +98,7 @@ impl DiskWal {
                 policy: PolicyKind::Pipelined,
                 max_delay_us: 1_000,
                 max_group_records: u64::MAX,
-                max_group_bytes: FILE_BYTES / 4,
+                max_group_bytes: file_bytes / 4,
                 max_queue_records: u64::MAX,
                 max_queue_bytes: u64::MAX,
                 ack: AckMode::Durable,

@@ -35,5 +35,19 @@ pub use state::{QuorumState, ReplicaLog};
 pub use store::{MetadataStore, QuorumError, QuorumOptions};
 pub use wal::{Done, MemoryWal, MetaEntry, MetaEntryKind, MetaWal, Replayed};
 
+/// Sizes of the metadata log. They are not settings: only the simulator lowers them, so that its short runs reach them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MetadataLimits {
+    pub file_bytes: u64,
+    /// See [`QuorumOptions::snapshot_every`].
+    pub snapshot_every: u64,
+}
+
+impl Default for MetadataLimits {
+    fn default() -> MetadataLimits {
+        MetadataLimits { file_bytes: disk::FILE_BYTES, snapshot_every: QuorumOptions::SNAPSHOT_EVERY }
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests;

@@ -109,8 +109,14 @@ impl<'a> RecoveryPlan<'a> {
             .map_err(|source| RecoveryError::Backup { path: backup.clone(), source })?;
         // The vote first: no entry may have a later term. Alone, it is only an election that was not won.
         let metrics = StorageMetrics::default().wal("metadata");
-        let (wal, replayed) =
-            DiskWal::open(&dirs.metadata, report.disk_uuid, Engine::Pwrite, FlushMode::Fdatasync, metrics)?;
+        let (wal, replayed) = DiskWal::open(
+            &dirs.metadata,
+            report.disk_uuid,
+            super::disk::FILE_BYTES,
+            Engine::Pwrite,
+            FlushMode::Fdatasync,
+            metrics,
+        )?;
         let voted = LogStore::recover(wal.clone(), &replayed)?.save_vote(&self.vote).await;
         wal.stop();
         voted.map_err(|e| RecoveryError::Vote(e.to_string()))?;

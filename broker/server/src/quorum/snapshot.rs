@@ -17,6 +17,7 @@ use std::{fs, io};
 
 use chronik_core::metadata::record::MetadataError;
 use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
+use chronik_core::planted::Bug;
 use chronik_storage::durable;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -133,7 +134,7 @@ impl SnapshotDir {
     pub fn open(path: &Path) -> Result<SnapshotDir, SnapshotError> {
         let dir = SnapshotDir::at(path);
         let prepare = || -> io::Result<()> {
-            fs::create_dir_all(path)?;
+            durable::create_dir(path)?;
             for entry in fs::read_dir(path)? {
                 let entry = entry?;
                 // The directory is shared with the metadata log: remove only files of snapshots.
@@ -186,7 +187,9 @@ impl SnapshotDir {
         let name = format!("{PREFIX}{index:020}.{EXTENSION}");
         let path = dir.join(&name);
         let write = || -> io::Result<()> {
-            if snapshots(dir)?.last().is_some_and(|newest| *newest > path) {
+            if snapshots(dir)?.last().is_some_and(|newest| *newest > path)
+                && !Bug::OldSnapshotKept.is_planted()
+            {
                 return Ok(());
             }
             durable::replace(dir, &name, bytes)?;

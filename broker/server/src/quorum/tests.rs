@@ -442,6 +442,7 @@ async fn many_starts_use_few_files() {
         let (wal, replayed) = DiskWal::open(
             &wal_dir,
             DISK,
+            super::disk::FILE_BYTES,
             Engine::Pwrite,
             FlushMode::Dsync,
             StorageMetrics::default().wal("metadata"),

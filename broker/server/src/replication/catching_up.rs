@@ -18,9 +18,10 @@ use chronik_storage::clock::steady_ms;
 use chronik_storage::replica::Appended;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::error::ReplicationError;
 use super::{Replication, lock};
 use crate::peer::message::replication::CatchUpRequest;
-use crate::peer::{PeerRequest, PeerResponse};
+use crate::peer::{PeerError, PeerRequest, PeerResponse};
 
 /// The partitions in one request. Doubled while the leader answers for all of them, since most have little to fetch.
 const PARTITIONS_MIN: usize = 50;
@@ -125,11 +126,11 @@ impl Replication {
         &self,
         leader: BrokerId,
         fetches: Vec<(TopicIdPartition, Fetch)>,
-    ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, String> {
+    ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
         let request = PeerRequest::CatchUp(CatchUpRequest { broker_epoch: self.own_epoch()?, fetches });
-        match self.peers.call(leader, request).await.map_err(|e| e.to_string())? {
+        match self.peers.call(leader, request).await? {
             PeerResponse::Replicated(answers) => Ok(answers.answers),
-            other => Err(format!("an unexpected answer: {other:?}")),
+            _ => Err(PeerError::UnexpectedAnswer.into()),
         }
     }
 }

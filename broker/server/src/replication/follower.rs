@@ -16,9 +16,10 @@ use futures::stream::FuturesOrdered;
 use tokio::time::sleep;
 
 use super::Replication;
+use super::error::ReplicationError;
 use super::leader::ANSWER_BYTES;
 use crate::peer::message::replication::{ReplicateRequest, ReplicateResponse};
-use crate::peer::{PeerRequest, PeerResponse};
+use crate::peer::{PeerError, PeerRequest, PeerResponse};
 
 /// The pause after a failed request.
 const RETRY: Duration = Duration::from_millis(100);
@@ -33,7 +34,7 @@ struct Session {
     /// The number of the next request.
     next: u64,
     streams: HashMap<TopicIdPartition, Stream>,
-    answers: FuturesOrdered<BoxFuture<'static, Result<ReplicateResponse, String>>>,
+    answers: FuturesOrdered<BoxFuture<'static, Result<ReplicateResponse, ReplicationError>>>,
     /// The records that are being flushed: size, partition, end.
     unflushed: VecDeque<(usize, TopicIdPartition, Offset)>,
 }
@@ -54,16 +55,16 @@ impl Session {
 
 /// Runs until it is aborted.
 pub async fn follow(replication: Arc<Replication>, leader: BrokerId) {
-    let news = replication.logs.links.leader(leader);
+    let changed = replication.logs.links.leader(leader);
     loop {
-        news.any().await;
+        changed.any().await;
         let mut session = Session { id: Uuid::new_v4(), ..Session::default() };
-        if let Err(why) = replication.keep_up(leader, &news, &mut session).await {
+        if let Err(why) = replication.keep_up(leader, &changed, &mut session).await {
             // A lost connection is in the log already.
             tracing::debug!("partitions of broker {leader} cannot be replicated: {why}");
             sleep(RETRY).await;
             // Nobody knows what became of the requests, so everything is asked again.
-            session.streams.into_keys().for_each(|id| news.add(id));
+            session.streams.into_keys().for_each(|id| changed.add(id));
         }
     }
 }
@@ -73,13 +74,13 @@ impl Replication {
     async fn keep_up(
         &self,
         leader: BrokerId,
-        news: &Arc<ChangedPartitions>,
+        changed: &Arc<ChangedPartitions>,
         session: &mut Session,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplicationError> {
         loop {
             let wants_more = session.answers.is_empty() && self.has_room(session);
-            if session.may_ask() && (wants_more || !news.is_empty()) {
-                let request = self.request(leader, news, session)?;
+            if session.may_ask() && (wants_more || !changed.is_empty()) {
+                let request = self.request(leader, changed, session)?;
                 if !request.is_empty() || wants_more && !session.streams.is_empty() {
                     session.next += 1;
                     session.answers.push_back(self.ask(leader, request));
@@ -88,8 +89,8 @@ impl Replication {
                 }
             }
             tokio::select! {
-                Some(answers) = session.answers.next() => self.append(answers?, news, session),
-                () = news.any(), if session.may_ask() => {}
+                Some(answers) = session.answers.next() => self.append(answers?, changed, session),
+                () = changed.any(), if session.may_ask() => {}
             }
         }
     }
@@ -106,14 +107,14 @@ impl Replication {
     fn request(
         &self,
         leader: BrokerId,
-        news: &ChangedPartitions,
+        changed: &ChangedPartitions,
         session: &mut Session,
-    ) -> Result<ReplicateRequest, String> {
+    ) -> Result<ReplicateRequest, ReplicationError> {
         let (mut fetches, mut flushed, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
-        for id in news.take() {
+        for id in changed.take() {
             let next = self.logs.get(id).and_then(|partition| partition.next_fetch(leader, false));
             let Some(fetch) = next else {
-                // It was deleted, is behind, or has another leader. Or there will be news when it is truncated.
+                // It was deleted, is behind, or has another leader. Or it is added again when it is truncated.
                 if session.streams.remove(&id).is_some() {
                     dropped.push(id);
                 }
@@ -145,18 +146,18 @@ impl Replication {
         &self,
         leader: BrokerId,
         request: ReplicateRequest,
-    ) -> BoxFuture<'static, Result<ReplicateResponse, String>> {
+    ) -> BoxFuture<'static, Result<ReplicateResponse, ReplicationError>> {
         let (peers, limit) = (self.peers.clone(), self.poll + ANSWER_LIMIT);
         Box::pin(async move {
             match peers.call_within(limit, leader, PeerRequest::Replicate(request)).await {
                 Ok(PeerResponse::Replicated(answers)) => Ok(answers),
-                Ok(other) => Err(format!("an unexpected answer: {other:?}")),
-                Err(e) => Err(e.to_string()),
+                Ok(_) => Err(PeerError::UnexpectedAnswer.into()),
+                Err(e) => Err(e.into()),
             }
         })
     }
 
-    fn append(&self, answers: ReplicateResponse, news: &Arc<ChangedPartitions>, session: &mut Session) {
+    fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
         for (id, number, answer) in answers.answers {
             // Otherwise, it was asked for anew since.
             let stream = session.streams.get_mut(&id).filter(|stream| stream.number == Some(number));
@@ -169,12 +170,12 @@ impl Replication {
                 Ok(Appended::NothingToWaitFor) => {}
                 Ok(Appended::Mismatch) => {
                     stream.number = None;
-                    news.add(id);
+                    changed.add(id);
                 }
                 Err(why) => {
                     tracing::warn!(partition = partition.name(), "it cannot be replicated: {why}");
                     stream.number = None;
-                    news.add_later(id);
+                    changed.add_later(id);
                 }
             }
         }

@@ -23,13 +23,13 @@ const CHECK_EVERY_MAX_MS: i64 = 5_000;
 
 /// Runs until it is aborted.
 pub async fn keep(replication: Arc<Replication>) {
-    let news = replication.logs.links.controller.clone();
+    let changed = replication.logs.links.controller.clone();
     let check_every = (replication.lag_max_ms / 2).clamp(1, CHECK_EVERY_MAX_MS);
     let mut checks = interval(Duration::from_millis(check_every as u64));
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let is_check = tokio::select! {
-            () = news.any() => false,
+            () = changed.any() => false,
             () = replication.brokers_changed.notified() => true,
             _ = checks.tick() => true,
         };
@@ -40,7 +40,7 @@ pub async fn keep(replication: Arc<Replication>) {
                 all.iter().for_each(|partition| partition.check_space());
                 all
             }
-            false => news.take().into_iter().filter_map(|id| replication.logs.get(id)).collect(),
+            false => changed.take().into_iter().filter_map(|id| replication.logs.get(id)).collect(),
         };
         for some in partitions.chunks(CHANGES_MAX) {
             let withdrawn = replication.withdraw(some).await;

@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerEpoch, BrokerId, Offset, TopicIdPartition, Uuid};
-use chronik_core::replication::{Answer, Fetch, Found, Throttle};
+use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle};
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::{PartitionHandle, ReadError};
 use tokio::time::{Instant, timeout_at};
 
+use super::error::ReplicationError;
 use super::{Replication, lock};
 use crate::peer::message::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
 
@@ -111,28 +112,28 @@ impl Replication {
         &self,
         follower: BrokerId,
         request: ReplicateRequest,
-    ) -> Result<ReplicateResponse, String> {
+    ) -> Result<ReplicateResponse, ReplicationError> {
         let (id, number) = (request.session, request.number);
-        let news = self.logs.links.follower(follower);
+        let changed = self.logs.links.follower(follower);
         let turns = self.turns(follower, &request)?;
-        news.until(|_| turns.may_arrive(number)).await;
-        self.record_question(follower, request, &news)?;
+        changed.until(|_| turns.may_arrive(number)).await;
+        self.record_question(follower, request, &changed)?;
         let mut until = Instant::now() + self.poll;
         loop {
-            news.until(|_| turns.is_next(number)).await;
+            changed.until(|_| turns.is_next(number)).await;
             let mut answers = match turns.has_room() {
-                true => self.find_records(follower, id, &news).await?,
+                true => self.find_records(follower, id, &changed).await?,
                 false => Vec::new(),
             };
             if !answers.is_empty() || turns.is_due(number) || Instant::now() >= until {
                 self.add_bounds(follower, id, &mut answers)?;
-                news.wake();
+                changed.wake();
                 return Ok(ReplicateResponse::new(answers));
             }
             if self.in_session(follower, id, |session| !session.moved.is_empty())? {
                 until = until.min(Instant::now() + BOUNDS_DELAY);
             }
-            let waited = news.until(|changed| {
+            let waited = changed.until(|changed| {
                 let has_records = turns.has_room() && !changed.is_empty();
                 has_records || turns.is_due(number) || turns.has_ended()
             });
@@ -142,7 +143,7 @@ impl Replication {
     }
 
     /// The requests of the session to which this one belongs. The first one begins it, and ends the last session.
-    fn turns(&self, follower: BrokerId, request: &ReplicateRequest) -> Result<Arc<Turns>, String> {
+    fn turns(&self, follower: BrokerId, request: &ReplicateRequest) -> Result<Arc<Turns>, ReplicationError> {
         let (id, epoch) = (request.session, request.broker_epoch);
         if request.number == 0 {
             let mut sessions = lock(&self.sessions);
@@ -159,8 +160,8 @@ impl Replication {
         &self,
         follower: BrokerId,
         request: ReplicateRequest,
-        news: &ChangedPartitions,
-    ) -> Result<(), String> {
+        changed: &ChangedPartitions,
+    ) -> Result<(), ReplicationError> {
         let ReplicateRequest { session: id, number, broker_epoch, fetches, flushed, dropped, has_room } =
             request;
         let now_ms = steady_ms();
@@ -173,21 +174,21 @@ impl Replication {
                 let state = StreamState::New;
                 let stream = Stream { number, reported: next, next, state, sent_bounds: None };
                 session.streams.insert(partition, stream);
-                news.add(partition);
+                changed.add(partition);
             }
             for (partition, report) in &flushed {
                 if let Some(stream) = session.streams.get_mut(partition) {
                     stream.reported = *report;
                     // It could not follow the start of the log while its records were not flushed.
                     if stream.sent_bounds.take_if(|(_, log_start)| *log_start > report.log_start).is_some() {
-                        news.add(*partition);
+                        changed.add(*partition);
                     }
                 }
             }
             session.turns.has_room.store(has_room, Ordering::SeqCst);
             session.turns.arrived.fetch_add(1, Ordering::SeqCst);
         })?;
-        news.wake();
+        changed.wake();
         for (partition, report) in flushed {
             if let Some(log) = self.logs.get(partition) {
                 log.fetched((follower, broker_epoch), &report, now_ms);
@@ -201,10 +202,10 @@ impl Replication {
         follower: BrokerId,
         id: Uuid,
         act: impl FnOnce(&mut Session) -> T,
-    ) -> Result<T, String> {
+    ) -> Result<T, ReplicationError> {
         let mut sessions = lock(&self.sessions);
         let session = sessions.get_mut(&follower).filter(|session| session.id == id);
-        session.map(act).ok_or_else(|| "the session is not known any more".to_string())
+        session.map(act).ok_or(ReplicationError::UnknownSession)
     }
 
     /// Finds what is new in the partitions that a follower wants.
@@ -212,15 +213,15 @@ impl Replication {
         &self,
         follower: BrokerId,
         id: Uuid,
-        news: &Arc<ChangedPartitions>,
-    ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, String> {
+        changed: &Arc<ChangedPartitions>,
+    ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
         let (mut answers, mut left) = (Vec::new(), ANSWER_BYTES);
-        // Taken within the session, so that the next one finds its own news.
-        let changed = self.in_session(follower, id, |_| news.take())?;
-        let count = changed.len();
-        for (index, partition) in changed.into_iter().enumerate() {
+        // Taken within the session, so that the next one finds its own changes.
+        let taken = self.in_session(follower, id, |_| changed.take())?;
+        let count = taken.len();
+        for (index, partition) in taken.into_iter().enumerate() {
             if left == 0 {
-                news.add(partition);
+                changed.add(partition);
                 continue;
             }
             let wanted = self.in_session(follower, id, |session| {
@@ -236,7 +237,7 @@ impl Replication {
                 // This broker may be about to learn that it leads. There will be news then.
                 Ok(None) => continue,
                 Err(_) => {
-                    news.add_later(partition);
+                    changed.add_later(partition);
                     continue;
                 }
             };
@@ -247,11 +248,11 @@ impl Replication {
                     return false;
                 };
                 match (&answer.found, next) {
-                    (Found::Records { high_watermark, log_start, .. }, Some(next)) => {
+                    (FetchResult::Records { high_watermark, log_start, .. }, Some(next)) => {
                         (stream.next, stream.state) = (next, StreamState::Flowing);
                         stream.sent_bounds = Some((*high_watermark, *log_start));
                     }
-                    (Found::Records { .. }, None) => {
+                    (FetchResult::Records { .. }, None) => {
                         stream.state = StreamState::Flowing;
                         session.moved.insert(partition);
                         return false;
@@ -266,7 +267,7 @@ impl Replication {
             left = left.saturating_sub(answer.record_bytes());
             if next.is_some_and(|next| self.logs.get(partition).is_some_and(|log| log.has_beyond(next.from)))
             {
-                news.add(partition);
+                changed.add(partition);
             }
             answers.push((partition, number, answer));
         }
@@ -282,7 +283,7 @@ impl Replication {
         to: &Fetch,
         is_new: bool,
         bytes_max: usize,
-    ) -> Result<Option<Found>, ReadError> {
+    ) -> Result<Option<FetchResult>, ReadError> {
         let Some(log) = self.logs.get(partition) else { return Ok(None) };
         let from = match is_new {
             true => match log.fetched(follower, to, steady_ms()) {
@@ -311,13 +312,13 @@ impl Replication {
         follower: BrokerId,
         id: Uuid,
         answers: &mut Vec<(TopicIdPartition, u64, Answer)>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplicationError> {
         self.in_session(follower, id, |session| {
             for partition in std::mem::take(&mut session.moved) {
                 let Some(stream) = session.open(partition) else { continue };
                 let log = self.logs.get(partition);
                 let Some(found) = log.and_then(|log| log.bounds(stream.next.leader_epoch)) else { continue };
-                let Found::Records { high_watermark, log_start, .. } = found else { continue };
+                let FetchResult::Records { high_watermark, log_start, .. } = found else { continue };
                 let bounds = (high_watermark, log_start);
                 if stream.sent_bounds.replace(bounds) != Some(bounds) {
                     answers.push((partition, stream.number, Answer { to: stream.next, found }));

@@ -17,6 +17,7 @@
 //! Replicas that are behind [catch up](catching_up) apart from that.
 
 mod catching_up;
+mod error;
 mod follower;
 mod isr;
 mod leader;
@@ -38,6 +39,7 @@ use tokio::task::JoinSet;
 
 use crate::peer::{Part, Peers};
 use crate::quorum::MetadataStore;
+use error::ReplicationError;
 use leader::Session;
 
 /// The longest time for which a leader lets a follower wait for records.
@@ -141,10 +143,10 @@ impl Replication {
     }
 
     /// This incarnation of the broker, which leaders must know.
-    fn own_epoch(&self) -> Result<BrokerEpoch, String> {
+    fn own_epoch(&self) -> Result<BrokerEpoch, ReplicationError> {
         let image = self.metadata.image();
         let broker = image.broker(self.logs.links.me);
-        broker.map(|broker| broker.broker_epoch).ok_or_else(|| "this broker is not registered".to_string())
+        broker.map(|broker| broker.broker_epoch).ok_or(ReplicationError::NotRegistered)
     }
 
     /// Appends nothing more, and answers nobody.

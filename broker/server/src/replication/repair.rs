@@ -1,5 +1,6 @@
 //! Carries the requests of [repairs](chronik_storage::repair) between brokers.
 
+use std::error::Error;
 use std::sync::{Arc, Weak};
 
 use chronik_core::ids::{BrokerId, TopicIdPartition};
@@ -8,9 +9,8 @@ use chronik_storage::repair::{self, OtherReplica, RepairAnswer, RepairRequest, R
 use tokio::runtime::Handle;
 
 use super::Replication;
-use crate::peer::{PeerRequest, PeerResponse};
-
-const STOPPING: &str = "this broker is stopping";
+use super::error::ReplicationError;
+use crate::peer::{PeerError, PeerRequest, PeerResponse};
 
 /// Repairs this broker's partitions, until it is dropped.
 pub async fn run(replication: Arc<Replication>) {
@@ -39,13 +39,17 @@ impl Replicas for Remote {
         others
     }
 
-    fn read(&self, broker: BrokerId, request: RepairRequest) -> Result<RepairAnswer, String> {
-        let peers = self.replication.upgrade().ok_or(STOPPING)?.peers.clone();
+    fn read(
+        &self,
+        broker: BrokerId,
+        request: RepairRequest,
+    ) -> Result<RepairAnswer, Box<dyn Error + Send + Sync>> {
+        let peers = self.replication.upgrade().ok_or(ReplicationError::Stopping)?.peers.clone();
         // As a task, the call ends with the runtime, whose timers it uses.
         let call = self.workers.spawn(async move { peers.call(broker, PeerRequest::Repair(request)).await });
-        match self.workers.block_on(call).map_err(|_| STOPPING)?.map_err(|e| e.to_string())? {
+        match self.workers.block_on(call).map_err(|_| ReplicationError::Stopping)?? {
             PeerResponse::Repair(answer) => Ok(answer),
-            _ => Err("an unexpected answer".to_string()),
+            _ => Err(PeerError::UnexpectedAnswer.into()),
         }
     }
 }
@@ -55,7 +59,12 @@ impl Replication {
     ///
     /// # Errors
     /// The reason why this broker does not have the records.
-    pub async fn answer_damaged(&self, request: RepairRequest) -> Result<RepairAnswer, String> {
-        self.logs.get(request.partition).ok_or("it has no replica")?.read_for_repair(request).await
+    pub async fn answer_damaged(&self, request: RepairRequest) -> Result<RepairAnswer, ReplicationError> {
+        Ok(self
+            .logs
+            .get(request.partition)
+            .ok_or(ReplicationError::NoReplica)?
+            .read_for_repair(request)
+            .await?)
     }
 }

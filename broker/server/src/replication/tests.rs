@@ -80,7 +80,7 @@ fn open_logs(dir: &std::path::Path, before: &MetadataImage) -> Arc<LogManager> {
     };
     let (wal, recovered) = logs::open(&data_dir, options).unwrap().split();
     let wal = wal.start(observer.clone()).unwrap();
-    let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, 1 << 20, 0));
+    let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, 1 << 20, 0, Arc::default()));
     LogManager::start(before.local().broker_id, disk, recovered, before).unwrap()
 }
 
@@ -248,9 +248,9 @@ async fn records_are_committed_by_the_replicas_in_sync() {
     assert_eq!(members[0].values(id).await, ["a", "b", "c"]);
 }
 
-/// Trap: what a follower has flushed must not wait until its request for more records is over. Here, that takes an hour.
+/// What a follower has flushed must not wait until its request for more records is over. Here, that takes an hour.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_nothing_waits_behind_a_request_for_records() {
+async fn nothing_waits_behind_a_request_for_records() {
     let (members, id) = replicated_with(4 * 3_600_000, 2).await;
     let leader = members[2].partition(id);
     for number in 0..20 {
@@ -382,9 +382,9 @@ async fn a_leader_that_is_copied_anew_hands_over_first() {
     assert_eq!(members[2].values(id).await, ["a"]);
 }
 
-/// Trap: records that a deposed leader has written are neither acknowledged nor kept.
+/// Records that a deposed leader has written are neither acknowledged nor kept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_a_deposed_leader_follows_and_loses_what_was_not_committed() {
+async fn a_deposed_leader_follows_and_loses_what_was_not_committed() {
     // It cannot remove the others from the ISR, so that one replica is not enough either.
     for min_in_sync in [1, 2] {
         deposed(min_in_sync).await;
@@ -488,7 +488,7 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
     let error = old.responses[0].partitions[0].error_code;
     assert_eq!(error, ResponseError::NotLeaderOrFollower.code(), "it does not know of followers");
 
-    // Retention may delete more at a follower than at the leader, which must not send anybody there for it.
+    // An earlier version may delete more at a follower than at the leader, which must not send anybody there for it.
     let is_sent = |offset| leader.preferred_read_replica(offset, |id| id == BrokerId(1)).is_some();
     first.partition(id).delete_before(1).unwrap();
     until("the leader knows what was deleted", || !is_sent(0) && is_sent(1)).await;
@@ -502,17 +502,18 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
 #[test]
 fn answers_arrive_with_their_records() {
     use chronik_core::ids::LeaderEpoch;
-    use chronik_core::replication::{Answer, Found};
+    use chronik_core::replication::{Answer, FetchResult};
     let to =
         Fetch { leader_epoch: LeaderEpoch(3), from: 7, last_epoch: None, flushed: 7, ..Fetch::default() };
     let id = |partition| TopicIdPartition { topic_id: TopicId(Uuid::from_u128(1)), partition };
-    let records = |text: &'static str| Found::Records {
+    let records = |text: &'static str| FetchResult::Records {
         batches: Bytes::from_static(text.as_bytes()),
         high_watermark: 5,
         log_start: 0,
         held_from: None,
     };
-    let found = [records("one"), Found::Deleted { begins: 9, restart: None }, records(""), records("three")];
+    let found =
+        [records("one"), FetchResult::Deleted { begins: 9, restart: None }, records(""), records("three")];
     let sent =
         ReplicateResponse::new((0..).zip(found).map(|(n, found)| (id(n), 7, Answer { to, found })).collect());
     let bytes: Bytes = sent.attached().cloned().collect::<Vec<_>>().concat().into();

@@ -16,7 +16,7 @@ use chronik_core::metadata::{
     Changes, Listener as AdvertisedListener, LogDir, MetadataImage, SecurityProtocol,
 };
 use chronik_storage::admission::Admission;
-use chronik_storage::clock;
+use chronik_storage::clock::SystemClock;
 use chronik_storage::disk::{DataObserver, Disk};
 use chronik_storage::handle::Logs;
 use chronik_storage::identity::{self, DirIdentity};
@@ -93,7 +93,7 @@ pub(super) async fn open(
     }
     let (mut data_id, mut wal_id) =
         identity::open(&config.data_dir, &config.wal_dir, config.cluster_id.as_deref(), config.broker_id)?;
-    clock::open(&config.data_dir);
+    let clock = Arc::new(SystemClock::open(&config.data_dir));
     let listeners = bind_all(&config).await?;
     let peers = listen_to_peers(&config, peer_connections, &data_id, metrics).await?;
     if let Some((peers, _)) = &peers
@@ -114,7 +114,10 @@ pub(super) async fn open(
     let (metadata, metadata_wal) = loop {
         let opening = {
             let (dir, metrics) = (metadata_dir.clone(), metrics.storage.wal("metadata"));
-            tokio::task::spawn_blocking(move || DiskWal::open(&dir, disk_uuid, engine, flush, metrics))
+            let file_bytes = config.metadata_limits.file_bytes;
+            tokio::task::spawn_blocking(move || {
+                DiskWal::open(&dir, disk_uuid, file_bytes, engine, flush, metrics)
+            })
         };
         let (metadata_wal, replayed) = opening.await??;
         let options = QuorumOptions {
@@ -125,7 +128,7 @@ pub(super) async fn open(
             snapshot_dir: metadata_dir.clone(),
             bootstrap: !data_id.bootstrapped,
             expected_brokers,
-            snapshot_every: QuorumOptions::SNAPSHOT_EVERY,
+            snapshot_every: config.metadata_limits.snapshot_every,
             peers: peers.as_ref().map(|(peers, _)| peers.clone()),
             seeds: seeds.clone(),
         };
@@ -173,7 +176,7 @@ pub(super) async fn open(
             let wal = wal.start(observer.clone())?;
             let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
             let (tail, reserve) = (config.tail_cache_bytes, config.disk_reserve_bytes);
-            let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, tail, reserve));
+            let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, tail, reserve, clock));
             let image = metadata.image();
             let id = config.broker_id;
             let logs = LogManager::start(id, disk.clone(), partitions, &image)?;

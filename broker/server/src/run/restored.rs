@@ -7,6 +7,7 @@ use chronik_core::controller::{DiskClaim, Join};
 use chronik_core::ids::Uuid;
 use chronik_core::metadata::DiskStart;
 use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::planted::Bug;
 use chronik_storage::identity::{self, DirIdentity};
 use chronik_storage::starts::Starts;
 
@@ -61,7 +62,8 @@ pub(super) fn count_start(
     let dirs = [&config.data_dir, &config.wal_dir, &config.metadata_dir];
     let [data, wal, metadata] = dirs.map(|dir| Starts::load(dir));
     let (records, metadata) = ([data?, wal?], metadata?);
-    let is_restored = records.iter().flatten().any(|starts| starts.is_older(last));
+    let is_restored =
+        records.iter().flatten().any(|starts| starts.is_older(last) && !Bug::RestoredDiskLeads.is_planted());
     let highest = records.iter().chain([&metadata]).flatten().fold(last, |highest, it| highest.max(it.count));
     let count = highest.saturating_add(1);
     if is_restored {

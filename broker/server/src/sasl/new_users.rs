@@ -27,7 +27,7 @@ pub fn add(data_dir: &Path, changes: &[Change]) -> Result<()> {
         lines += &(serde_json::to_string(change)? + "\n");
     }
     let write = || {
-        fs::create_dir_all(data_dir)?;
+        chronik_storage::durable::create_dir(data_dir)?;
         let mut file = File::options().append(true).create(true).mode(0o600).open(data_dir.join(FILE))?;
         file.write_all(lines.as_bytes())?;
         file.sync_all()

@@ -10,6 +10,7 @@ use chronik_storage::handle::BoxFuture;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
+use super::remote::Unanswered;
 use crate::peer::message::transactions::{
     TransactionAnswer, TransactionAnswers, TransactionBatch, TransactionRequest,
 };
@@ -37,13 +38,13 @@ impl Sessions {
         from: BrokerId,
         batch: TransactionBatch,
         begin: impl Fn(TransactionRequest) -> BoxFuture<'static, TransactionAnswer>,
-    ) -> Result<TransactionAnswers, String> {
+    ) -> Result<TransactionAnswers, Unanswered> {
         let session = self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(from).or_default().clone();
         let mut session = session.lock().await;
         if batch.is_first {
             *session = Session { id: batch.session, begun: JoinSet::new() };
         } else if session.id != batch.session {
-            return Err("earlier requests are not known here".to_string());
+            return Err(Unanswered::UnknownSession);
         }
         // All begin before the first wait, so that what they write shares a flush.
         let begun: Vec<_> =
@@ -56,9 +57,9 @@ impl Sessions {
         };
         // One flush answers many.
         yield_now().await;
-        let mut answers = vec![first.map_err(|e| e.to_string())?];
+        let mut answers = vec![first.map_err(|_| Unanswered::Stopping)?];
         while let Some(next) = session.begun.try_join_next() {
-            answers.push(next.map_err(|e| e.to_string())?);
+            answers.push(next.map_err(|_| Unanswered::Stopping)?);
         }
         Ok(answers)
     }

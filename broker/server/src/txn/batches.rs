@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use chronik_core::ids::{BrokerId, Uuid};
 use tokio::sync::oneshot;
 
-use super::remote::OtherBrokers;
+use super::remote::{OtherBrokers, Unanswered};
 use crate::peer::message::transactions::{
     TransactionAnswer, TransactionAnswers, TransactionBatch, TransactionRequest,
 };
@@ -18,7 +18,7 @@ use crate::peer::message::transactions::{
 const PARTITIONS_MAX: usize = 1000;
 
 /// The answer of the other broker, or the reason why there is none. The request may have had its effect then, now or later.
-pub type Answered = Result<TransactionAnswer, String>;
+pub type Answered = Result<TransactionAnswer, Unanswered>;
 
 /// What one other broker is asked.
 struct Asked {
@@ -67,7 +67,7 @@ impl Batches {
         asked.waiting.push_back((asked.next, request));
         asked.missing.insert(asked.next, answer);
         asked.next += 1;
-        async move { answered.await.unwrap_or_else(|_| Err("this broker is stopping".to_string())) }
+        async move { answered.await.unwrap_or(Err(Unanswered::Stopping)) }
     }
 
     /// Sends batches until no answer is missing.
@@ -77,7 +77,7 @@ impl Batches {
         while let Some(batch) = self.next(to) {
             let answers = match self.others.get() {
                 Some(others) => others.ask(to, batch).await,
-                None => Err("there is no connection to other brokers yet".to_string()),
+                None => Err(Unanswered::NotConnected),
             };
             if let Err(why) = &answers {
                 tracing::debug!("broker {to} does not answer about transactions: {why}");
@@ -128,7 +128,7 @@ impl Asked {
         Some(TransactionBatch { session: self.session, is_first, requests })
     }
 
-    fn answered(&mut self, answers: Result<TransactionAnswers, String>) {
+    fn answered(&mut self, answers: Result<TransactionAnswers, Unanswered>) {
         // Sending an answer fails if the client has gone.
         match answers {
             Ok(answers) => {
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     /// A batch that has arrived, and where its answer goes.
-    type Arrived = (BrokerId, TransactionBatch, oneshot::Sender<Result<TransactionAnswers, String>>);
+    type Arrived = (BrokerId, TransactionBatch, oneshot::Sender<Result<TransactionAnswers, Unanswered>>);
 
     struct Link(mpsc::UnboundedSender<Arrived>);
 
@@ -168,7 +168,7 @@ mod tests {
             &self,
             to: BrokerId,
             batch: TransactionBatch,
-        ) -> BoxFuture<'_, Result<TransactionAnswers, String>> {
+        ) -> BoxFuture<'_, Result<TransactionAnswers, Unanswered>> {
             let (answer, answered) = oneshot::channel();
             self.0.send((to, batch, answer)).unwrap();
             Box::pin(async { answered.await.unwrap() })
@@ -203,7 +203,7 @@ mod tests {
     }
 
     /// Answers these requests of a batch.
-    fn answers(batch: &TransactionBatch, answered: &[i64]) -> Result<TransactionAnswers, String> {
+    fn answers(batch: &TransactionBatch, answered: &[i64]) -> Result<TransactionAnswers, Unanswered> {
         let numbers = batch.requests.iter().map(|(number, _)| *number);
         let all = numbers.zip(names(batch)).filter(|(_, name)| answered.contains(name));
         Ok(all.map(|(number, name)| (number, answer(name as i16))).collect())
@@ -259,8 +259,8 @@ mod tests {
         let first = batches.ask(BrokerId(2), request(1, 1));
         let (_, before, reply) = arrived.recv().await.unwrap();
         let second = batches.ask(BrokerId(2), request(2, 1));
-        reply.send(Err("gone".to_string())).unwrap();
-        assert_eq!(first.await, Err("gone".to_string()));
+        reply.send(Err(Unanswered::Stopping)).unwrap();
+        assert_eq!(first.await, Err(Unanswered::Stopping));
         let (_, after, reply) = arrived.recv().await.unwrap();
         assert_eq!((names(&after), after.is_first), (vec![2], true));
         assert_ne!(before.session, after.session);

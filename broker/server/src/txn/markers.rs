@@ -8,6 +8,7 @@ use std::time::Duration;
 use chronik_core::ids::LeaderEpoch;
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::image::NO_LEADER;
+use chronik_core::planted::Bug;
 use chronik_core::txn::{Call, Markers};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
@@ -136,6 +137,9 @@ impl Writer {
             writing.spawn(self.clone().write(decision.clone(), topic, index, first));
         }
         let id = &markers.transactional_id;
+        if Bug::CompleteBeforeMarkers.is_planted() {
+            writing.detach_all();
+        }
         while let Some(written) = writing.join_next().await {
             if !written.unwrap_or(false) {
                 return self.cancel(&decision);
@@ -180,6 +184,7 @@ impl Writer {
                     tracing::warn!(transactional_id = id, "a transaction marker was rejected: {e}");
                     break;
                 }
+                Err(_) if Bug::MarkerGivenUp.is_planted() => break,
                 Err(why) if attempts >= LOGGED_ATTEMPT && attempts.is_power_of_two() => {
                     tracing::warn!(
                         transactional_id = id,

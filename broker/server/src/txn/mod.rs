@@ -19,8 +19,10 @@ use std::sync::Arc;
 use chronik_core::clock::Now;
 use chronik_core::ids::{BrokerId, ProducerId};
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::config::broker_value_of;
+use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::image::{NO_LEADER, TRANSACTIONS_TOPIC};
+use chronik_core::planted::Bug;
+use chronik_core::setting;
 use chronik_core::txn::{
     Answer, Call, Markers, Producer, Shard, Step, Ticket, TransactionVersion, TxnConfig,
 };
@@ -233,7 +235,11 @@ impl Transactions {
     ///
     /// # Errors
     /// When the other broker has to ask again.
-    pub async fn serve(&self, from: BrokerId, batch: TransactionBatch) -> Result<TransactionAnswers, String> {
+    pub async fn serve(
+        &self,
+        from: BrokerId,
+        batch: TransactionBatch,
+    ) -> Result<TransactionAnswers, remote::Unanswered> {
         self.asked.answer(from, batch, |request| self.begin(request)).await
     }
 
@@ -364,7 +370,9 @@ impl Machine for Shard {
     }
 
     fn loaded(&mut self, now: Now) -> Outcome<Shard> {
-        outcome(Shard::loaded(self, now))
+        let mut loaded = outcome(Shard::loaded(self, now));
+        loaded.effects.retain(|_| !Bug::MarkersForgotten.is_planted());
+        loaded
     }
 
     fn handle(&mut self, now: Now, ticket: u64, call: Call) -> Outcome<Shard> {
@@ -398,12 +406,16 @@ fn outcome(step: Step) -> Outcome<Shard> {
 
 fn config_of(image: &MetadataImage) -> TxnConfig {
     // The values were validated when they were set.
-    let number = |name: &str| broker_value_of(image, name).parse::<i64>().unwrap_or_default();
+    let number = |setting: &'static BrokerSetting| setting.value(image).parse::<i64>().unwrap_or_default();
     TxnConfig {
-        max_timeout_ms: i32::try_from(number("transaction.max.timeout.ms")).unwrap_or(i32::MAX),
-        id_expiration_ms: number("transactional.id.expiration.ms"),
-        abort_timed_out_interval_ms: number("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
-        remove_expired_interval_ms: number("transaction.remove.expired.transaction.cleanup.interval.ms"),
+        max_timeout_ms: i32::try_from(number(setting!("transaction.max.timeout.ms"))).unwrap_or(i32::MAX),
+        id_expiration_ms: number(setting!("transactional.id.expiration.ms")),
+        abort_timed_out_interval_ms: number(setting!(
+            "transaction.abort.timed.out.transaction.cleanup.interval.ms"
+        )),
+        remove_expired_interval_ms: number(setting!(
+            "transaction.remove.expired.transaction.cleanup.interval.ms"
+        )),
         ..TxnConfig::default()
     }
 }

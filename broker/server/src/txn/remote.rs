@@ -8,10 +8,23 @@ use chronik_storage::handle::BoxFuture;
 use kafka_protocol::error::ResponseError;
 
 use crate::peer::message::transactions::{TransactionAnswers, TransactionBatch};
-use crate::peer::{PeerRequest, PeerResponse, Peers};
+use crate::peer::{PeerError, PeerRequest, PeerResponse, Peers};
 
 /// A broker answers each batch soon, whatever becomes of its requests. After this time, it has probably lost its power.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+
+/// Why a request to another broker has no answer. It may have had its effect, now or later.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unanswered {
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error("there is no connection to other brokers yet")]
+    NotConnected,
+    #[error("earlier requests are not known here")]
+    UnknownSession,
+    #[error("the broker is stopping")]
+    Stopping,
+}
 
 /// The other brokers of the cluster.
 pub trait OtherBrokers: Send + Sync {
@@ -19,8 +32,11 @@ pub trait OtherBrokers: Send + Sync {
     ///
     /// # Errors
     /// The reason why there are no answers. The requests may have had their effect, now or later.
-    fn ask(&self, to: BrokerId, batch: TransactionBatch)
-    -> BoxFuture<'_, Result<TransactionAnswers, String>>;
+    fn ask(
+        &self,
+        to: BrokerId,
+        batch: TransactionBatch,
+    ) -> BoxFuture<'_, Result<TransactionAnswers, Unanswered>>;
 }
 
 impl OtherBrokers for Arc<Peers> {
@@ -28,12 +44,12 @@ impl OtherBrokers for Arc<Peers> {
         &self,
         to: BrokerId,
         batch: TransactionBatch,
-    ) -> BoxFuture<'_, Result<TransactionAnswers, String>> {
+    ) -> BoxFuture<'_, Result<TransactionAnswers, Unanswered>> {
         Box::pin(async move {
             match self.call_within(ANSWERED_WITHIN, to, PeerRequest::Transactions(batch)).await {
                 Ok(PeerResponse::Transactions(answers)) => Ok(answers),
-                Ok(other) => Err(format!("an unexpected answer: {other:?}")),
-                Err(e) => Err(e.to_string()),
+                Ok(_) => Err(PeerError::UnexpectedAnswer.into()),
+                Err(e) => Err(e.into()),
             }
         })
     }

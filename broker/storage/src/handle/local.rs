@@ -7,6 +7,7 @@ use bytes::Bytes;
 use chronik_core::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_core::log::{ActiveProducer, Until};
 use chronik_core::metadata::TopicConfig;
+use chronik_core::planted::Bug;
 use chronik_core::record_batch::{BatchSummary, Verified};
 use chronik_core::wal::profile::AckMode;
 
@@ -42,6 +43,8 @@ async fn produce(
     let until = match acks {
         Acks::None => None,
         Acks::Leader => (!early).then_some(Until::Durable),
+        Acks::All if Bug::AckBeforeFlush.is_planted() => None,
+        Acks::All if Bug::AcksAllAtLeadersFlush.is_planted() => Some(Until::Durable),
         Acks::All => Some(Until::Committed),
     };
     let result = partition.append(batch, body, profile.index, until, now_ms);

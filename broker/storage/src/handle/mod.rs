@@ -17,6 +17,7 @@ use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 use tokio::sync::Notify;
 
+use crate::clock::SystemClock;
 use crate::metrics::{ProfileMetrics, Traffic};
 use crate::partition::{Accepted, DeleteRefused, Refused};
 use crate::replica::CopyRefused;
@@ -27,6 +28,8 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The partitions of which this broker has a replica. They are found by [`led`] only.
 pub trait Logs: Send + Sync {
     fn partition(&self, id: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>>;
+    /// The clock of the times that are stored in the partitions.
+    fn clock(&self) -> &Arc<SystemClock>;
     /// How many records the slowest replica of a partition that this broker leads has not flushed yet.
     fn replica_lag(&self) -> Offset {
         0

@@ -17,6 +17,7 @@ use chronik_core::log::{
     AppendError, Appended, Closed, Effect, LogError, PartitionLog, ProducerStateMap, Replica, Run, Until,
 };
 use chronik_core::metadata::TopicConfig;
+use chronik_core::planted::Bug;
 use chronik_core::record_batch::{BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced};
 use chronik_core::wal::commit::ENTRY_BYTES_MAX;
 use chronik_core::wal::format::EntryKind;
@@ -283,7 +284,7 @@ impl Partition {
             Some(Closed::Failed) => return Err(Refused::Storage("the write-ahead log has failed".into())),
         }
         let log_start = state.log.log_start();
-        let wait_for = |state: &mut State, last_offset| {
+        let wait_for = |state: &mut State, last_offset, until: Option<Until>| {
             let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
                 return Acknowledge::Now;
             };
@@ -294,11 +295,17 @@ impl Partition {
         };
         match state.append(batch, now_ms)? {
             Appended::Duplicate { base_offset, last_offset, append_time_ms } => {
-                let acknowledge = wait_for(&mut state, last_offset);
+                let until =
+                    if Bug::DuplicatesNotCommitted.is_planted() { Some(Until::Durable) } else { until };
+                let acknowledge = wait_for(
+                    &mut state,
+                    last_offset,
+                    until.filter(|_| !Bug::AnswerDuplicatesEarly.is_planted()),
+                );
                 Ok(Accepted { base_offset, append_time_ms, log_start, acknowledge, queued: false })
             }
             Appended::New { base_offset, last_offset, leader_epoch, append_time_ms } => {
-                let acknowledge = wait_for(&mut state, last_offset);
+                let acknowledge = wait_for(&mut state, last_offset, until);
                 // Submit while the lock is held, so that entries are in the order of their offsets.
                 self.disk.wal.submit(Entry {
                     kind: EntryKind::Append,

@@ -20,7 +20,7 @@ use crate::partition::Partition;
 use crate::scrub::{log_damage, verify_segment};
 use crate::segments::Change;
 use rewrite::Rewrite;
-pub use source::{OtherReplica, RepairAnswer, RepairRequest, Replicas};
+pub use source::{OtherReplica, RepairAnswer, RepairRequest, Replicas, SourceError};
 
 /// For this long, a repair that fails is tried every second, and consumers wait for it.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use chronik_core::compaction::Transactions;
 use chronik_core::ids::{BrokerId, Offset, TopicIdPartition};
-use chronik_core::record_batch::{BatchRewriter, Batches, Crc};
+use chronik_core::record_batch::{BatchError, BatchRewriter, Batches, Crc};
 use serde::{Deserialize, Serialize};
 
 use crate::Blob;
-use crate::handle::PartitionHandle;
+use crate::handle::{PartitionHandle, ReadError};
 use crate::partition::Partition;
 
 /// The records in one answer. A larger batch comes alone.
@@ -24,7 +24,11 @@ pub trait Replicas: Send + Sync {
     ///
     /// # Errors
     /// The reason why there is no answer.
-    fn read(&self, broker: BrokerId, request: RepairRequest) -> Result<RepairAnswer, String>;
+    fn read(
+        &self,
+        broker: BrokerId,
+        request: RepairRequest,
+    ) -> Result<RepairAnswer, Box<dyn std::error::Error + Send + Sync>>;
 }
 
 /// A replica on another broker.
@@ -53,12 +57,28 @@ pub struct RepairAnswer {
     pub cleaned_to: (Offset, Offset),
 }
 
+/// Why a replica does not send the records for a repair.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    #[error("its replica is damaged or incomplete")]
+    Damaged,
+    #[error("it can only send offsets from {} on and below {}", .0.start, .0.end)]
+    OutOfRange(Range<Offset>),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+}
+
 impl Partition {
     /// Answers a damaged replica.
     ///
     /// # Errors
     /// The reason why this replica does not have the records.
-    pub async fn read_for_repair(self: Arc<Self>, request: RepairRequest) -> Result<RepairAnswer, String> {
+    pub async fn read_for_repair(
+        self: Arc<Self>,
+        request: RepairRequest,
+    ) -> Result<RepairAnswer, SourceError> {
         let RepairRequest { offsets: Range { start, end }, is_whole_copy, .. } = request;
         let log = self.clone();
         let check = || {
@@ -69,9 +89,9 @@ impl Partition {
                 (on_disk.segments.damaged(), on_disk.cleaned_to)
             };
             if !log.is_whole() || is_whole_copy && damaged > 0 {
-                Err("its replica is damaged or incomplete".to_string())
+                Err(SourceError::Damaged)
             } else if start < offsets.log_start || end > limit {
-                Err(format!("it can only send offsets from {} on and below {limit}", offsets.log_start))
+                Err(SourceError::OutOfRange(offsets.log_start..limit))
             } else {
                 Ok(cleaned_to)
             }
@@ -81,13 +101,13 @@ impl Partition {
             true => log.read_committed(start, end, ANSWER_BYTES, true),
             false => log.read(start, end, ANSWER_BYTES, true),
         };
-        let read = read.await.map_err(|e| e.to_string())?;
+        let read = read.await?;
         // Records that were deleted meanwhile must not be taken for compacted ones.
         let cleaned_to = (before, check()?);
         let (transactions, mut batches) = (Transactions::new(read.aborted), Vec::new());
         for piece in read.pieces {
             for batch in Batches::new(&piece, Crc::Skip) {
-                let (header, range) = batch.map_err(|e| e.to_string())?;
+                let (header, range) = batch?;
                 match !header.is_control() && transactions.is_aborted(&header) {
                     // The header has the producer's sequence.
                     true => batches.extend(BatchRewriter::new(&header, None).finish(&[])),

@@ -22,9 +22,9 @@ fn batch(offset: Offset, epoch: LeaderEpoch, value: &str) -> Bytes {
     BatchBuilder::new().at(offset, epoch).record(0, None, Some(value.as_bytes())).build().into()
 }
 
-/// Trap: what is not committed has to leave the log that all partitions share.
+/// What is not committed has to leave the log that all partitions share.
 #[test]
-fn trap_a_partition_without_its_replicas_does_not_fill_the_log() {
+fn a_partition_without_its_replicas_does_not_fill_the_log() {
     let mut storage = TestStorage::new();
     let (stuck, other) = (storage.create_topic("stuck"), storage.create_topic("other"));
     storage.set_commit_limit(stuck, 0);
@@ -46,6 +46,21 @@ fn trap_a_partition_without_its_replicas_does_not_fill_the_log() {
     storage.set_commit_limit(stuck, end);
     let partition = storage.partition(stuck).unwrap();
     assert_eq!(values(&storage, &partition).len() as Offset, end, "nothing is lost");
+}
+
+#[test]
+fn only_the_leader_applies_retention() {
+    for (replicas, log_start) in [([BrokerId(1), LEADER], 1), ([LEADER, BrokerId(1)], 0)] {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let partition = storage.partition(id).unwrap();
+        storage.append(&partition, &batch(0, LeaderEpoch(0), "of 1970")).unwrap();
+        storage.settle();
+        storage.move_to(id, &replicas);
+        storage.apply_retention();
+        storage.settle();
+        assert_eq!(partition.log_start(), log_start);
+    }
 }
 
 /// This broker follows another one from now on.
@@ -98,7 +113,7 @@ fn a_replica_that_moves_away_and_back_has_only_its_new_records_after_any_crash()
         let epoch = storage.move_to(id, &[LEADER, BrokerId(1)]);
         let partition = step(&mut storage, 2);
         let to = partition.next_fetch(LEADER, true).unwrap();
-        let found = Found::Records {
+        let found = FetchResult::Records {
             batches: batch(0, epoch, "new"),
             high_watermark: 1,
             log_start: 0,
@@ -121,8 +136,12 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
     partition.disk.queue.force(u64::MAX / 2, u64::MAX / 2);
     assert!(partition.room_now(&partition.settings().profile, 1, 1).is_none(), "producers have to wait");
     let to = partition.next_fetch(LEADER, true).unwrap();
-    let found =
-        Found::Records { batches: batch(0, epoch, "a"), high_watermark: 9, log_start: 0, held_from: None };
+    let found = FetchResult::Records {
+        batches: batch(0, epoch, "a"),
+        high_watermark: 9,
+        log_start: 0,
+        held_from: None,
+    };
     assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(Appended::Records));
     storage.settle();
     assert_eq!(partition.next_fetch(LEADER, true).map(|next| next.flushed), Some(1));
@@ -138,7 +157,7 @@ fn a_replica_is_behind_until_it_has_all_that_is_committed() {
         assert_eq!(partition.is_behind(), Some((LEADER, false)));
         let to = partition.next_fetch(LEADER, true).unwrap();
         let batches = batch(offset, epoch, "a");
-        let found = Found::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
+        let found = FetchResult::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
         assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(taken));
         storage.settle();
     }
@@ -166,7 +185,7 @@ fn a_damaged_replica_is_replaced_by_its_leaders_records() {
     let epoch = follow(&partition).leader_epoch;
     let to = partition.next_fetch(LEADER, true).unwrap();
     assert_eq!((to.from, to.flushed), (0, -1));
-    let found = |batches| Found::Records { batches, high_watermark: 1, log_start: 0, held_from: None };
+    let found = |batches| FetchResult::Records { batches, high_watermark: 1, log_start: 0, held_from: None };
     let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
     assert_eq!(partition.fetch_answered(answer), Ok(Appended::Mismatch));
     storage.settle();
@@ -204,7 +223,7 @@ fn a_follower_replaces_what_its_leader_does_not_have() {
         let image = follow(&partition);
         let to = partition.next_fetch(LEADER, true).unwrap();
         assert_eq!((to.from, to.flushed, to.last_epoch), (5, 5, Some(own)));
-        let found = Found::Diverges { epoch: own, end: 2 };
+        let found = FetchResult::Diverges { epoch: own, end: 2 };
         assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(Appended::Mismatch));
         storage.settle();
         assert_eq!(partition.next_fetch(LEADER, true), None, "no checkpoint says so yet");
@@ -213,7 +232,7 @@ fn a_follower_replaces_what_its_leader_does_not_have() {
         let to = partition.next_fetch(LEADER, true).unwrap();
         assert_eq!(to.from, 2);
         let batches = batch(2, image.leader_epoch, "new");
-        let found = Found::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
+        let found = FetchResult::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
         assert_eq!(
             partition.fetch_answered(Answer { to, found }),
             Ok(Appended::NothingToWaitFor),
@@ -244,7 +263,7 @@ fn cut_after(damage: impl FnOnce(&std::path::Path)) -> (TestStorage, Arc<Partiti
     let own = partition.state().log.epoch();
     follow(&partition);
     let to = partition.next_fetch(LEADER, true).unwrap();
-    partition.fetch_answered(Answer { to, found: Found::Diverges { epoch: own, end: 10 } }).unwrap();
+    partition.fetch_answered(Answer { to, found: FetchResult::Diverges { epoch: own, end: 10 } }).unwrap();
     storage.settle();
     storage.checkpoint(true).expect("other partitions get their checkpoint");
     (storage, partition)
@@ -273,7 +292,9 @@ fn a_cut_that_cannot_be_verified_has_the_replica_copied_anew() {
         follow(&partition);
         assert_eq!(partition.withdrawal(), None);
         let to = partition.next_fetch(LEADER, true).unwrap();
-        partition.fetch_answered(Answer { to, found: Found::Deleted { begins: 0, restart: None } }).unwrap();
+        partition
+            .fetch_answered(Answer { to, found: FetchResult::Deleted { begins: 0, restart: None } })
+            .unwrap();
         storage.settle();
         storage.checkpoint(false).unwrap();
         assert!(partition.is_open() && storage.damaged().is_empty() && storage.files().is_empty());

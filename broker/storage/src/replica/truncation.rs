@@ -4,6 +4,7 @@ use std::io;
 
 use chronik_core::ids::{Offset, WalPosition};
 use chronik_core::log::Effect;
+use chronik_core::planted::Bug;
 use chronik_core::record_batch::{Batches, Crc};
 
 use super::answer;
@@ -27,7 +28,10 @@ impl Partition {
         let mut kept_bytes = None;
         if keeps_a_part {
             self.verify_cut_in_wal(item.first)?;
-            kept_bytes = on_disk.segments.find_cut(item.first)?;
+            kept_bytes = on_disk
+                .segments
+                .find_cut(item.first)
+                .or_else(|e| Bug::CutAtDamage.is_planted().then_some(Some(0)).ok_or(e))?;
         }
         let effect = self.change(|state| state.durable(&item, position, bytes, answer));
         if effect.map_err(io::Error::other)? != Effect::Truncated {

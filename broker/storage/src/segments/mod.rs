@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 
 use chronik_core::ids::{Offset, TopicIdPartition};
 use chronik_core::metadata::TopicConfig;
+use chronik_core::planted::Bug;
 use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::store::checkpoint::SegmentState;
 
@@ -449,7 +450,8 @@ impl Segments {
         let base = state.base_offset;
         if self.active.as_ref().is_none_or(|(open, _)| *open != base) {
             let dir = self.dir_of(state);
-            if !dir.is_dir() {
+            // That it exists does not make it durable: an earlier attempt may have ended before the flush.
+            if !self.segments.values().any(|segment| self.dir_of(&segment.state) == dir) || !dir.is_dir() {
                 std::fs::create_dir_all(dir)?;
                 // Up to the data directory.
                 for parent in dir.ancestors().skip(1).take(3) {
@@ -471,7 +473,9 @@ impl Segments {
     /// Makes the appended batches durable. From then on, they count.
     pub fn sync(&mut self) -> io::Result<()> {
         let Some(unsynced) = &self.unsynced else { return Ok(()) };
-        if let Some((_, file)) = &self.active {
+        if let Some((_, file)) = &self.active
+            && !Bug::RecycleBeforeSync.is_planted()
+        {
             file.sync_data()?;
         }
         if self.dir_dirty {

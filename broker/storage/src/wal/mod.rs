@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use chronik_core::ids::{DiskUuid, WalPosition};
+use chronik_core::planted::Bug;
 use chronik_core::wal::commit::Tally;
 use chronik_core::wal::format::{self, Item};
 use chronik_core::wal::pool::Pool;
@@ -168,7 +169,9 @@ pub fn recover(
     checkpoint: WalPosition,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovering, WalError> {
-    at(&options.dir, files::DirMedia::open(&options.dir).and_then(|media| media.sync()))?;
+    if !Bug::ServeUnflushed.is_planted() {
+        at(&options.dir, files::DirMedia::open(&options.dir).and_then(|media| media.sync()))?;
+    }
     let recovered = inspect(&options.dir, options.id, checkpoint, sink)?;
     Ok(Recovering { options, checkpoint, recovered })
 }
@@ -181,7 +184,8 @@ pub fn inspect(
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovered, WalError> {
     let mut media = at(dir, files::DirMedia::open(dir))?;
-    let recovered = recovery::recover(&mut media, id, Some(checkpoint), PlantedBugs::default(), sink)
+    let bugs = PlantedBugs { parse_stale_groups: Bug::ParseStaleGroups.is_planted() };
+    let recovered = recovery::recover(&mut media, id, Some(checkpoint), bugs, sink)
         .map_err(|source| WalError::Recovery { dir: dir.to_path_buf(), source })?;
     if let Some((slot, place, e)) = &media.last_error {
         tracing::error!(file = %files::path_of(dir, *slot).display(), at = place, "cannot read the write-ahead log: {e}");

@@ -32,6 +32,7 @@ use super::context::Context;
 use super::record::{self, GroupValue, MemberValue};
 use super::timers::Timer;
 use super::{GroupRecord, RecordError};
+use crate::planted::Bug;
 
 /// The protocol type of consumers. Their metadata contains their subscriptions.
 pub(super) const CONSUMER: &str = "consumer";
@@ -163,6 +164,7 @@ impl ClassicGroup {
         if let Some(instance_id) = instance_id {
             match self.static_members.get(instance_id) {
                 None => return Err(ResponseError::UnknownMemberId),
+                Some(_) if Bug::InstanceNotFenced.is_planted() => return Ok(()),
                 Some(current) if current != member_id => return Err(ResponseError::FencedInstanceId),
                 Some(_) => {}
             }

@@ -6,6 +6,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::super::record::PartitionEpochs;
 use super::ConsumerGroup;
 use crate::metadata::MetadataImage;
+use crate::planted::Bug;
 
 /// Members of the consumer protocol can commit from this version on.
 const WITH_MEMBER_EPOCH: i16 = 9;
@@ -55,6 +56,9 @@ impl ConsumerGroup {
             return Ok(CommitCheck::All);
         }
         let member = self.members.get(member_id).ok_or(ResponseError::UnknownMemberId)?;
+        if Bug::StaleEpochAccepted.is_planted() {
+            return Ok(CommitCheck::All);
+        }
         let classic = member.metadata.classic.is_some();
         if !classic && version.is_some_and(|version| version < WITH_MEMBER_EPOCH) {
             return Err(ResponseError::UnsupportedVersion);

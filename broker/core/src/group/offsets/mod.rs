@@ -15,6 +15,7 @@ use super::context::{Context, own};
 use super::record::{self, OffsetValue};
 use crate::ids::{ProducerId, TopicId};
 use crate::metadata::MetadataImage;
+use crate::planted::Bug;
 
 /// A committed offset.
 #[derive(Clone, Debug)]
@@ -185,7 +186,11 @@ impl Offsets {
         });
         let mut deleted: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (group, topic, partition, Committed { value, .. }) in self.committed.iter().chain(pending) {
-            if value.topic_id.map_or_else(|| is_missing(image, topic), |id| !self.topics.contains(&id)) {
+            if value
+                .topic_id
+                .filter(|_| !Bug::OffsetsOutliveTopic.is_planted())
+                .map_or_else(|| is_missing(image, topic), |id| !self.topics.contains(&id))
+            {
                 deleted.entry(group.clone()).or_default().insert((topic.clone(), partition));
             }
         }

@@ -98,11 +98,6 @@ fn a_batch_and_its_duplicates_are_acknowledged_when_it_is_durable() {
     assert_eq!(fixture.flush(2), ["first", "first again", "second", "second again"]);
     let reached = |offset| fixture.replica.has_reached(offset, Until::Committed);
     assert!(reached(3) && !reached(5));
-    #[cfg(feature = "planted-bugs")]
-    {
-        fixture.replica.answer_duplicates_early = true;
-        assert!(fixture.replica.has_reached(5, Until::Durable));
-    }
     assert_eq!(fixture.flush(1), ["third"]);
     assert_eq!(fixture.replica.log.tail().runs().map(|run| run.max_timestamp).collect::<Vec<_>>(), [8, 8]);
 }
@@ -191,10 +186,10 @@ fn who_waits_says_for_what() {
     assert!(fixture.replica.committed_bytes() >= 3 * len);
 }
 
-/// Trap: a producer repeats its batch at a new leader, which has it from the last one. If that leader is lost, too, the
+/// A producer repeats its batch at a new leader, which has it from the last one. If that leader is lost, too, the
 /// record may be.
 #[test]
-fn trap_a_duplicate_is_not_answered_before_its_original_is_committed() {
+fn a_duplicate_is_not_answered_before_its_original_is_committed() {
     let mut fixture = Fixture::new();
     fixture.replica.set_commit_limit(0, |_| ());
     fixture.append(0);
@@ -209,9 +204,9 @@ fn trap_a_duplicate_is_not_answered_before_its_original_is_committed() {
     assert_eq!(fixture.replica.resign(), ["again"]);
 }
 
-/// Trap: a new leader may write other records at the same offsets.
+/// A new leader may write other records at the same offsets.
 #[test]
-fn trap_nobody_is_answered_for_the_records_of_another_leader() {
+fn nobody_is_answered_for_the_records_of_another_leader() {
     let mut fixture = Fixture::new();
     fixture.replica.set_commit_limit(0, |_| ());
     for (sequence, until, name) in

@@ -166,8 +166,16 @@ pub fn broker_value<'a>(
     broker_values(image, setting).next().unwrap_or((setting.default, ConfigSource::Default))
 }
 
-/// The value of the broker setting with this name; empty if the table has no such setting.
-pub fn broker_value_of<'a>(image: &'a MetadataImage, name: &str) -> &'a str {
+impl BrokerSetting {
+    /// Its value on the broker that holds the image. It was validated when it was set.
+    pub fn value<'a>(&'static self, image: &'a MetadataImage) -> &'a str {
+        broker_value(image, self).0
+    }
+}
+
+/// Like [`BrokerSetting::value`], for a name from another table. For a literal name, use [`setting!`](crate::setting).
+pub(crate) fn broker_value_of<'a>(image: &'a MetadataImage, name: &str) -> &'a str {
+    debug_assert!(broker_setting(name).is_some(), "there is no setting {name}");
     broker_setting(name).map_or("", |setting| broker_value(image, setting).0)
 }
 

@@ -3,7 +3,7 @@
 
 use chronik_core::compression::decompress_up_to;
 use chronik_core::ids::Uuid;
-use chronik_core::metadata::config::broker_value_of;
+use chronik_core::setting;
 use chronik_core::telemetry::{Client, Push, Readings, otlp};
 use chronik_storage::clock::steady_ms;
 use kafka_protocol::error::ResponseError;
@@ -109,7 +109,7 @@ fn client(request: &Request, instance_id: Uuid) -> Client {
 
 /// The limit for the metrics of one push.
 fn bytes_max(broker: &Broker) -> i32 {
-    broker_value_of(&broker.metadata.image(), "telemetry.max.bytes").parse().unwrap_or_default()
+    setting!("telemetry.max.bytes").value(&broker.metadata.image()).parse().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -275,9 +275,9 @@ mod tests {
         }
     }
 
-    /// Trap: offsets would go back, since its high watermark may be behind what consumers have already seen.
+    /// Offsets would go back, since its high watermark may be behind what consumers have already seen.
     #[tokio::test]
-    async fn trap_a_new_leader_knows_no_end_before_its_first_commit() {
+    async fn a_new_leader_knows_no_end_before_its_first_commit() {
         let fixture = filled().await;
         fixture.log("a", 0).append(5, 3000);
         fixture.bump_leader_epoch("a").await;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use chronik_core::controller::{BrokerAnswer, BrokerRequest, check_topic_name};
 use chronik_core::ids::{TopicId, Uuid};
-use chronik_core::metadata::config::broker_value_of;
 use chronik_core::metadata::image::INTERNAL_TOPICS;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
+use chronik_core::setting;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -151,12 +151,12 @@ fn rejected(
 
 /// Charges the creation of a topic. Over the quota it stays unknown, and the client asks again.
 fn is_within_quota(request: &Request, image: &MetadataImage, name: &str) -> bool {
-    let partitions = broker_value_of(image, "num.partitions").parse().unwrap_or(1);
+    let partitions = setting!("num.partitions").value(image).parse().unwrap_or(1);
     check_topic_name(name).is_err() || Mutations::of(request, API.min).admit(partitions).is_ok()
 }
 
 fn auto_create(image: &MetadataImage) -> bool {
-    broker_value_of(image, "auto.create.topics.enable") == "true"
+    setting!("auto.create.topics.enable").value(image) == "true"
 }
 
 fn fill(

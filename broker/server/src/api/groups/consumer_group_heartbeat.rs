@@ -5,6 +5,7 @@
 
 use chronik_core::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
+use chronik_core::planted::Bug;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
@@ -32,6 +33,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     });
     let caller = super::caller_of(&request, &access);
     let group_id = body.group_id.clone();
+    let body =
+        if Bug::RevocationAssumed.is_planted() { body.with_topic_partitions(Some(Vec::new())) } else { body };
     let pending = admitted.map_or_else(coordinator::refused, |()| {
         request.broker.groups.call(&group_id, Call::ConsumerGroupHeartbeat(body, version, caller))
     });

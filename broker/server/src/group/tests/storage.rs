@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use chronik_core::ids::TopicIdPartition;
+use chronik_storage::clock::SystemClock;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::testing::{Debris, TestStorage};
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -45,9 +46,13 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 }
 
 /// Returns the same partition for every id.
-struct OneLog(Arc<dyn PartitionHandle>);
+struct OneLog(Arc<dyn PartitionHandle>, Arc<SystemClock>);
 
 impl Logs for OneLog {
+    fn clock(&self) -> &Arc<SystemClock> {
+        &self.1
+    }
+
     fn partition(&self, _: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>> {
         Some(self.0.clone())
     }
@@ -173,7 +178,7 @@ fn open(storage: &TestStorage, id: TopicIdPartition, fixture: &Fixture) -> Arc<C
         config.compaction.min_lag_ms = 0;
         config.compaction.delete_retention_ms = 0;
     });
-    let log = OneLog(storage.reader(id));
+    let log = OneLog(storage.reader(id), Arc::default());
     let broker = &fixture.broker;
     let metrics = &broker.metrics.groups;
     storage.runtime.block_on(async {

@@ -423,9 +423,9 @@ async fn elect(nodes: &[Node], wanted: usize) {
     }
 }
 
-/// Trap: the batch that it writes then was decided on metadata that others have changed.
+/// The batch that it writes then was decided on metadata that others have changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn trap_a_controller_that_is_deposed_while_it_decides_decides_again() {
+async fn a_controller_that_is_deposed_while_it_decides_decides_again() {
     let nodes = three().await;
     let old = leader(&nodes).await;
     let topic =

@@ -1,0 +1,125 @@
+//! Deliberate bugs, which prove that the simulator can fail (ADR 0006). Without the feature `planted-bugs`,
+//! [`Bug::is_planted`] is a constant, and the compiler removes them.
+
+#[cfg(feature = "planted-bugs")]
+static PLANTED: std::sync::OnceLock<Bug> = std::sync::OnceLock::new();
+
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Bug { $($(#[$doc])* $name,)* }
+
+        impl Bug {
+            pub const ALL: &[Bug] = &[$(Bug::$name,)*];
+        }
+    };
+}
+
+bugs! {
+    /// Producers get a response when their batch is queued, not when it is flushed.
+    AckBeforeFlush,
+    /// Recovery continues reading a file after the position where the next generation begins.
+    ParseStaleGroups,
+    /// WAL files are reused before the segments with their content are synced.
+    RecycleBeforeSync,
+    /// A duplicate is acknowledged while the original is still in flight.
+    AnswerDuplicatesEarly,
+    /// After a kill, data read back from the cache is served without being flushed.
+    ServeUnflushed,
+    /// The cleaner ignores `delete.retention.ms` when it removes tombstones.
+    DropTombstonesEarly,
+    /// Cleaned files replace others before their directory entries are synced.
+    SwapWithoutDirSync,
+    /// The checkpoint contains producer state for batches that are not in segments yet.
+    SnapshotAheadOfLog,
+    /// Segment files are removed before a checkpoint says so.
+    DeleteBeforeLogged,
+    /// Coordinators answer when their state has changed, before the log is durable.
+    AnswerBeforeDurable,
+    /// A coordinator is notified that markers are written before they are.
+    CompleteBeforeMarkers,
+    /// The log accepts transactional batches without verification by the coordinator.
+    ZombieAccepted,
+    /// `read_committed` consumers get everything below the high watermark.
+    LsoIgnoresOngoing,
+    /// The checkpoint lacks the aborted transactions.
+    AbortIndexDropped,
+    /// Transactional offsets apply after a restart, whether or not the transaction was committed.
+    OffsetsBeforeMarker,
+    /// After a restart, transactions that were being ended are not completed.
+    MarkersForgotten,
+    /// After a restart, the state of classic groups is ignored.
+    GenerationsForgotten,
+    /// Members get their epochs when their group has changed, before the log is durable.
+    EpochsBeforeDurable,
+    /// Partitions are treated as revoked before the member has confirmed it.
+    RevocationAssumed,
+    /// Offset commits are accepted with any member epoch.
+    StaleEpochAccepted,
+    /// After a restart, the members' assignments are ignored.
+    AssignmentsForgotten,
+    /// Any client with a static member's instance id is accepted as its current owner.
+    InstanceNotFenced,
+    /// Stored times are compared with the machine's clock, as if it never stepped.
+    ClockBelieved,
+    /// `acks=all` is answered when the leader has flushed the records.
+    AcksAllAtLeadersFlush,
+    /// Followers report the end of their log as flushed.
+    UnflushedEndsCounted,
+    /// A follower of a new leader truncates its log to its own high watermark.
+    TruncatedByHighWatermark,
+    /// Duplicates are answered when the original is durable, although it may not be committed.
+    DuplicatesNotCommitted,
+    /// A marker is given up when its partition's leader changes.
+    MarkerGivenUp,
+    /// A leader counts what an earlier incarnation of a follower has flushed.
+    StaleIncarnationInSync,
+    /// A new controller decides on the metadata as far as it has it, which may not be all that is committed.
+    DecidedOnOldMetadata,
+    /// A snapshot of the metadata that took long to write replaces a newer one from the leader.
+    OldSnapshotKept,
+    /// A request with the number of an earlier disruption lease is accepted.
+    StaleLeaseAccepted,
+    /// A log does not remember that compaction has removed tombstones and markers.
+    RemovalsForgotten,
+    /// A deletion is acknowledged when the leader has flushed it.
+    DeletionNotReplicated,
+    /// A replica that begins after deleted records does not know their producers.
+    StartStateDropped,
+    /// A replica that is copied from a compacted log has wrong epoch starts.
+    EpochStartsNotSent,
+    /// A leader forgets the epochs of deleted records, and accepts any follower that has them.
+    DeletedEpochsForgotten,
+    /// A truncation behind a damaged header drops the segment, without an error.
+    CutAtDamage,
+    /// Truncating all five batches in flight forgets their producer.
+    TruncationForgetsProducer,
+    /// A disk that was restored from a backup counts as current.
+    RestoredDiskLeads,
+    /// Committed offsets belong to the name of their topic, not to its id.
+    OffsetsOutliveTopic,
+    /// A coordinator judges times that another broker has stored by its own clock.
+    ForeignClockBelieved,
+    /// A broker whose disk is full remains a leader.
+    FullDiskIgnored,
+    /// A broker whose disk hangs remains a leader.
+    HungDiskIgnored,
+    /// A partition that cannot write its segments keeps the write-ahead log from being reused.
+    CheckpointBlocked,
+}
+
+impl Bug {
+    /// Switches this bug on for the rest of the process, unless it has one already.
+    #[cfg(feature = "planted-bugs")]
+    pub fn plant(self) {
+        let _ = PLANTED.set(self);
+    }
+
+    #[inline]
+    pub fn is_planted(self) -> bool {
+        #[cfg(feature = "planted-bugs")]
+        return PLANTED.get() == Some(&self);
+        #[cfg(not(feature = "planted-bugs"))]
+        false
+    }
+}

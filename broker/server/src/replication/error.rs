@@ -1,0 +1,23 @@
+//! Why a request between a follower and its leader fails.
+
+use chronik_storage::repair::SourceError;
+use thiserror::Error;
+
+use crate::peer::PeerError;
+
+#[derive(Debug, Error)]
+pub enum ReplicationError {
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error("this broker is not registered")]
+    NotRegistered,
+    #[error("this broker is stopping")]
+    Stopping,
+    /// The follower has to begin another one.
+    #[error("the session is not known any more")]
+    UnknownSession,
+    #[error("it has no replica")]
+    NoReplica,
+    #[error(transparent)]
+    Source(#[from] SourceError),
+}

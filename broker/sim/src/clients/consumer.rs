@@ -1,0 +1,195 @@
+//! Reads from leaders and followers, at any offset and with both isolation levels.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chronik_client::{Record, batches};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use super::{Route, name_of};
+use crate::cluster::partitions_of;
+use crate::oracle::{Partition, Read, RecordId, Topic};
+use crate::os::HostId;
+use crate::random::{number, one_in, pause, pick};
+use crate::report::{ensure, fail};
+use crate::run::{PATIENCE, Run, now};
+
+/// One Fetch request. `None` if there is no answer.
+pub async fn fetch(
+    route: &mut Route,
+    topic_id: Uuid,
+    partition: i32,
+    from: i64,
+    is_read_committed: bool,
+) -> Option<PartitionData> {
+    let max_bytes = if one_in(4) { 2000 } else { 1 << 20 };
+    let partition = FetchPartition::default()
+        .with_partition(partition)
+        .with_fetch_offset(from)
+        .with_partition_max_bytes(max_bytes);
+    let topic = FetchTopic::default().with_topic_id(topic_id).with_partitions(vec![partition]);
+    let request =
+        FetchRequest::default().with_isolation_level(is_read_committed.into()).with_topics(vec![topic]);
+    route.call(13, &request).await?.responses.pop()?.partitions.pop()
+}
+
+fn id_of(record: &Record) -> Option<RecordId> {
+    std::str::from_utf8(record.headers.first()?.1.as_ref()?).ok()?.parse().ok()
+}
+
+/// The records of a response that a consumer passes on, and the offset at which it continues.
+pub fn visible(data: &PartitionData, from: i64) -> (BTreeMap<i64, RecordId>, i64) {
+    let listed = data.aborted_transactions.iter().flatten();
+    let mut listed: BTreeSet<(i64, i64)> = listed.map(|it| (it.first_offset, it.producer_id.0)).collect();
+    let (mut records, mut next, mut aborting) = (BTreeMap::new(), from, BTreeSet::new());
+    for batch in batches(data.records.clone().unwrap_or_default()) {
+        let (batch, content) = batch
+            .and_then(|batch| batch.records().map(|content| (batch, content)))
+            .unwrap_or_else(|e| fail("intact records", e.to_string()));
+        aborting.extend(
+            listed.extract_if(.., |(first, _)| *first < batch.next_offset).map(|(_, producer)| producer),
+        );
+        let producer = batch.producer.map_or(-1, |producer| producer.id);
+        if batch.is_control() {
+            if content.first().is_some_and(|marker| marker.key.as_deref() == Some(&[0; 4])) {
+                aborting.remove(&producer);
+            }
+        } else if !(batch.is_transactional() && aborting.contains(&producer)) {
+            let wanted = content.iter().filter(|record| record.offset >= from);
+            records.extend(wanted.map(|it| {
+                (it.offset, id_of(it).unwrap_or_else(|| fail("intact records", format!("{it:?}"))))
+            }));
+        }
+        next = next.max(batch.next_offset);
+    }
+    (records, next)
+}
+
+async fn read(
+    run: &Run,
+    route: &mut Route,
+    partition: Partition,
+    from: i64,
+    is_read_committed: bool,
+) -> Result<Read, String> {
+    let topic_id = run.records.borrow().topic_ids[&partition.0];
+    let data = fetch(route, topic_id, partition.1, from, is_read_committed).await.ok_or("no answer")?;
+    if let Some(error) = ResponseError::try_from_code(data.error_code) {
+        return Err(error.to_string());
+    }
+    let (records, next) = visible(&data, from);
+    let (log_start, last_stable, high_watermark) =
+        (data.log_start_offset, data.last_stable_offset, data.high_watermark);
+    let read = Read {
+        broker: route.broker,
+        from,
+        next,
+        is_read_committed,
+        records,
+        log_start,
+        last_stable,
+        high_watermark,
+    };
+    if partition.0 != Topic::Unclean {
+        run.records.borrow_mut().check_read(partition, &read);
+    }
+    Ok(read)
+}
+
+pub async fn consume(run: &Run) {
+    let mut routes: Vec<Route> = run.cluster.brokers().map(Route::to).collect();
+    routes.iter_mut().for_each(|route| route.patience = Duration::from_millis(300));
+    while !run.is_ending.get() {
+        let partitions = [Topic::Plain, Topic::Mixed, Topic::Mixed].into_iter().flat_map(Topic::partitions);
+        let (Some(route), Some(partition)) = (pick(&mut routes), pick(partitions)) else { return };
+        let end = run.records.borrow().end(partition).unsigned_abs();
+        let from = end.saturating_sub(number(0..=if one_in(2) { 10 } else { end + 10 })) as i64;
+        let _ = read(run, route, partition, from, one_in(2)).await;
+        pause(20..=300).await;
+    }
+}
+
+/// The first offset, according to the leader.
+async fn log_start(run: &Run, partition: Partition) -> i64 {
+    const EARLIEST: i64 = -2;
+    let wanted = ListOffsetsPartition::default().with_partition_index(partition.1).with_timestamp(EARLIEST);
+    let topic = ListOffsetsTopic::default().with_name(name_of(partition.0)).with_partitions(vec![wanted]);
+    let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+    let answer =
+        Route::new(run).retry(7, &request, |response| response.topics[0].partitions[0].error_code).await;
+    answer.response.topics[0].partitions[0].offset
+}
+
+/// Reads a whole replica with `read_committed`. An error if it lacks something so far, or has an undecided transaction.
+async fn read_whole(run: &Run, broker: HostId, partition: Partition) -> Result<Read, String> {
+    let (start, mut route) = (log_start(run, partition).await, Route::to(broker));
+    let mut whole = read(run, &mut route, partition, start, true).await?;
+    let (end, known) = (whole.high_watermark, run.records.borrow().end(partition));
+    if whole.last_stable < end || end < known {
+        return Err(format!(
+            "last stable offset {}, high watermark {end}, acknowledged {known}",
+            whole.last_stable
+        ));
+    }
+    while whole.next < end {
+        let more = read(run, &mut route, partition, whole.next, true).await?;
+        if more.next == whole.next {
+            return Err(format!("it returns nothing at {}, below {end}", whole.next));
+        }
+        whole.records.extend(more.records);
+        whole.next = more.next;
+    }
+    Ok(whole)
+}
+
+/// Reads all replicas of a partition. An error if they do not agree yet.
+async fn read_replicas(run: &Run, partition: Partition) -> Result<Vec<Read>, String> {
+    let metadata = run.cluster.wait_until_well().await;
+    let known = partitions_of(&metadata, partition.0).filter(|it| it.partition_index == partition.1);
+    let mut reads: Vec<Read> = Vec::new();
+    for broker in known.flat_map(|it| &it.replica_nodes).map(|id| id.0 as HostId) {
+        let read = read_whole(run, broker, partition)
+            .await
+            .map_err(|why| format!("{partition} on broker {broker}: {why}"))?;
+        let bounds = |read: &Read| (read.broker, read.log_start..read.high_watermark);
+        if let Some(first) = reads.first().filter(|first| bounds(first).1 != bounds(&read).1) {
+            return Err(format!(
+                "the replicas of {partition} have the offsets {:?} and {:?}",
+                bounds(first),
+                bounds(&read)
+            ));
+        }
+        reads.push(read);
+    }
+    Ok(reads)
+}
+
+/// Checks that all replicas of a partition come to show the same, and all that they must.
+pub async fn check_replicas(run: &Run, partition: Partition) {
+    let deadline = now() + PATIENCE;
+    let reads = loop {
+        match read_replicas(run, partition).await {
+            Ok(reads) => break reads,
+            Err(why) => ensure!(now() < deadline, "replicas agree", "{why}"),
+        }
+        sleep(Duration::from_secs(1)).await;
+    };
+    ensure!(!reads.is_empty(), "no loss", "{partition} does not exist");
+    for read in &reads {
+        match partition.0 {
+            Topic::Unclean => ensure!(
+                read.records == reads[0].records,
+                "replicas agree",
+                "{partition} differs on broker {}",
+                read.broker
+            ),
+            _ => run.records.borrow().check_whole(partition, read),
+        }
+    }
+}

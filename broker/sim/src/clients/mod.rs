@@ -1,0 +1,101 @@
+//! The clients. They speak the Kafka protocol, retry as real ones do, and tell the [oracle](crate::oracle) what they see.
+
+mod admin;
+mod consumer;
+mod member;
+mod offsets;
+mod operator;
+mod producer;
+mod recreator;
+mod route;
+mod transactor;
+
+use std::rc::Rc;
+
+use kafka_protocol::messages::{FindCoordinatorRequest, TopicName};
+use kafka_protocol::protocol::StrBytes;
+
+use crate::mix::Feature;
+use crate::oracle::Topic;
+use crate::random::one_in;
+use crate::run::Run;
+use member::Protocol;
+pub use route::Route;
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_string())
+}
+
+fn name_of(topic: Topic) -> TopicName {
+    TopicName(text(topic.name()))
+}
+
+fn topics(run: &Run) -> impl Iterator<Item = Topic> {
+    [Topic::Plain, Topic::Mixed]
+        .into_iter()
+        .chain(run.mix.has(Feature::UncleanElections).then_some(Topic::Unclean))
+}
+
+/// Creates the topics, and starts the clients of the mix.
+pub async fn start(run: &Rc<Run>) {
+    let mut route = Route::new(run);
+    for topic in topics(run) {
+        let id = admin::create_topic(&mut route, admin::definition(run, topic)).await;
+        run.records.borrow_mut().topic_ids.insert(topic, id);
+    }
+    // Creates the coordinators' topics.
+    for kind in [0, 1] {
+        let request = FindCoordinatorRequest::default().with_key_type(kind).with_key(text("any"));
+        route.retry(3, &request, |response| response.error_code).await;
+    }
+    run.cluster.wait_until_well().await;
+
+    for partition in topics(run).flat_map(Topic::partitions) {
+        run.start_client(format!("producer of {partition}"), async move |run| {
+            producer::produce(run, partition).await
+        });
+    }
+    run.start_client("consumer".to_string(), consumer::consume);
+    for feature in &run.mix.features {
+        let name = |number: usize| format!("{feature:?} {number}");
+        match feature {
+            Feature::DeleteRecords => run.start_client(name(0), admin::delete_records),
+            Feature::Moves => run.start_client(name(0), admin::move_replicas),
+            Feature::Offsets => run.start_client(name(0), offsets::commit_to_new_groups),
+            Feature::RecreatedTopics => run.start_client(name(0), recreator::recreate),
+            Feature::Drains => {
+                (0..2).for_each(|number| run.start_client(name(number), operator::restart_brokers))
+            }
+            Feature::Transactions => {
+                (0..2).for_each(|number| {
+                    run.start_client(name(number), async move |run| transactor::transact(run, number).await)
+                });
+            }
+            Feature::ClassicGroup | Feature::ConsumerGroup => {
+                let protocol =
+                    if *feature == Feature::ClassicGroup { Protocol::Classic } else { Protocol::Consumer };
+                let is_static = one_in(2);
+                for number in 0..3 {
+                    // Two of them compete for one instance id.
+                    let instance = is_static.then(|| format!("instance-{}", number % 2));
+                    run.start_client(name(number), async move |run| {
+                        member::take_part(run, protocol, instance).await
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Checks all replicas and committed offsets, after the faults and the other clients have ended.
+pub async fn check_all(run: &Run) {
+    for topic in topics(run) {
+        for partition in topic.partitions() {
+            consumer::check_replicas(run, partition).await;
+        }
+        // The plain topic is the first.
+        run.records.borrow_mut().abort_unseen();
+    }
+    offsets::check_committed(run).await;
+}

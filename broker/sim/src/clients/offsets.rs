@@ -1,0 +1,85 @@
+//! Commits offsets, and checks at the end that they are there.
+
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use kafka_protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
+use kafka_protocol::messages::{
+    GroupId, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, TopicName,
+};
+
+use super::route::Answer;
+use super::{Route, text};
+use crate::mix::Feature;
+use crate::oracle::Topic;
+use crate::random::pause;
+use crate::report::{count_feature, ensure};
+use crate::run::{PATIENCE, Run, now};
+
+/// Which offset is committed does not matter.
+pub const OFFSET: i64 = 7;
+
+/// A commit without a member.
+pub fn commit_request(group: &str, topic: &str, partition: i32) -> OffsetCommitRequest {
+    let partition =
+        OffsetCommitRequestPartition::default().with_partition_index(partition).with_committed_offset(OFFSET);
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(TopicName(text(topic)))
+        .with_partitions(vec![partition]);
+    OffsetCommitRequest::default().with_group_id(GroupId(text(group))).with_topics(vec![topic])
+}
+
+pub async fn commit(route: &mut Route, request: &OffsetCommitRequest) -> Answer<OffsetCommitResponse> {
+    route.retry(9, request, |response| response.topics[0].partitions[0].error_code).await
+}
+
+pub fn fetch_request<'a>(groups: impl IntoIterator<Item = &'a String>) -> OffsetFetchRequest {
+    let group = |name: &String| {
+        OffsetFetchRequestGroup::default().with_group_id(GroupId(text(name))).with_topics(None)
+    };
+    OffsetFetchRequest::default()
+        .with_require_stable(true)
+        .with_groups(groups.into_iter().map(group).collect())
+}
+
+/// Whether a group has its offset; `None` if that is not known yet.
+pub fn has_offset(group: &OffsetFetchResponseGroup) -> Option<bool> {
+    let partitions = || group.topics.iter().flat_map(|topic| &topic.partitions);
+    let is_known = group.error_code == 0 && partitions().all(|partition| partition.error_code == 0);
+    is_known.then(|| partitions().any(|partition| partition.committed_offset == OFFSET))
+}
+
+pub async fn commit_to_new_groups(run: &Run) {
+    let mut route = Route::new(run);
+    while !run.is_ending.get() {
+        let group = run.groups.borrow_mut().add_single_commit(None);
+        let error = commit(&mut route, &commit_request(&group, Topic::Plain.name(), 0)).await.error;
+        ensure!(error.is_none(), "retries succeed", "the commit of {group}: {error:?}");
+        tracing::debug!("broker {} has committed {group}", route.broker);
+        count_feature(Feature::Offsets);
+        pause(10..=500).await;
+    }
+}
+
+pub async fn check_committed(run: &Run) {
+    let mut expected = run.groups.borrow().expected(&run.records.borrow());
+    let (mut route, deadline) = (Route::new(run), now() + PATIENCE);
+    while !expected.is_empty() {
+        ensure!(now() < deadline, "transactions end", "the offsets of {expected:?} are not known");
+        let response = route.call(8, &fetch_request(expected.keys())).await;
+        for group in response.iter().flat_map(|response| &response.groups) {
+            if let Some(found) = has_offset(group) {
+                let (name, state) =
+                    (&**group.group_id, if found { "has an aborted offset" } else { "lacks its offset" });
+                ensure!(
+                    expected.remove(name) == Some(found),
+                    "committed offsets",
+                    "{name} {state} on broker {}",
+                    route.broker
+                );
+            }
+        }
+        route.move_on().await;
+    }
+}

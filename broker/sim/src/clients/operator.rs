@@ -1,0 +1,89 @@
+//! Restarts brokers as the operator does: it takes the disruption lease, drains one, stops it, and takes the drain back.
+
+use std::time::Duration;
+
+use chronik_service::http_client;
+use reqwest::{Client, Method, StatusCode};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::cluster::{ADMIN_PORT, TOKEN};
+use crate::faults::STORM;
+use crate::mix::Feature;
+use crate::os::{HostId, address_of};
+use crate::random::{pause, pick};
+use crate::report::{count_feature, ensure};
+use crate::run::{Run, now};
+
+const LEASE: &str = "disruption-lease";
+
+struct Operator<'a> {
+    run: &'a Run,
+    http: Client,
+}
+
+pub async fn restart_brokers(run: &Run) {
+    let http = http_client::internal(None).timeout(Duration::from_secs(3)).build().expect("an HTTP client");
+    let (operator, until) = (Operator { run, http }, now() + STORM / 2);
+    while let Some(broker) = pick(run.cluster.brokers()).filter(|_| now() < until) {
+        operator.restart(broker).await;
+    }
+}
+
+impl Operator<'_> {
+    /// Calls any broker, until one accepts the request or says that it conflicts with the lease.
+    async fn call(&self, method: Method, path: &str, body: &Value) -> Option<Value> {
+        loop {
+            let url =
+                format!("http://{}:{ADMIN_PORT}/v1/{path}", address_of(pick(self.run.cluster.brokers())?));
+            let request = self.http.request(method.clone(), url).bearer_auth(TOKEN).body(body.to_string());
+            let response = http_client::send(request, 1 << 20).await;
+            tracing::trace!("{method} {path}: {response:?}");
+            match response {
+                Ok((status, body)) if status.is_success() => return serde_json::from_slice(&body).ok(),
+                Ok((StatusCode::CONFLICT, _)) => return None,
+                _ => pause(50..=300).await,
+            }
+        }
+    }
+
+    /// Takes or renews the lease, and returns its number.
+    async fn lease(&self, operation: Uuid) -> u64 {
+        loop {
+            let lease = self.call(Method::POST, LEASE, &json!({ "operationId": operation, "ttl": 10 })).await;
+            if let Some(number) = lease.and_then(|lease| lease["number"].as_u64()) {
+                return number;
+            }
+            pause(100..=500).await;
+        }
+    }
+
+    async fn drain(&self, method: Method, broker: HostId, lease: u64) -> Option<Value> {
+        self.call(method, &format!("brokers/{broker}/drain?lease={lease}"), &Value::Null).await
+    }
+
+    async fn restart(&self, broker: HostId) {
+        let operation = Uuid::new_v4();
+        let mut lease = self.lease(operation).await;
+        self.drain(Method::PUT, broker, lease).await;
+        pause(100..=2000).await;
+        if self.drain(Method::GET, broker, lease).await.is_some_and(|progress| progress["done"] == true) {
+            tracing::info!("broker {broker} is drained, and is restarted");
+            self.run.cluster.stop(broker);
+            count_feature(Feature::Drains);
+            pause(100..=2000).await;
+        }
+        while self.drain(Method::DELETE, broker, lease).await.is_none() {
+            lease = self.lease(operation).await;
+        }
+        self.call(Method::DELETE, &format!("{LEASE}?lease={lease}"), &Value::Null).await;
+        // Meanwhile the other operator gets the lease.
+        pause(100..=1000).await;
+        let late = self.drain(Method::PUT, broker, lease).await;
+        ensure!(
+            late.is_none(),
+            "fencing",
+            "broker {broker} is drained with the lease {lease}, which has ended"
+        );
+    }
+}

@@ -1,0 +1,182 @@
+//! Idempotent producers. They also send batches twice at once, and again after their acknowledgement.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use chronik_client::{BatchBuilder, NewRecord, Producer};
+use chronik_storage::clock::now_ms;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::produce_response::PartitionProduceResponse;
+use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, ProduceResponse};
+use uuid::Uuid;
+
+use super::route::Answer;
+use super::{Route, name_of};
+use crate::mix::Feature;
+use crate::oracle::{Partition, RecordId, Topic, TransactionId};
+use crate::random::{number, one_in, pause, pick};
+use crate::report::{count_feature, ensure};
+use crate::run::{PATIENCE, Run, now};
+
+/// The first version with ids of topics. Like 12, it adds a partition to a transaction by itself.
+pub const BY_ID: i16 = 13;
+/// Brokers remember the last five batches of a producer.
+const REMEMBERED: usize = 5;
+
+/// A batch of new records. Their only header is their id.
+pub struct Batch {
+    pub partition: Partition,
+    pub ids: Vec<RecordId>,
+    pub request: ProduceRequest,
+}
+
+pub fn produce_request(topic_id: Uuid, partition: i32, records: Bytes) -> ProduceRequest {
+    let data = PartitionProduceData::default().with_index(partition).with_records(Some(records));
+    let topic = TopicProduceData::default().with_topic_id(topic_id).with_partition_data(vec![data]);
+    ProduceRequest::default().with_acks(-1).with_timeout_ms(2500).with_topic_data(vec![topic])
+}
+
+pub fn result_of(response: &ProduceResponse) -> &PartitionProduceResponse {
+    &response.responses[0].partition_responses[0]
+}
+
+impl Batch {
+    pub fn new(
+        run: &Run,
+        partition: Partition,
+        producer: Producer,
+        sequence: &mut i32,
+        transaction: Option<TransactionId>,
+    ) -> Batch {
+        let builder = BatchBuilder::new().producer(producer, *sequence);
+        let mut builder = if transaction.is_some() { builder.transactional() } else { builder };
+        let mut records = run.records.borrow_mut();
+        let mut add = |_| {
+            // Keys go out of use, so that their last values and tombstones become old.
+            let (key, is_tombstone) = (now().as_secs() / 2 + number(0..=3), one_in(4));
+            let id = records.add(partition, key, is_tombstone, transaction);
+            let value = vec![b'v'; number(0..=if one_in(10) { 5000 } else { 100 }) as usize];
+            builder.push(NewRecord {
+                timestamp: now_ms(),
+                key: Some(&key.to_be_bytes()),
+                value: (!is_tombstone).then_some(&value),
+                headers: &[("id", Some(id.to_string().as_bytes()))],
+            });
+            id
+        };
+        let ids: Vec<RecordId> = (0..number(1..=3)).map(&mut add).collect();
+        *sequence += ids.len() as i32;
+        let request = produce_request(records.topic_ids[&partition.0], partition.1, builder.build());
+        Batch { partition, ids, request }
+    }
+
+    /// Sends it until it is acknowledged or refused.
+    pub async fn send(&self, run: &Run, route: &mut Route, version: i16) -> Answer<ProduceResponse> {
+        let mut request = self.request.clone();
+        if version < BY_ID {
+            (request.topic_data[0].name, request.topic_data[0].topic_id) =
+                (name_of(self.partition.0), Uuid::nil());
+        }
+        let answer = route.retry(version, &request, |response| result_of(response).error_code).await;
+        if answer.error.is_none() {
+            let offset = result_of(&answer.response).base_offset;
+            tracing::debug!(
+                "broker {} has stored {:?} at {} {offset}",
+                route.broker,
+                self.ids,
+                self.partition
+            );
+            run.records.borrow_mut().acknowledged(self.partition, &self.ids, offset);
+        }
+        answer
+    }
+
+    /// Also retries a wrong sequence: a leader that was replaced may lack earlier batches.
+    async fn insist(&self, run: &Run, route: &mut Route) -> Answer<ProduceResponse> {
+        let deadline = now() + PATIENCE / 2;
+        loop {
+            let answer = self.send(run, route, BY_ID).await;
+            if answer.error.is_none() || self.partition.0 == Topic::Unclean || now() > deadline {
+                return answer;
+            }
+            route.move_on().await;
+        }
+    }
+}
+
+pub async fn produce(run: &Run, partition: Partition) {
+    let (mut route, mut second) = (Route::new(run), Route::new(run));
+    // As in Kafka, a copy of a compacted log knows only the last batch for certain.
+    let remembered =
+        if partition.0 == Topic::Mixed && run.mix.has(Feature::Compaction) { 1 } else { REMEMBERED };
+    // In a partition that is often idle, old batches are the newest, and logs become empty.
+    let idle_one_in = if partition.0 == Topic::Mixed && one_in(2) { 4 } else { 40 };
+    while !run.is_ending.get() {
+        let request = InitProducerIdRequest::default().with_transactional_id(None);
+        let response = route.retry(4, &request, |response| response.error_code).await.response;
+        let (producer, mut sequence) =
+            (Producer { id: response.producer_id.0, epoch: response.producer_epoch }, 0);
+        let mut sent: VecDeque<Batch> = VecDeque::new();
+        while !run.is_ending.get() && !one_in(100) {
+            let deleted = run.records.borrow().deleted(partition);
+            let batch = Batch::new(run, partition, producer, &mut sequence, None);
+            let answer = match one_in(5) {
+                true => tokio::select! {
+                    answer = batch.insist(run, &mut route) => answer,
+                    answer = batch.insist(run, &mut second) => answer,
+                },
+                false => batch.insist(run, &mut route).await,
+            };
+            if !is_accepted(partition, answer.error) {
+                break;
+            }
+            // Whoever commits a new record leads, and so has all acknowledged deletions.
+            let log_start = result_of(&answer.response).log_start_offset;
+            ensure!(
+                log_start >= deleted,
+                "deletions stay",
+                "{partition} starts at {log_start}, not at {deleted}"
+            );
+            sent.push_front(batch);
+            if partition.0 != Topic::Unclean && remembered == REMEMBERED && one_in(5) {
+                sent = (0..REMEMBERED)
+                    .map(|_| Batch::new(run, partition, producer, &mut sequence, None))
+                    .collect();
+                send_at_once(run, &mut route, sent.make_contiguous()).await;
+                sent.make_contiguous().reverse();
+            }
+            sent.truncate(remembered);
+            let is_idle = one_in(idle_one_in);
+            pause(if is_idle { 1000..=8000 } else { 10..=400 }).await;
+            if let Some(again) = pick(&sent).filter(|_| is_idle || one_in(4))
+                && !is_accepted(partition, again.insist(run, &mut route).await.error)
+            {
+                break;
+            }
+        }
+    }
+}
+
+/// Has all batches in flight before the first is committed. As after a change of the leader, the last one may overtake the others.
+async fn send_at_once(run: &Run, route: &mut Route, batches: &[Batch]) {
+    for batch in batches {
+        route.call(BY_ID, &batch.request.clone().with_acks(1)).await;
+    }
+    if let Some(last) = batches.last() {
+        last.send(run, route, BY_ID).await;
+    }
+    for batch in batches {
+        is_accepted(batch.partition, batch.insist(run, route).await.error);
+    }
+}
+
+/// Only an unclean election may make a broker refuse a batch.
+fn is_accepted(partition: Partition, error: Option<ResponseError>) -> bool {
+    if partition.0 == Topic::Unclean {
+        count_feature(Feature::UncleanElections);
+    } else {
+        ensure!(error.is_none(), "retries succeed", "{partition} refuses a batch: {error:?}");
+    }
+    error.is_none()
+}

@@ -1,0 +1,96 @@
+//! Deletes a topic and creates it again. Neither records nor committed offsets may outlive it.
+
+use std::collections::BTreeSet;
+
+use chronik_client::{BatchBuilder, NewRecord};
+use chronik_storage::clock::now_ms;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::{DeleteTopicsRequest, TopicName};
+use uuid::Uuid;
+
+use super::admin::create_topic;
+use super::consumer::{fetch, visible};
+use super::offsets::{commit, commit_request, fetch_request, has_offset};
+use super::producer::{BY_ID, produce_request, result_of};
+use super::{Route, text};
+use crate::mix::Feature;
+use crate::random::{one_in, pause};
+use crate::report::{count_feature, ensure};
+use crate::run::Run;
+
+const NAME: &str = "recreated";
+
+pub async fn recreate(run: &Run) {
+    let mut route = Route::new(run);
+    let topic = CreatableTopic::default()
+        .with_name(TopicName(text(NAME)))
+        .with_num_partitions(1)
+        .with_replication_factor(-1);
+    let mut deleted: BTreeSet<Uuid> = BTreeSet::new();
+    // The groups whose commits were all answered before a topic was deleted.
+    let mut old_groups: Vec<String> = Vec::new();
+    for round in 0_usize.. {
+        let id = loop {
+            match create_topic(&mut route, topic.clone()).await {
+                id if deleted.contains(&id) => route.move_on().await,
+                id => break id,
+            }
+        };
+        write_and_read(&mut route, id, round).await;
+        // The next deletion would remove offsets that have outlived this one.
+        if run.is_ending.get() || round > 0 && one_in(3) {
+            break;
+        }
+        let group = format!("recreated-{round}");
+        let committed = commit(&mut route, &commit_request(&group, NAME, 0)).await;
+        old_groups.extend((committed.unanswered == 0).then_some(group));
+        pause(100..=3000).await;
+        let request = DeleteTopicsRequest::default().with_timeout_ms(2500);
+        let request =
+            request.with_topics(vec![DeleteTopicState::default().with_name(None).with_topic_id(id)]);
+        // After an attempt without an answer, the topic is unknown.
+        let code = |code: i16| if code == ResponseError::UnknownTopicId.code() { 0 } else { code };
+        route.retry(6, &request, |response| code(response.responses[0].error_code)).await;
+        deleted.insert(id);
+        count_feature(Feature::RecreatedTopics);
+    }
+    while !run.is_ending.get() {
+        pause(500..=500).await;
+    }
+    // All coordinators know of the deletions by then.
+    run.cluster.wait_until_well().await;
+    pause(2000..=2000).await;
+    for group in &old_groups {
+        let answer = route.retry(8, &fetch_request([group]), |response| response.groups[0].error_code).await;
+        ensure!(
+            has_offset(&answer.response.groups[0]) != Some(true),
+            "deletions stay",
+            "{group} has an offset of a deleted topic"
+        );
+    }
+}
+
+/// The topic has the record of this round, and none of another.
+async fn write_and_read(route: &mut Route, id: Uuid, round: usize) {
+    let mut batch = BatchBuilder::new();
+    batch.push(NewRecord {
+        timestamp: now_ms(),
+        key: None,
+        value: None,
+        headers: &[("id", Some(round.to_string().as_bytes()))],
+    });
+    let answer = route
+        .retry(BY_ID, &produce_request(id, 0, batch.build()), |response| result_of(response).error_code)
+        .await;
+    ensure!(answer.error.is_none(), "retries succeed", "{NAME} refuses a batch: {:?}", answer.error);
+    if let Some(data) = fetch(route, id, 0, 0, false).await {
+        let (records, _) = visible(&data, 0);
+        ensure!(
+            records.values().all(|other| *other == round),
+            "deletions stay",
+            "topic {round} has the records {records:?}"
+        );
+    }
+}

@@ -1,0 +1,268 @@
+//! The brokers. Broker N runs on machine N, and is started again whenever it has ended, as by a service manager.
+
+use std::cell::Cell;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use chronik_server::config::Config;
+use chronik_server::quorum::MetadataLimits;
+use chronik_server::run::{run_until, runtime};
+use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
+use kafka_protocol::messages::{
+    DescribeQuorumRequest, DescribeQuorumResponse, MetadataRequest, MetadataResponse, TopicName,
+};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::clients::Route;
+use crate::mix::{Fault, Feature, Mix};
+use crate::oracle::Topic;
+use crate::os::{self, Disk, HostId, address_of, world};
+use crate::random::{number, one_in, pause, pick};
+use crate::report::{count_feature, ensure};
+use crate::run::{PATIENCE, now};
+
+pub const BROKERS_MAX: usize = 4;
+pub const CLIENT_PORT: u16 = 9092;
+const PEER_PORT: u16 = 9093;
+pub const ADMIN_PORT: u16 = 9644;
+pub const TOKEN: &str = "simulated";
+const TOKEN_FILE: &str = "/0/token";
+/// Below the root of disk 0.
+pub const DATA_DIR: &str = "data";
+/// After this many failures in a row, a broker with damaged disks gets new ones.
+const FAILURES_MAX: u32 = 3;
+
+/// Times are short, so that much happens in a run.
+const SETTINGS: &[(&str, &str)] = &[
+    ("chronik.admin.token.file", TOKEN_FILE),
+    ("chronik.wal.engine", "disabled"),
+    ("chronik.worker.threads", "2"),
+    ("chronik.disk.reserve.bytes", "262144"),
+    ("chronik.shutdown.timeout.ms", "5000"),
+    ("chronik.compaction.replica.wait.ms", "1000"),
+    ("chronik.scrub.interval.ms", "10000"),
+    ("auto.create.topics.enable", "false"),
+    ("log.retention.check.interval.ms", "2000"),
+    ("log.roll.ms", "2000"),
+    ("log.segment.delete.delay.ms", "500"),
+    ("log.cleaner.backoff.ms", "500"),
+    ("log.cleaner.min.cleanable.ratio", "0.01"),
+    ("log.cleaner.dedupe.buffer.size", "1048576"),
+    ("log.cleaner.delete.retention.ms", "500"),
+    ("log.message.timestamp.after.max.ms", "9223372036854775807"),
+    ("offsets.topic.num.partitions", "2"),
+    ("offsets.retention.check.interval.ms", "2000"),
+    ("transaction.state.log.num.partitions", "2"),
+    ("transaction.remove.expired.transaction.cleanup.interval.ms", "2000"),
+    ("transaction.abort.timed.out.transaction.cleanup.interval.ms", "200"),
+    ("group.initial.rebalance.delay.ms", "100"),
+    ("group.consumer.min.session.timeout.ms", "6000"),
+    ("group.consumer.session.timeout.ms", "6000"),
+    ("group.consumer.min.heartbeat.interval.ms", "500"),
+    ("group.consumer.heartbeat.interval.ms", "500"),
+];
+
+#[derive(Default)]
+pub struct Broker {
+    /// It is not started while this is set.
+    pub stays_down: Cell<bool>,
+    /// A fault has chosen it.
+    pub is_busy: Cell<bool>,
+    stop: Cell<Option<oneshot::Sender<()>>>,
+}
+
+pub struct Cluster {
+    brokers: Vec<Broker>,
+    /// The only broker whose data may be destroyed.
+    pub victim: HostId,
+    /// Whether a fault may give each broker, or the victim, a reason to end.
+    may_fail: (bool, bool),
+    settings: Vec<(&'static str, String)>,
+    has_tiny_logs: bool,
+}
+
+impl Cluster {
+    pub fn new(mix: &Mix) -> Cluster {
+        let one_of = |values: &[&str]| pick(values).unwrap_or(&"").to_string();
+        let mut settings: Vec<_> = SETTINGS.iter().map(|(name, value)| (*name, value.to_string())).collect();
+        settings.extend([
+            ("chronik.expected.brokers", mix.brokers().to_string()),
+            ("chronik.data.dir", format!("/0/{DATA_DIR}")),
+            ("chronik.wal.dir", one_of(&["/0/wal", "/1/wal"])),
+            ("chronik.wal.flush.mode", one_of(&["dsync", "fdatasync"])),
+            ("chronik.wal.in.flight", one_of(&["1", "1", "4"])),
+        ]);
+        for feature in
+            [Feature::SingleBroker, Feature::TinyLogs].into_iter().filter(|feature| mix.has(*feature))
+        {
+            count_feature(feature);
+        }
+        let cluster = Cluster {
+            brokers: (0..mix.brokers()).map(|_| Broker::default()).collect(),
+            victim: number(1..=mix.brokers() as u64) as HostId,
+            may_fail: (
+                [Fault::FailingDisk, Fault::FullDisk, Fault::HungDisk]
+                    .iter()
+                    .any(|fault| mix.faults.contains(fault)),
+                mix.faults.iter().any(|fault| fault.destroys_data()),
+            ),
+            settings,
+            has_tiny_logs: mix.has(Feature::TinyLogs),
+        };
+        cluster.brokers().for_each(replace_disks);
+        cluster
+    }
+
+    pub fn brokers(&self) -> RangeInclusive<HostId> {
+        1..=self.brokers.len()
+    }
+
+    pub fn broker(&self, id: HostId) -> &Broker {
+        &self.brokers[id - 1]
+    }
+
+    fn config(&self, id: HostId, founds: bool) -> Config {
+        let peer = |id: HostId| format!("{}:{PEER_PORT}", address_of(id));
+        let seeds: Vec<String> = self.brokers().filter(|other| *other != id).map(peer).collect();
+        let mut settings = self.settings.clone();
+        settings.push(("chronik.admin.listen", format!("{}:{ADMIN_PORT}", address_of(id))));
+        settings.push(("broker.id", id.to_string()));
+        settings.push(("listeners", format!("PLAINTEXT://{}:{CLIENT_PORT}", address_of(id))));
+        if !seeds.is_empty() {
+            settings.push(("chronik.peer.listener", peer(id)));
+            settings.extend((!founds).then(|| ("controller.quorum.bootstrap.servers", seeds.join(","))));
+        }
+        let settings: Vec<(&str, &str)> =
+            settings.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let mut config = Config::of(&settings).expect("valid settings");
+        // Below what users may set.
+        let (file_bytes, snapshot_every) =
+            if self.has_tiny_logs { (64 << 10, 20) } else { (1 << 20, 10_000) };
+        (config.wal_file_bytes, config.wal_size_bytes) = (file_bytes, 6 * file_bytes);
+        config.tail_cache_bytes = 2 * file_bytes as usize;
+        config.metadata_limits = MetadataLimits { file_bytes: 256 << 10, snapshot_every };
+        config
+    }
+
+    /// Keeps a broker running. Never returns.
+    pub async fn supervise(&self, id: HostId) {
+        let (mut founds, mut failures) = (id == 1, 0);
+        loop {
+            let (config, (stop, stopped)) =
+                (self.config(id, std::mem::take(&mut founds)), oneshot::channel());
+            self.broker(id).stop.set(Some(stop));
+            let failure = Arc::new(Mutex::new(None));
+            let reported = failure.clone();
+            tracing::info!("broker {id} starts");
+            os::spawn_process(id, move || {
+                // If the disk refuses it, operators use another broker.
+                let _ = std::fs::write(TOKEN_FILE, TOKEN);
+                let runtime = runtime(&config).expect("a runtime");
+                let result = runtime.block_on(run_until(config, async { _ = stopped.await }));
+                *reported.lock().unwrap_or_else(PoisonError::into_inner) = result.err();
+                os::exit_process();
+            });
+            wait_until_ended(id).await;
+            let failure = failure.lock().unwrap_or_else(PoisonError::into_inner).take();
+            failures = if failure.is_some() { failures + 1 } else { 0 };
+            let is_damaged = self.may_fail.1 && id == self.victim;
+            if let Some(why) = failure {
+                tracing::info!("broker {id} has failed: {why:#}");
+                ensure!(self.may_fail.0 || is_damaged, "no failure without a cause", "broker {id}: {why:#}");
+            }
+            if is_damaged && failures >= FAILURES_MAX {
+                tracing::info!("broker {id} gets new disks");
+                replace_disks(id);
+                failures = 0;
+            }
+            pause(if one_in(2) { 0..=100 } else { 100..=2000 }).await;
+            while self.broker(id).stays_down.get() {
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+
+    /// Asks a broker to stop, like SIGTERM.
+    pub fn stop(&self, id: HostId) {
+        self.broker(id).stop.take().map(|stop| stop.send(()));
+    }
+
+    /// Waits until each broker says that all brokers are there, and all replicas in sync. Returns the metadata.
+    pub async fn wait_until_well(&self) -> MetadataResponse {
+        let deadline = now() + PATIENCE;
+        loop {
+            match self.check_health().await {
+                Ok(metadata) => return metadata,
+                Err(why) => ensure!(now() < deadline, "recovery", "{why}"),
+            }
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+
+    /// Until three brokers vote, the metadata of a new cluster does not survive the loss of its founder's disk.
+    pub async fn wait_for_voters(&self) {
+        let log = TopicData::default().with_topic_name(TopicName("__cluster_metadata".into()));
+        let request = DescribeQuorumRequest::default()
+            .with_topics(vec![log.with_partitions(vec![PartitionData::default()])]);
+        let voters = |quorum: DescribeQuorumResponse| {
+            Some(quorum.topics.first()?.partitions.first()?.current_voters.len())
+        };
+        let deadline = now() + PATIENCE;
+        while Route::to(1).call(1, &request).await.and_then(voters) < Some(self.brokers.len().min(3)) {
+            ensure!(now() < deadline, "recovery", "the cluster does not get three voters");
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+
+    async fn check_health(&self) -> Result<MetadataResponse, String> {
+        let mut metadata = MetadataResponse::default();
+        for id in self.brokers() {
+            let answer = Route::to(id).call(12, &MetadataRequest::default().with_topics(None)).await;
+            metadata = answer.ok_or_else(|| format!("broker {id} does not answer"))?;
+            if metadata.brokers.len() < self.brokers.len() {
+                return Err(format!("broker {id} lists {} brokers", metadata.brokers.len()));
+            }
+            for topic in &metadata.topics {
+                for p in &topic.partitions {
+                    if p.leader_id.0 < 0
+                        || p.isr_nodes.len() < p.replica_nodes.len()
+                        || p.replica_nodes.len() > 3
+                    {
+                        let (name, index) = (topic.name.as_ref().map_or("", |name| name), p.partition_index);
+                        let (leader, replicas, isr) = (p.leader_id, &p.replica_nodes, &p.isr_nodes);
+                        return Err(format!(
+                            "{name}-{index}: leader {leader:?}, replicas {replicas:?}, in sync {isr:?}"
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(metadata)
+    }
+}
+
+pub fn partitions_of(
+    metadata: &MetadataResponse,
+    topic: Topic,
+) -> impl Iterator<Item = &MetadataResponsePartition> {
+    let named = metadata
+        .topics
+        .iter()
+        .filter(move |known| known.name.as_ref().is_some_and(|name| &***name == topic.name()));
+    named.flat_map(|known| &known.partitions)
+}
+
+pub async fn wait_until_ended(id: HostId) {
+    while world(|world| world.hosts[id].is_running()) {
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Gives a stopped broker empty disks, fast or slow ones.
+pub fn replace_disks(id: HostId) {
+    let flush_time = pick([200_000, 2_000_000, 20_000_000]).unwrap_or_default();
+    world(|world| world.hosts[id].disks = [(); 2].map(|()| Disk::new(flush_time)));
+}

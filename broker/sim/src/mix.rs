@@ -1,0 +1,139 @@
+//! What a seed uses and suffers. Each seed leaves much out, so that rare meetings become common.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::random::one_in;
+
+/// Defines an enum, and `ALL` with its variants.
+macro_rules! listed {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum $name { $($(#[$variant_doc])* $variant,)* }
+
+        impl $name {
+            pub const ALL: &[$name] = &[$($name::$variant,)*];
+        }
+    };
+}
+
+listed! {
+    /// Every seed also has idempotent producers, and consumers that read from all replicas.
+    Feature {
+        Compaction,
+        Retention,
+        DeleteRecords,
+        Transactions,
+        /// Offsets that are committed without members.
+        Offsets,
+        ClassicGroup,
+        ConsumerGroup,
+        RecreatedTopics,
+        /// Replicas move between four brokers.
+        Moves,
+        /// Two operators drain and restart brokers under the disruption lease.
+        Drains,
+        UncleanElections,
+        /// Write-ahead logs and caches of a few groups, and frequent snapshots of the metadata.
+        TinyLogs,
+        /// One broker instead of a cluster.
+        SingleBroker,
+    }
+}
+
+listed! {
+    Fault {
+        Restart,
+        Kill,
+        PowerLoss,
+        /// On all machines, at nearly the same time.
+        Blackout,
+        /// The process is stopped for a while.
+        Pause,
+        /// The machine is off for longer than compaction waits for it.
+        LongAbsence,
+        CutLinks,
+        ClockStep,
+        FullDisk,
+        HungDisk,
+        /// Writes or flushes return errors.
+        FailingDisk,
+        /// One partition cannot write to its directory.
+        UnwritableDirectory,
+        FlippedBit,
+        UnreadableBlock,
+        WipedDisk,
+        /// The disks are replaced by a backup.
+        OldDisk,
+    }
+}
+
+impl Feature {
+    pub fn can_meet(self, fault: Fault) -> bool {
+        self != Feature::SingleBroker || !fault.needs_replicas()
+    }
+
+    fn needs_replicas(self) -> bool {
+        matches!(self, Feature::Moves | Feature::Drains | Feature::UncleanElections)
+    }
+}
+
+impl Fault {
+    /// Whether it destroys flushed data. In one run, that happens to one broker only.
+    pub fn destroys_data(self) -> bool {
+        matches!(self, Fault::FlippedBit | Fault::UnreadableBlock | Fault::WipedDisk | Fault::OldDisk)
+    }
+
+    fn needs_replicas(self) -> bool {
+        self.destroys_data() || self == Fault::CutLinks
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Mix {
+    pub features: BTreeSet<Feature>,
+    pub faults: BTreeSet<Fault>,
+}
+
+impl Mix {
+    pub fn draw() -> Mix {
+        let is_single = one_in(5);
+        let is_drawn = |feature: &Feature| match feature {
+            Feature::SingleBroker => is_single,
+            feature => one_in(2) && !(is_single && feature.needs_replicas()),
+        };
+        let mut mix = Mix {
+            features: Feature::ALL.iter().copied().filter(is_drawn).collect(),
+            faults: BTreeSet::new(),
+        };
+        while mix.faults.is_empty() {
+            mix.faults.extend(
+                Fault::ALL.iter().filter(|fault| one_in(4) && !(is_single && fault.needs_replicas())),
+            );
+        }
+        mix
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Whether a broker may still act as a leader or coordinator after it was replaced.
+    pub fn has_stale_brokers(&self) -> bool {
+        use Fault::{Blackout, ClockStep, Kill, LongAbsence, PowerLoss};
+        let ends_at_once =
+            |fault: &Fault| matches!(fault, Kill | PowerLoss | Blackout | LongAbsence | ClockStep);
+        let has_planned_changes = self.has(Feature::Moves) || self.has(Feature::Drains);
+        !self.has(Feature::SingleBroker) && (has_planned_changes || !self.faults.iter().all(ends_at_once))
+    }
+
+    pub fn brokers(&self) -> usize {
+        match (self.has(Feature::SingleBroker), self.has(Feature::Moves)) {
+            (true, _) => 1,
+            (false, false) => 3,
+            (false, true) => 4,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The planted bugs: their names, and the features and faults that each needs to show.
+
+use chronik_core::planted::Bug;
+
+use crate::mix::{Fault, Feature, Mix};
+
+/// Each of these needs so many things to happen at once that it takes dozens of seeds, or more than have been tried.
+const RARE: [Bug; 6] = [
+    Bug::DeleteBeforeLogged,
+    Bug::UnflushedEndsCounted,
+    Bug::StaleIncarnationInSync,
+    Bug::OldSnapshotKept,
+    Bug::EpochStartsNotSent,
+    Bug::CutAtDamage,
+];
+
+/// The bug of this name; `all`; or `common` for those that are not [`RARE`].
+pub fn by_name(name: &str) -> Result<Vec<Bug>, String> {
+    let is_meant =
+        |bug: &Bug| name == "all" || name == "common" && !RARE.contains(bug) || format!("{bug:?}") == name;
+    let bugs: Vec<Bug> = Bug::ALL.iter().copied().filter(is_meant).collect();
+    if bugs.is_empty() { Err(format!("expected all, common, or one of {:?}", Bug::ALL)) } else { Ok(bugs) }
+}
+
+pub fn mix_for(bug: Bug) -> Mix {
+    use Fault::*;
+    use Feature::*;
+    let (features, faults): (&[Feature], &[Fault]) = match bug {
+        Bug::AckBeforeFlush
+        | Bug::RecycleBeforeSync
+        | Bug::AnswerDuplicatesEarly
+        | Bug::SnapshotAheadOfLog => (&[SingleBroker, TinyLogs], &[PowerLoss, HungDisk]),
+        Bug::ParseStaleGroups | Bug::ServeUnflushed => (&[SingleBroker], &[PowerLoss, Kill]),
+        Bug::DropTombstonesEarly | Bug::SwapWithoutDirSync | Bug::DeleteBeforeLogged => {
+            (&[SingleBroker, Compaction], &[PowerLoss])
+        }
+        Bug::AnswerBeforeDurable => (&[SingleBroker, Offsets], &[PowerLoss]),
+        Bug::CompleteBeforeMarkers | Bug::MarkerGivenUp => (&[Transactions], &[PowerLoss, CutLinks]),
+        Bug::ZombieAccepted
+        | Bug::LsoIgnoresOngoing
+        | Bug::AbortIndexDropped
+        | Bug::OffsetsBeforeMarker
+        | Bug::MarkersForgotten => (&[SingleBroker, Transactions], &[PowerLoss]),
+        Bug::GenerationsForgotten | Bug::InstanceNotFenced => (&[SingleBroker, ClassicGroup], &[Kill]),
+        Bug::EpochsBeforeDurable
+        | Bug::RevocationAssumed
+        | Bug::StaleEpochAccepted
+        | Bug::AssignmentsForgotten => (&[SingleBroker, ConsumerGroup], &[PowerLoss, HungDisk]),
+        Bug::ClockBelieved => (&[SingleBroker, Offsets], &[ClockStep]),
+        Bug::ForeignClockBelieved => (&[Transactions], &[ClockStep, Kill]),
+        Bug::AcksAllAtLeadersFlush | Bug::DuplicatesNotCommitted | Bug::TruncationForgetsProducer => {
+            (&[], &[CutLinks])
+        }
+        Bug::UnflushedEndsCounted | Bug::TruncatedByHighWatermark => (&[], &[Blackout, PowerLoss, HungDisk]),
+        Bug::StaleIncarnationInSync => (&[], &[WipedDisk, CutLinks, Kill]),
+        Bug::DecidedOnOldMetadata => (&[Moves, RecreatedTopics], &[Kill, CutLinks]),
+        Bug::OldSnapshotKept => (&[TinyLogs, RecreatedTopics], &[HungDisk, Kill]),
+        Bug::StaleLeaseAccepted => (&[Drains], &[Pause]),
+        Bug::RemovalsForgotten => (&[Compaction, Transactions], &[LongAbsence]),
+        Bug::EpochStartsNotSent => (&[Compaction], &[CutLinks, Kill, WipedDisk]),
+        Bug::DeletionNotReplicated | Bug::DeletedEpochsForgotten => (&[DeleteRecords], &[CutLinks]),
+        Bug::StartStateDropped => (&[DeleteRecords, Moves], &[Kill]),
+        Bug::CutAtDamage => (&[TinyLogs], &[FlippedBit, CutLinks]),
+        Bug::RestoredDiskLeads => (&[], &[OldDisk]),
+        Bug::OffsetsOutliveTopic => (&[RecreatedTopics], &[PowerLoss, Pause]),
+        Bug::FullDiskIgnored => (&[], &[FullDisk]),
+        Bug::HungDiskIgnored => (&[], &[HungDisk]),
+        Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
+    };
+    Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }
+}
