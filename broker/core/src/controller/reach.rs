@@ -13,6 +13,8 @@ const RESIGN_MS: i64 = 1_000;
 pub(super) struct Reach {
     voters: BTreeSet<BrokerId>,
     cut_off_since_ms: Option<i64>,
+    /// The brokers that have answered their last ping since then. Fenced ones count: they have no session, but still vote.
+    answering: BTreeSet<BrokerId>,
 }
 
 impl Reach {
@@ -21,6 +23,17 @@ impl Reach {
         self.voters = voters;
         let is_cut_off = !self.is_majority(reaches);
         self.cut_off_since_ms = is_cut_off.then_some(self.cut_off_since_ms.unwrap_or(now_ms));
+        if !is_cut_off {
+            self.answering.clear();
+        }
+    }
+
+    pub fn pinged(&mut self, id: BrokerId, answers: bool) {
+        if answers {
+            self.answering.insert(id);
+        } else {
+            self.answering.remove(&id);
+        }
     }
 
     /// Whether this is true of more than half of the voters, or none are known.
@@ -33,10 +46,10 @@ impl Reach {
         self.cut_off_since_ms.is_some()
     }
 
-    /// Whether the controller is cut off, and the other voters that `answer` it can elect another without it.
-    pub fn should_resign(&self, answer: impl Fn(BrokerId) -> bool, now_ms: i64) -> bool {
+    /// Whether the controller is cut off, and the other voters that answer it can elect another without it.
+    pub fn should_resign(&self, now_ms: i64) -> bool {
         let is_due =
             self.cut_off_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= RESIGN_MS);
-        is_due && self.is_majority(answer)
+        is_due && self.is_majority(|id| self.answering.contains(&id))
     }
 }

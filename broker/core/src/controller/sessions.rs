@@ -124,8 +124,8 @@ struct Session {
     /// Its process has ended, and the next one waits to register.
     has_restarted: bool,
     fitness: Fitness,
-    /// Whether it has answered the last ping since its last heartbeat.
-    answers: Option<bool>,
+    /// It has not answered the last ping since its last heartbeat.
+    has_missed_ping: bool,
 }
 
 impl Session {
@@ -133,7 +133,7 @@ impl Session {
         Session {
             epoch,
             fitness,
-            answers: None,
+            has_missed_ping: false,
             heard_ms: now_ms,
             refused_ms: None,
             last: None,
@@ -227,8 +227,9 @@ impl Sessions {
 
     /// Another broker has answered this controller, or not. While it is cut off, an answer counts as a heartbeat.
     pub fn pinged(&mut self, id: BrokerId, answers: bool, now_ms: i64) {
+        self.reach.pinged(id, answers);
         if let Some(session) = self.brokers.get_mut(&id).filter(|_| self.reach.is_cut_off()) {
-            session.answers = Some(answers);
+            session.has_missed_ping = !answers;
             if answers {
                 session.heard_ms = now_ms;
             }
@@ -237,8 +238,7 @@ impl Sessions {
 
     /// Whether this controller should let the other voters elect another.
     pub fn should_resign(&self, now_ms: i64) -> bool {
-        let answers = |id| self.brokers.get(&id).is_some_and(|session| session.answers == Some(true));
-        self.reach.should_resign(answers, now_ms)
+        self.reach.should_resign(now_ms)
     }
 
     /// The newest feature level that the current process of a broker supports, if it runs.
@@ -527,7 +527,7 @@ impl Sessions {
 
     fn is_over(&self, session: &Session, now_ms: i64) -> bool {
         let since = |ms: i64| now_ms.saturating_sub(ms);
-        let is_excused = self.reach.is_cut_off() && session.answers != Some(false);
+        let is_excused = self.reach.is_cut_off() && !session.has_missed_ping;
         session.phase() == Phase::Stopped
             || (since(session.heard_ms) >= self.timeout_ms && !is_excused)
             || session.refused_ms.is_some_and(|(first_ms, last_ms)| last_ms - first_ms >= REFUSED_MS)

@@ -222,6 +222,26 @@ fn a_controller_that_nobody_reaches_fences_only_brokers_that_do_not_answer_it() 
 }
 
 #[test]
+fn a_controller_that_nobody_reaches_resigns_also_if_it_has_fenced_one_of_the_voters() {
+    let (mut sessions, mut image) = (Sessions::new(TIMEOUT_MS, 0), three());
+    for now_ms in (0..20_000).step_by(500) {
+        // Broker 2 never reaches it, and broker 3 only until broker 2 is fenced.
+        let reached_ms = |id: BrokerId| [Some(now_ms), None, Some(now_ms.min(10_000))][id.0 as usize - 1];
+        sessions.reached(image.brokers().keys().copied().collect(), reached_ms, now_ms);
+        beat(&mut sessions, &image, 1, Phase::Serving, now_ms);
+        if now_ms <= 10_000 {
+            beat(&mut sessions, &image, 3, Phase::Serving, now_ms);
+        }
+        image = settle(&mut sessions, image, now_ms);
+        if sessions.is_cut_off() {
+            [2, 3].into_iter().for_each(|id| sessions.pinged(BrokerId(id), true, now_ms));
+        }
+        assert_eq!(sessions.should_resign(now_ms), now_ms >= 14_000);
+    }
+    assert_eq!((is_fenced(&image, 2), is_fenced(&image, 3)), (true, false));
+}
+
+#[test]
 fn an_earlier_incarnation_has_no_session() {
     let image = three();
     let old = heartbeat(&image, 2, Phase::Serving);
