@@ -13,7 +13,7 @@ use crate::wal::files::sync_dir;
 pub fn create_dir(dir: &Path) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     let device = std::fs::metadata(dir)?.dev();
-    let dir = std::path::absolute(dir)?;
+    let dir = std::fs::canonicalize(dir)?;
     let is_on_device = |parent: &&Path| std::fs::metadata(parent).is_ok_and(|found| found.dev() == device);
     for parent in dir.ancestors().skip(1).take_while(is_on_device) {
         match sync_dir(parent) {

@@ -5,6 +5,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use chronik_storage::durable::create_dir;
+use chronik_storage::wal::files::sync_dir;
+
 /// The settings `chronik.audit.*`.
 #[derive(Clone, Debug, Default)]
 pub struct AuditConfig {
@@ -46,7 +49,7 @@ fn open_file(path: &Path) -> io::Result<File> {
     if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("this is not a regular file; for standard output, write stdout"));
     }
-    path.parent().map(fs::create_dir_all).transpose()?;
+    std::path::absolute(path)?.parent().filter(|dir| !dir.exists()).map(create_dir).transpose()?;
     OpenOptions::new().create(true).append(true).mode(0o640).open(path)
 }
 
@@ -57,6 +60,10 @@ fn append(path: &Path, file_bytes: u64, files: u32, lines: &[u8]) -> io::Result<
     if length > 0 && length + lines.len() as u64 > file_bytes {
         rotate(path, files)?;
         (file, length) = (open_file(path)?, 0);
+    }
+    if length == 0 {
+        // Makes the name of a new file durable, and those of rotated ones. The lines are written even if this fails.
+        let _ = fs::canonicalize(path).and_then(|path| path.parent().map_or(Ok(()), sync_dir));
     }
     // A full disk must not leave half a line.
     file.write_all(lines).and_then(|()| file.sync_data()).inspect_err(|_| drop(file.set_len(length)))

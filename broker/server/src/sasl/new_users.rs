@@ -30,7 +30,8 @@ pub fn add(data_dir: &Path, changes: &[Change]) -> Result<()> {
         chronik_storage::durable::create_dir(data_dir)?;
         let mut file = File::options().append(true).create(true).mode(0o600).open(data_dir.join(FILE))?;
         file.write_all(lines.as_bytes())?;
-        file.sync_all()
+        file.sync_all()?;
+        chronik_storage::wal::files::sync_dir(data_dir)
     };
     write().with_context(|| format!("cannot write to {}", data_dir.display()))
 }
