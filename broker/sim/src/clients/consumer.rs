@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_client::{Record, batches};
+use chronik_core::record_batch::{Batches, Crc};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -97,7 +98,11 @@ async fn read(
         high_watermark,
     };
     if partition.0 != Topic::Unclean {
-        run.records.borrow_mut().check_read(partition, &read);
+        let mut known = run.records.borrow_mut();
+        known.check_read(partition, &read);
+        for (batch, _) in Batches::new(&data.records.unwrap_or_default(), Crc::Skip).map_while(Result::ok) {
+            known.check_epoch(partition, batch.base_offset, batch.leader_epoch.0);
+        }
     }
     Ok(read)
 }

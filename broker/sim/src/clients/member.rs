@@ -32,6 +32,23 @@ pub enum Protocol {
     Consumer,
 }
 
+impl Protocol {
+    fn group(self) -> &'static str {
+        match self {
+            Protocol::Classic => "classic",
+            Protocol::Consumer => "consumer",
+        }
+    }
+}
+
+/// Gives both groups an offset. Without one, an empty group is deleted, as in Kafka, and its epochs would start again.
+pub async fn create_groups(route: &mut Route) {
+    for protocol in [Protocol::Classic, Protocol::Consumer] {
+        let error = commit(route, &commit_request(protocol.group(), Topic::Plain.name(), 0)).await.error;
+        ensure!(error.is_none(), "retries succeed", "the first commit of {}: {error:?}", protocol.group());
+    }
+}
+
 struct Member<'a> {
     run: &'a Run,
     route: Route,
@@ -52,14 +69,14 @@ struct Member<'a> {
 /// Runs one member after the other.
 pub async fn take_part(run: &Run, protocol: Protocol, instance: Option<String>) {
     while !run.is_ending.get() {
-        let (group, id, feature) = match protocol {
-            Protocol::Classic => ("classic", String::new(), Feature::ClassicGroup),
-            Protocol::Consumer => ("consumer", Uuid::new_v4().to_string(), Feature::ConsumerGroup),
+        let (id, feature) = match protocol {
+            Protocol::Classic => (String::new(), Feature::ClassicGroup),
+            Protocol::Consumer => (Uuid::new_v4().to_string(), Feature::ConsumerGroup),
         };
         let mut member = Member {
             run,
             route: Route::new(run),
-            group,
+            group: protocol.group(),
             id: text(&id),
             instance: instance.as_deref().map(text),
             epoch: 0,

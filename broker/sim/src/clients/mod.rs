@@ -49,6 +49,7 @@ pub async fn start(run: &Rc<Run>) {
         route.retry(3, &request, |response| response.error_code).await;
     }
     run.cluster.wait_until_well().await;
+    member::create_groups(&mut route).await;
 
     for partition in topics(run).flat_map(Topic::partitions) {
         run.start_client(format!("producer of {partition}"), async move |run| {

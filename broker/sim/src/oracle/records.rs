@@ -72,6 +72,8 @@ struct Record {
 struct Log {
     by_offset: BTreeMap<i64, RecordId>,
     by_key: BTreeMap<u64, Vec<RecordId>>,
+    /// The leader epochs of batches, by their first offsets.
+    epochs: BTreeMap<i64, i32>,
     /// The highest offset that DeleteRecords has asked for.
     deletion_requested: i64,
     /// The highest one that was acknowledged.
@@ -175,6 +177,18 @@ impl Records {
             "one record for each offset",
             "{partition} has records {other} and {id} at {offset}"
         );
+    }
+
+    /// A batch has the same leader epoch on all replicas, and epochs increase with offsets.
+    pub fn check_epoch(&mut self, partition: Partition, offset: i64, epoch: i32) {
+        let epochs = &mut self.log(partition).epochs;
+        let (before, after) = (epochs.range(..=offset).next_back(), epochs.range(offset..).next());
+        ensure!(
+            before.is_none_or(|(_, known)| *known <= epoch) && after.is_none_or(|(_, known)| *known >= epoch),
+            "leader epochs",
+            "{partition} has epoch {epoch} at {offset}, between {before:?} and {after:?}"
+        );
+        epochs.insert(offset, epoch);
     }
 
     pub fn acknowledged(&mut self, partition: Partition, ids: &[RecordId], base_offset: i64) {
