@@ -30,7 +30,7 @@ impl Tools<'_> {
 
     fn configs(&self, args: &[&str]) -> Result<String> {
         let of = ["--entity-type", "topics", "--entity-name", self.topic];
-        self.tool("kafka.admin.ConfigCommand", &[&of[..], args].concat())
+        self.tool("org.apache.kafka.tools.ConfigCommand", &[&of[..], args].concat())
     }
 
     /// All of them, in an order in which each can rely on the one before.

@@ -65,7 +65,12 @@ func addOffsets(ctx context.Context, client *kgo.Client, args common.Arguments, 
 	commit := kmsg.NewPtrTxnOffsetCommitRequest()
 	commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Group = args.Topics[0], id, epoch, group
 	topic := kmsg.NewTxnOffsetCommitRequestTopic()
-	topic.Topic = args.Topics[0]
+	// Version 6 has the id in place of the name (KIP-1319).
+	topics, err := kadm.NewClient(client).ListTopics(ctx, args.Topics[0])
+	if err != nil {
+		return err
+	}
+	topic.Topic, topic.TopicID = args.Topics[0], topics[args.Topics[0]].ID
 	for partition := range args.Partitions {
 		offset := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 		offset.Partition, offset.Offset = int32(partition), int64(args.End())
