@@ -168,11 +168,12 @@ fn build(shell: &Shell<'_>) -> Result<()> {
 
 fn unit(shell: &Shell<'_>) -> Result<()> {
     let mut test = cargo();
+    test.env("RUSTC_WRAPPER", shell.root.join("xtask/unoptimised-tests.sh"));
     if std::env::var_os("CI").is_some() {
         // CI has FUSE: a test that skips itself has not passed.
         test.env("CHRONIK_FAULTFS", "required");
     }
-    shell.run(test.arg("test").args(WHOLE))
+    shell.run(test.args(["test", "--no-fail-fast"]).args(WHOLE))
 }
 
 fn sim(shell: &Shell<'_>) -> Result<()> {
