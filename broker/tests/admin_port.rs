@@ -4,16 +4,16 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use anyhow::Result;
+use chronik_rig::http::exchange;
 
 use crate::acls::AUTHORIZER;
 use crate::common::cluster::Cluster;
-use crate::common::{get, http};
 use crate::tls::authority::Authority;
 
 fn take_lease(cluster: &Cluster, headers: &str) -> Result<String> {
     let body = r#"{"operationId":"test","ttl":60}"#;
     let head = format!("POST /v1/disruption-lease HTTP/1.1\r\n{headers}\r\nContent-Length: {}", body.len());
-    Ok(http(cluster.running[&1].admin, &format!("{head}\r\n\r\n{body}"))?)
+    exchange(cluster.running[&1].admin()?, &format!("{head}\r\n\r\n{body}"))
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn a_secured_broker_changes_nothing_without_a_token() -> Result<()> {
             answer.starts_with("HTTP/1.1 403") && answer.contains("chronik.admin.token.file"),
             "{answer}"
         );
-        assert!(get(cluster.running[&1].admin, "/v1/cluster")?.starts_with("HTTP/1.1 200"));
+        assert!(cluster.running[&1].response("/v1/cluster")?.starts_with("HTTP/1.1 200"));
     }
     let token = ca.file("token", "t0ken");
     let cluster = Cluster::new(1, &format!("{acls}chronik.admin.token.file: {token}"))?;
@@ -62,8 +62,10 @@ fn without_a_token_local_tools_are_served_and_web_pages_are_not() -> Result<()> 
     }
     for (path, status) in [("/v1/cluster", "403"), ("/livez", "200"), ("/readyz", "200"), ("/metrics", "200")]
     {
-        let answer =
-            http(cluster.running[&1].admin, &format!("GET {path} HTTP/1.1\r\nHost: other.example\r\n\r\n"))?;
+        let answer = exchange(
+            cluster.running[&1].admin()?,
+            &format!("GET {path} HTTP/1.1\r\nHost: other.example\r\n\r\n"),
+        )?;
         assert_eq!(&answer[9..12], status, "{path}");
     }
     Ok(())
@@ -72,17 +74,17 @@ fn without_a_token_local_tools_are_served_and_web_pages_are_not() -> Result<()> 
 #[test]
 fn idle_and_slow_connections_do_not_delay_health_checks() -> Result<()> {
     let cluster = Cluster::new(1, "")?;
-    let (port, mut held) = (cluster.running[&1].admin, Vec::new());
+    let (broker, mut held) = (&cluster.running[&1], Vec::new());
     let slow_body = "POST /v1/config/check HTTP/1.1\r\nContent-Length: 9\r\n\r\n";
     for begun in [slow_body, "GET /livez HT", ""] {
         for _ in 0..100 {
-            let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+            let mut stream = TcpStream::connect(broker.admin()?)?;
             // It may have been displaced already.
             let _ = stream.write_all(begun.as_bytes());
             held.push(stream);
         }
         for path in ["/livez", "/readyz"] {
-            assert!(get(port, path)?.starts_with("HTTP/1.1 200"));
+            assert!(broker.response(path)?.starts_with("HTTP/1.1 200"));
         }
     }
     Ok(())

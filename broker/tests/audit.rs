@@ -1,6 +1,7 @@
 //! The audit log of real brokers.
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::http::exchange;
 use kafka_protocol::messages::{
     CreateTopicsRequest, MetadataRequest, TopicName, create_topics_request, metadata_request,
 };
@@ -8,7 +9,6 @@ use serde_json::{Value, json};
 
 use crate::acls::AUTHORIZER;
 use crate::common::cluster::{Cluster, eventually};
-use crate::common::{get, http};
 use crate::tls::authority::Authority;
 
 /// The lines of a file, once it has these words.
@@ -41,7 +41,7 @@ async fn changes_are_recorded_once_by_the_broker_that_was_asked() -> Result<()> 
         cluster.start(id)?;
     }
     // Broker 1 is the only voter, so broker 2 relays.
-    let address = format!("127.0.0.1:{}", cluster.running[&2].kafka);
+    let address = cluster.running[&2].bootstrap.clone();
     let mut relay = chronik_client::Connection::connect(&address, crate::common::TIMEOUT).await?;
     let topic = create_topics_request::CreatableTopic::default().with_name(TopicName("relayed".into()));
     let topics = vec![topic.with_num_partitions(2).with_replication_factor(1)];
@@ -66,11 +66,11 @@ async fn changes_are_recorded_once_by_the_broker_that_was_asked() -> Result<()> 
     shell.output("acls add --user alice --topic t --operation read", b"")?;
     shell.output("acls remove --user alice", b"")?;
     shell.output("topics delete relayed", b"")?;
-    let admin = cluster.running[&1].admin;
-    get(admin, "/v1/cluster?token=s3cret")?;
+    let admin = cluster.running[&1].admin()?;
+    cluster.running[&1].response("/v1/cluster?token=s3cret")?;
     let body = r#"{"operationId":"mine","ttl":60}"#;
     let head = "POST /v1/disruption-lease HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer s3cret";
-    http(admin, &format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()))?;
+    exchange(admin, &format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()))?;
 
     let mut lines = lines_with(&logs[0], "mine").await?;
     assert_eq!(
@@ -78,10 +78,7 @@ async fn changes_are_recorded_once_by_the_broker_that_was_asked() -> Result<()> 
         ["ADMIN /v1/cluster 401 Unauthorized"]
     );
     let second = cluster.running.remove(&2).context("broker 2")?;
-    rustix::process::kill_process(
-        rustix::process::Pid::from_child(&second.child),
-        rustix::process::Signal::TERM,
-    )?;
+    second.signal(rustix::process::Signal::TERM)?;
     lines.extend(lines_with(&logs[1], "\"stop\"").await?);
     let mut changes = summary(&lines, "change", &["action", "resource", "result", "error"]);
     changes.sort();
@@ -116,8 +113,8 @@ async fn failed_authentications_and_denials_are_recorded() -> Result<()> {
             ca.keystore("broker")
         ),
     )?;
-    let server = format!("127.0.0.1:{}", cluster.running[&1].kafka);
-    let _ = get(cluster.running[&1].kafka, "/");
+    let server = cluster.running[&1].bootstrap.clone();
+    let _ = chronik_rig::http::get(&cluster.running[&1].bootstrap, "/");
     for (user, password) in [("alice", "wrong-s3cret"), ("s3cret", "alice"), ("alice", "s3cret")] {
         let login = format!(
             "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nsasl.username={user}\nsasl.password={password}"

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chronik_client::{Client, CommittedOffset, Position};
+use chronik_rig::server::Server;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::common::{Broker, CLOCK, TIMEOUT};
+use crate::common::{CLOCK, TIMEOUT};
 use crate::logs::{self, client, now_ms, produce, read, topic};
 use crate::transactions::Producer;
 
@@ -64,7 +65,7 @@ fn commit_briefly(through: &mut Producer) -> Result<()> {
 }
 
 /// What must hold whatever the clock shows.
-async fn check(broker: &Broker, error_ms: i64) -> Result<()> {
+async fn check(broker: &Server, error_ms: i64) -> Result<()> {
     let mut c = client(broker).await?;
     // What is due expires, which also shows that the broker has checked what is: an offset with a short retention time,
     // a transaction whose producer has died, a record that is too old by any of the clocks.
@@ -91,13 +92,13 @@ fn at(offset: i64) -> CommittedOffset {
 }
 
 /// A producer begins a transaction and dies.
-fn leave_open(broker: &Broker) -> Result<()> {
+fn leave_open(broker: &Server) -> Result<()> {
     let mut producer = Producer::connect(broker, "dead")?;
     producer.init(1000)?;
     producer.produce("lost")
 }
 
-async fn prepare(broker: &Broker) -> Result<Client> {
+async fn prepare(broker: &Server) -> Result<Client> {
     let mut c = client(broker).await?;
     topic(&mut c, "t", &[("retention.ms", "-1")]).await?;
     topic(&mut c, "kept", &[]).await?;
@@ -124,8 +125,7 @@ async fn a_clock_that_steps_loses_nothing_and_blocks_nobody() -> Result<()> {
         // Used with the wrong clock, which is set while the broker is stopped.
         c.commit("g", &[at(7)]).await?;
         leave_open(&broker)?;
-        broker.child.kill()?;
-        broker.child.wait()?;
+        broker.kill()?;
         set_clock(dir.path(), -step)?;
         broker = logs::start(dir.path(), SOON)?;
         check(&broker, -step).await?;
@@ -141,13 +141,12 @@ async fn a_clock_that_steps_loses_nothing_and_blocks_nobody() -> Result<()> {
         "it expired after {:?}",
         idle_since.elapsed()
     );
-    let stopped = broker.stop()?;
-    let log = String::from_utf8(stopped.stderr)?;
+    broker.stop()?;
+    let log = broker.output();
     for words in
         ["committed offsets expired: 1 (brief t-0)", "retention deletes old records: 1 (brief-0 before"]
     {
         ensure!(log.contains(words), "{words:?} is not in {log}");
     }
-    ensure!(stopped.status.success());
     Ok(())
 }

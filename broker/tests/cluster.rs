@@ -1,7 +1,6 @@
 //! Three brokers as one cluster: any of them serves all of it, and it goes on without its controller.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -10,13 +9,16 @@ use chronik_client::{
     Acks, BatchBuilder, Client, ClientError, CommittedOffset, Connection, NewRecord, NewTopic, Position,
     batches, error_name,
 };
+use chronik_rig::dev_cluster::{DevCluster, ports};
+use chronik_rig::ports::free_ports;
+use chronik_rig::server::Server;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::{CreateTopicsRequest, FindCoordinatorRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use serde_json::Value;
 
-use crate::common::{self, Broker, TIMEOUT, free_ports};
-use crate::dev_cluster::{self, DevCluster};
+use crate::common::{self, TIMEOUT};
+use crate::dev_cluster;
 use crate::tools::Shell;
 
 const BROKERS: u16 = 3;
@@ -138,7 +140,7 @@ fn is_well(status: &Value) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_brokers_are_one_cluster() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let port = dev_cluster::ports(BROKERS)?;
+    let port = ports(BROKERS)?;
     // The first broker has worked alone before.
     let alone = dev_cluster::start(dir.path(), 1, port, &[])?;
     let mut client = Client::connect(&format!("127.0.0.1:{port}"), ANSWER).await?;
@@ -148,23 +150,23 @@ async fn three_brokers_are_one_cluster() -> Result<()> {
 
     let running = dev_cluster::start(dir.path(), BROKERS, port, &[])?;
     let servers: Vec<String> = (port..port + BROKERS).map(|port| format!("127.0.0.1:{port}")).collect();
-    let cluster = Cluster { running, port, shell: Shell { server: servers.join(",") } };
+    let mut cluster = Cluster { running, port, shell: Shell { server: servers.join(",") } };
 
     check(&mut cluster.client(3).await?, "alone", &["before"]).await?;
     any_broker_serves_all_topics(&cluster).await.context("topics")?;
     groups_are_found_at_their_coordinators(&cluster).await.context("groups")?;
-    another_controller_takes_over(&cluster).await.context("the controller's loss")?;
+    another_controller_takes_over(&mut cluster).await.context("the controller's loss")?;
     strangers_are_refused(&cluster).context("strangers")?;
     cluster.running.stop()
 }
 
 /// Starts broker 3, or the one in `more`, with an empty disk. It is to join the cluster of the broker with the peer port
 /// `seed`.
-fn join(dir: &Path, seed: u16, more: &str) -> Result<Broker> {
+fn join(dir: &Path, seed: u16, more: &str) -> Result<Server> {
     let settings = format!(
         "chronik.peer.listener: 127.0.0.1:{}\n\
          controller.quorum.bootstrap.servers: 127.0.0.1:{seed}\n{more}",
-        free_ports(&[0])?
+        free_ports(1)?
     );
     common::start(dir, &settings)
 }
@@ -173,10 +175,10 @@ fn strangers_are_refused(cluster: &Cluster) -> Result<()> {
     let other_cluster = "broker.id: 4\nchronik.cluster.id: other";
     for (more, why) in [("", "broker 3 already runs at"), (other_cluster, "belongs to cluster")] {
         let dir = tempfile::tempdir()?;
-        let refused = join(dir.path(), cluster.port + 100, more)?.wait_exit()?;
-        let log = String::from_utf8(refused.stderr)?;
+        let mut refused = join(dir.path(), cluster.port + 100, more)?;
+        let (status, log) = (refused.wait_exit()?, refused.output());
         let last = log.lines().last().unwrap_or_default();
-        ensure!(refused.status.code() == Some(1) && last.contains(why), "{}: {log}", refused.status);
+        ensure!(status.code() == Some(1) && last.contains(why), "{status}: {log}");
     }
     Ok(())
 }
@@ -184,17 +186,13 @@ fn strangers_are_refused(cluster: &Cluster) -> Result<()> {
 #[test]
 fn a_broker_waits_for_the_cluster_that_it_joins() -> Result<()> {
     let (dir, first_dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
-    let port = dev_cluster::ports(1)?;
+    let port = ports(1)?;
     let mut broker = join(dir.path(), port + 100, "")?;
-    let log = BufReader::new(broker.child.stderr.take().context("stderr")?);
-    let waiting =
-        log.lines().map_while(Result::ok).find(|line| line.contains("waiting for a cluster to join"));
-    ensure!(
-        waiting.is_some_and(|line| line.contains(&format!("127.0.0.1:{} cannot be reached", port + 100)))
-    );
+    let waiting = broker.wait_for_line(&["waiting for a cluster to join"])?;
+    ensure!(waiting.contains(&format!("127.0.0.1:{} cannot be reached", port + 100)), "{waiting}");
     let listener = format!("chronik.peer.listener=127.0.0.1:{}", port + 100);
     let first = dev_cluster::start(first_dir.path(), 1, port, &[&listener])?;
-    broker.wait_for("/readyz", "\"ready\":true")?;
+    broker.wait_ready()?;
     first.stop()
 }
 
@@ -237,7 +235,7 @@ async fn groups_are_found_at_their_coordinators(cluster: &Cluster) -> Result<()>
     Ok(())
 }
 
-async fn another_controller_takes_over(cluster: &Cluster) -> Result<()> {
+async fn another_controller_takes_over(cluster: &mut Cluster) -> Result<()> {
     let status = cluster.status("all brokers follow the metadata", is_well).await?;
     let lost = status["controller"].as_i64().context("a controller")? as i32;
     cluster.running.kill(lost as u16)?;

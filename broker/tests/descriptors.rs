@@ -6,8 +6,9 @@ use std::net::TcpStream;
 use anyhow::Result;
 use chronik_broker::net::descriptors::raise_limit;
 use chronik_client::{Acks, BatchBuilder, NewRecord, NewTopic};
+use chronik_rig::ports::{address, free_ports};
 
-use crate::common::{TIMEOUT, free_ports, get, start_limited};
+use crate::common::{TIMEOUT, start_after};
 use crate::logs::{client, now_ms, produce, read, segment_files, topic};
 
 const LIMIT: u32 = 600;
@@ -15,10 +16,13 @@ const LIMIT: u32 = 600;
 #[tokio::test]
 async fn connections_on_all_ports_and_many_partitions_leave_the_storage_its_files() -> Result<()> {
     raise_limit();
-    let (dir, peer) = (tempfile::tempdir()?, free_ports(&[0])?);
-    let mut broker =
-        start_limited(dir.path(), 64, LIMIT, &format!("chronik.peer.listener: 127.0.0.1:{peer}"))?;
-    broker.wait_for("/readyz", "\"ready\":true")?;
+    let (dir, peer) = (tempfile::tempdir()?, free_ports(1)?);
+    let mut broker = start_after(
+        &format!("ulimit -Sn 64 && ulimit -Hn {LIMIT}"),
+        dir.path(),
+        &format!("chronik.peer.listener: 127.0.0.1:{peer}"),
+    )?;
+    broker.wait_ready()?;
     let mut client = client(&broker).await?;
     topic(&mut client, "large", &[]).await?;
     produce(&mut client, "large", &[(now_ms(), b"first", None)]).await?;
@@ -38,12 +42,12 @@ async fn connections_on_all_ports_and_many_partitions_leave_the_storage_its_file
     }
 
     let mut idle = Vec::new();
-    for port in [peer, broker.admin, broker.kafka] {
+    for address in [&address(peer), broker.admin()?, &broker.bootstrap] {
         for _ in 0..LIMIT {
-            idle.push(TcpStream::connect(("127.0.0.1", port))?);
+            idle.push(TcpStream::connect(address)?);
         }
     }
-    let mut refused = TcpStream::connect(("127.0.0.1", broker.kafka))?;
+    let mut refused = TcpStream::connect(&broker.bootstrap)?;
     refused.set_read_timeout(Some(TIMEOUT))?;
     assert_eq!(refused.read(&mut [0])?, 0);
     // More than one WAL file holds.
@@ -52,11 +56,11 @@ async fn connections_on_all_ports_and_many_partitions_leave_the_storage_its_file
         produce(&mut client, "large", &[(now_ms(), b"key", Some(&value))]).await?;
     }
     assert_eq!(read(&mut client, "large", 0).await?.len(), 21);
-    assert!(get(broker.admin, "/readyz")?.starts_with("HTTP/1.1 200"));
+    assert!(broker.response("/readyz")?.starts_with("HTTP/1.1 200"));
 
-    let output = broker.stop()?;
-    let log = String::from_utf8(output.stderr)?;
-    assert!(output.status.success() && !log.contains("Too many open files"), "{log}");
+    broker.stop()?;
+    let log = broker.output();
+    assert!(!log.contains("Too many open files"), "{log}");
     assert!(
         log.contains("the limit of 600 open files leaves") && log.contains("connection refused"),
         "{log}"
@@ -68,7 +72,7 @@ async fn connections_on_all_ports_and_many_partitions_leave_the_storage_its_file
 #[test]
 fn a_limit_that_leaves_nothing_for_clients_is_refused() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let why = start_limited(dir.path(), 200, 200, "")?.wait_for("/readyz", "\"ready\":true").unwrap_err();
+    let why = start_after("ulimit -n 200", dir.path(), "")?.wait_ready().unwrap_err();
     assert!(why.to_string().contains("chronik: the limit of open files is 200"), "{why}");
     Ok(())
 }

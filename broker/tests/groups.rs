@@ -11,6 +11,7 @@ use chronik_client::{
     Acks, BatchBuilder, Client, ClientError, CommittedOffset, Connection, NewRecord, NewTopic, Position,
     batches,
 };
+use chronik_rig::server::Server;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -20,18 +21,18 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use crate::common::{self, Broker, TIMEOUT};
+use crate::common::{self, TIMEOUT};
 
 const OFFSETS: &str = "__consumer_offsets";
 
-fn start(dir: &Path, more: &str) -> Result<Broker> {
+fn start(dir: &Path, more: &str) -> Result<Server> {
     let mut broker = common::start(dir, more)?;
-    broker.wait_for("/readyz", "\"ready\":true")?;
+    broker.wait_ready()?;
     Ok(broker)
 }
 
-async fn client(broker: &Broker) -> Result<Client> {
-    Ok(Client::connect(&format!("127.0.0.1:{}", broker.kafka), Duration::from_secs(10)).await?)
+async fn client(broker: &Server) -> Result<Client> {
+    Ok(Client::connect(&broker.bootstrap, Duration::from_secs(10)).await?)
 }
 
 async fn topic(client: &mut Client, partitions: i32) -> Result<()> {
@@ -85,8 +86,7 @@ async fn acknowledged_offsets_are_there_after_a_kill() -> Result<()> {
             ensure!(started.elapsed() < TIMEOUT, "only {} commits in round {round}", total());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        broker.child.kill()?;
-        broker.child.wait()?;
+        broker.kill()?;
         for task in committing {
             task.await?;
         }
@@ -105,7 +105,7 @@ async fn acknowledged_offsets_are_there_after_a_kill() -> Result<()> {
             );
         }
     }
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -163,10 +163,9 @@ async fn the_offsets_topic_is_compacted_without_losing_offsets() -> Result<()> {
     ensure!(refused.contains("INVALID_TOPIC_EXCEPTION"), "{refused}");
     drop(c);
 
-    broker.child.kill()?;
-    broker.child.wait()?;
+    broker.kill()?;
     drop(broker);
-    let broker = start(dir.path(), soon)?;
+    let mut broker = start(dir.path(), soon)?;
     let mut c = client(&broker).await?;
     for n in 1..GROUPS {
         let found = c.committed(&format!("g-{n}")).await?;
@@ -175,7 +174,7 @@ async fn the_offsets_topic_is_compacted_without_losing_offsets() -> Result<()> {
     ensure!(c.committed("g-0").await?.is_empty(), "a deleted group came back");
     let groups: Vec<String> = c.groups().await?.into_iter().map(|group| group.id).collect();
     ensure!(groups == ["g-1", "g-2", "g-3", "g-4"], "{groups:?}");
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -183,7 +182,7 @@ async fn the_offsets_topic_is_compacted_without_losing_offsets() -> Result<()> {
 async fn offsets_are_committed_below_the_disks_reserve() -> Result<()> {
     let dir = tempfile::tempdir()?;
     // More than any disk has.
-    let broker = start(dir.path(), "chronik.disk.reserve.bytes: 1099511627776")?;
+    let mut broker = start(dir.path(), "chronik.disk.reserve.bytes: 1099511627776")?;
     let mut c = client(&broker).await?;
     topic(&mut c, 1).await?;
     let started = Instant::now();
@@ -201,7 +200,7 @@ async fn offsets_are_committed_below_the_disks_reserve() -> Result<()> {
     }
     c.commit("g", &[at(0, 1)]).await.context("committing an offset below the disk reserve")?;
     ensure!(c.committed("g").await? == [at(0, 1)]);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -238,7 +237,7 @@ async fn offsets_are_committed_after_a_burst_has_filled_the_disk() -> Result<()>
     const COMMITS: i64 = 6_000;
     let Some(disk) = SmallDisk::mount(400)? else { return Ok(()) };
     let settings = "chronik.disk.reserve.bytes: 67108864\nchronik.tail.cache.bytes: 1073741824";
-    let broker = start(disk.0.path(), settings)?;
+    let mut broker = start(disk.0.path(), settings)?;
     let mut c = client(&broker).await?;
     topic(&mut c, PARTITIONS).await?;
     let mut producing = tokio::task::JoinSet::new();
@@ -267,9 +266,9 @@ async fn offsets_are_committed_after_a_burst_has_filled_the_disk() -> Result<()>
         c.commit("g", &[at(0, offset)]).await.with_context(|| format!("commit {offset}"))?;
     }
     ensure!(c.committed("g").await? == [at(0, COMMITS)]);
-    let output = broker.stop()?;
-    let log = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && !log.contains("No space left"), "{log}");
+    broker.stop()?;
+    let log = broker.output();
+    ensure!(!log.contains("No space left"), "{log}");
     Ok(())
 }
 
@@ -289,7 +288,7 @@ fn text(text: &'static str) -> StrBytes {
 }
 
 impl Member {
-    async fn new(broker: &Broker, id: &'static str) -> Result<Member> {
+    async fn new(broker: &Server, id: &'static str) -> Result<Member> {
         Ok(Member { id, epoch: 0, assignment: Vec::new(), connection: connection(broker).await? })
     }
 
@@ -355,8 +354,8 @@ impl Member {
     }
 }
 
-async fn connection(broker: &Broker) -> Result<Connection> {
-    Ok(Connection::connect(&format!("127.0.0.1:{}", broker.kafka), Duration::from_secs(10)).await?)
+async fn connection(broker: &Server) -> Result<Connection> {
+    Ok(Connection::connect(&broker.bootstrap, Duration::from_secs(10)).await?)
 }
 
 /// Sends heartbeats until each partition has one owner, and the partitions are evenly distributed.
@@ -422,8 +421,7 @@ async fn a_consumer_protocol_group_survives_a_kill() -> Result<()> {
             other.commit("old", &[at(0, committed + 1)]).await?;
             committed += 1;
         }
-        broker.child.kill()?;
-        broker.child.wait()?;
+        broker.kill()?;
         let heartbeats;
         (members, heartbeats) = moving.await??;
         ensure!(heartbeats > 0, "no heartbeats in round {round}");
@@ -460,6 +458,6 @@ async fn a_consumer_protocol_group_survives_a_kill() -> Result<()> {
     ensure!(admin.committed("new").await? == [at(own, 7)]);
     let group = admin.describe_group("new").await?;
     ensure!(group.state == "Stable" && group.members.len() == 1, "{group:?}");
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }

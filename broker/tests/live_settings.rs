@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chronik_client::{Acks, BatchBuilder, Client, ConfigSource, NewRecord, Position, Resource};
+use chronik_rig::server::Server;
 
+use crate::common::TIMEOUT;
 use crate::common::cluster::eventually;
-use crate::common::{Broker, TIMEOUT};
 use crate::logs::{client, now_ms, produce, read, segment_files, start, topic};
 
 /// The broker of these tests.
@@ -29,7 +30,7 @@ async fn values(client: &mut Client, name: &str) -> Result<Vec<(String, ConfigSo
 async fn settings_take_effect_at_once_and_survive_a_restart() -> Result<()> {
     const STATIC: &str = "message.max.bytes: 5000";
     let dir = tempfile::tempdir()?;
-    let broker = start(dir.path(), STATIC)?;
+    let mut broker = start(dir.path(), STATIC)?;
     let mut c = client(&broker).await?;
     topic(&mut c, "t", &[]).await?;
     let value = [b'v'; 3000];
@@ -79,8 +80,8 @@ async fn settings_take_effect_at_once_and_survive_a_restart() -> Result<()> {
 }
 
 /// Violates the protocol on a new connection, which the broker closes and logs.
-fn violate_protocol(broker: &Broker) -> Result<()> {
-    let mut stream = TcpStream::connect(("127.0.0.1", broker.kafka))?;
+fn violate_protocol(broker: &Server) -> Result<()> {
+    let mut stream = TcpStream::connect(&broker.bootstrap)?;
     stream.write_all(&[0xff; 8])?;
     // Reads until the connection is closed or reset.
     let _ = stream.read_to_end(&mut Vec::new());
@@ -96,7 +97,7 @@ async fn level(client: &mut Client, logger: &str) -> Result<Option<String>> {
 async fn log_levels_take_effect_at_once_but_do_not_survive_a_restart() -> Result<()> {
     const LOGGER: &str = "chronik_broker.net";
     let dir = tempfile::tempdir()?;
-    let broker = start(dir.path(), "")?;
+    let mut broker = start(dir.path(), "")?;
     let mut c = client(&broker).await?;
     ensure!(level(&mut c, LOGGER).await?.as_deref() == Some("INFO"));
     violate_protocol(&broker)?;
@@ -107,7 +108,8 @@ async fn log_levels_take_effect_at_once_but_do_not_survive_a_restart() -> Result
     violate_protocol(&broker)?;
     alter(&mut c, &Resource::Loggers(3), LOGGER, Some("ERROR")).await?;
     drop(c);
-    let log = String::from_utf8_lossy(&broker.stop()?.stderr).into_owned();
+    broker.stop()?;
+    let log = broker.output();
     ensure!(log.matches("connection closed: ").count() == 2, "{log}");
 
     let broker = start(dir.path(), "")?;

@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chronik_client::{Acks, BatchBuilder, Client, NewRecord, Position, Record};
+use chronik_rig::server::Server;
 
-use crate::common::{Broker, TIMEOUT};
+use crate::common::TIMEOUT;
 use crate::logs::{self, Plain, client, now_ms, produce, read, segment_files, topic};
 
-fn start(dir: &Path) -> Result<Broker> {
+fn start(dir: &Path) -> Result<Server> {
     logs::start(dir, "")
 }
 
 /// Kills and restarts the broker: as after a power cut, except that the kernel keeps its caches.
-fn kill_and_restart(mut broker: Broker, dir: &Path) -> Result<Broker> {
-    broker.child.kill()?;
-    broker.child.wait()?;
+fn kill_and_restart(mut broker: Server, dir: &Path) -> Result<Server> {
+    broker.kill()?;
     drop(broker);
     start(dir)
 }
@@ -54,12 +54,12 @@ async fn expired_records_are_deleted_for_good() -> Result<()> {
     ensure!(refused.contains("OFFSET_OUT_OF_RANGE"), "{refused}");
     drop(c);
 
-    let broker = kill_and_restart(broker, dir.path())?;
+    let mut broker = kill_and_restart(broker, dir.path())?;
     let mut c = client(&broker).await?;
     ensure!(wait_for_log_start(&mut c, "aged", 0).await? == 100, "deleted records came back");
     ensure!(read(&mut c, "aged", 100).await?.len() == 1);
     ensure!(wait_for_log_start(&mut c, "kept", 0).await? == 0 && read(&mut c, "kept", 0).await?.len() == 100);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -67,7 +67,7 @@ async fn expired_records_are_deleted_for_good() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn producer_state_survives_the_deletion_of_records() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let broker = start(dir.path())?;
+    let mut broker = start(dir.path())?;
     let mut c = client(&broker).await?;
     topic(&mut c, "brief", &[("retention.ms", "3600000")]).await?;
     let producer = c.init_producer_id().await?;
@@ -82,17 +82,17 @@ async fn producer_state_survives_the_deletion_of_records() -> Result<()> {
     }
     ensure!(wait_for_log_start(&mut c, "brief", 7).await? == 7);
     drop(c);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     let broker = start(dir.path())?;
     let mut c = client(&broker).await?;
     let refused = c.produce("brief", 0, Acks::All, numbered(9)).await.unwrap_err().to_string();
     ensure!(refused.contains("OUT_OF_ORDER_SEQUENCE_NUMBER"), "{refused}");
     ensure!(c.produce("brief", 0, Acks::All, numbered(7)).await? == Some(7), "7 is next");
-    let broker = kill_and_restart(broker, dir.path())?;
+    let mut broker = kill_and_restart(broker, dir.path())?;
     let mut c = client(&broker).await?;
     ensure!(c.produce("brief", 0, Acks::All, numbered(7)).await? == Some(7), "a duplicate");
     ensure!(c.produce("brief", 0, Acks::All, numbered(8)).await? == Some(8));
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -125,11 +125,11 @@ async fn retention_bytes_limits_the_log_and_deletes_files() -> Result<()> {
     ensure!(offsets == (start..120).collect::<Vec<_>>(), "{offsets:?}");
     drop(c);
 
-    let broker = kill_and_restart(broker, dir.path())?;
+    let mut broker = kill_and_restart(broker, dir.path())?;
     let mut c = client(&broker).await?;
     let again = c.list_offset("sized", 0, Position::Earliest).await?;
     ensure!(again >= start && read(&mut c, "sized", again).await?.len() as i64 == 120 - again);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -213,7 +213,7 @@ async fn the_newest_record_of_each_key_stays() -> Result<()> {
     };
     check(read(&mut c, "keyed", 0).await?)?;
     drop(c);
-    let broker = kill_and_restart(broker, dir.path())?;
+    let mut broker = kill_and_restart(broker, dir.path())?;
     let mut c = client(&broker).await?;
     let records = read(&mut c, "keyed", 0).await?;
     ensure!(records.len() >= table.len(), "records are missing after a kill");
@@ -225,6 +225,6 @@ async fn the_newest_record_of_each_key_stays() -> Result<()> {
         produce(&mut c, "keyed", &[(now_ms(), b"key-0", Some(b"after"))]).await? == offset,
         "offsets continue"
     );
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }

@@ -82,7 +82,9 @@ async fn a_drained_voter_gets_a_new_disk_and_the_old_one_is_refused() -> Result<
     cluster.kill(id);
     std::fs::rename(&data, &new)?;
     std::fs::rename(&old, &data)?;
-    let log = String::from_utf8(cluster.spawn(id)?.wait_exit()?.stderr)?;
+    let mut broker = cluster.spawn(id)?;
+    broker.wait_exit()?;
+    let log = broker.output();
     ensure!(log.contains("was replaced") && log.contains("with an empty data directory"), "{log}");
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&new, &data)?;

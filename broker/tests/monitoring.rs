@@ -5,7 +5,6 @@ use chronik_client::{CommittedOffset, Resource};
 use serde_json::Value;
 
 use crate::common::cluster::{Cluster, eventually};
-use crate::common::get;
 use crate::logs;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -17,7 +16,7 @@ async fn expect(cluster: &Cluster, name: &str, is_expected: impl Fn(&[f64]) -> b
     let attempt = async || {
         let mut values = Vec::new();
         for broker in cluster.running.values() {
-            for line in get(broker.admin, "/metrics")?.lines().filter(|line| line.starts_with(name)) {
+            for line in broker.response("/metrics")?.lines().filter(|line| line.starts_with(name)) {
                 values.push(line.rsplit(' ').next().context("a value")?.parse()?);
             }
         }
@@ -51,7 +50,7 @@ async fn the_coordinator_reports_the_lag_of_partitions_that_others_lead() -> Res
 
     for broker in cluster.running.values() {
         let attempt = async || {
-            let response = get(broker.admin, "/v1/status")?;
+            let response = broker.response("/v1/status")?;
             let status: Value = serde_json::from_str(response.split_once("\r\n\r\n").context("a body")?.1)?;
             let reports = status["reports"].as_array().context("reports")?;
             let groups: Vec<_> = reports.iter().filter_map(|report| report["groups"].get(0)).collect();

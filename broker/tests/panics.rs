@@ -1,8 +1,7 @@
-//! A broker does not go on without one of its threads or tasks.
+//! A broker does not continue without one of its threads or tasks.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
-use crate::common::cluster::eventually;
 use crate::common::{self, CLOCK};
 
 #[tokio::test]
@@ -12,17 +11,11 @@ async fn a_panic_of_a_thread_or_a_task_stops_the_broker() -> Result<()> {
         let dir = tempfile::tempdir()?;
         std::fs::write(dir.path().join(CLOCK), "0")?;
         let mut broker = common::start(dir.path(), "log.retention.check.interval.ms: 100")?;
-        broker.wait_for("/readyz", "\"ready\":true")?;
+        broker.wait_ready()?;
         std::fs::write(dir.path().join(CLOCK), format!("panic {thread}"))?;
-        eventually(async || {
-            ensure!(broker.child.try_wait()?.is_some(), "the broker goes on without {thread}");
-            Ok(())
-        })
-        .await?;
-        let output = broker.wait_exit()?;
-        let log = String::from_utf8(output.stderr)?;
+        let (status, log) = (broker.wait_exit()?, broker.output());
         let last = log.lines().last().unwrap_or_default();
-        assert_eq!(output.status.code(), Some(1), "{log}");
+        assert_eq!(status.code(), Some(1), "{log}");
         assert!(last.starts_with(&format!("chronik: the thread {thread} panicked at ")), "{log}");
         assert!(last.ends_with("a test asked for it"), "{log}");
     }

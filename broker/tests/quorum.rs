@@ -2,14 +2,15 @@
 
 mod recovery;
 
-use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Client, NewTopic};
+use chronik_rig::ports::free_ports;
+use chronik_rig::server::Server;
 
-use crate::common::{self, Broker, CLOCK, TIMEOUT, free_ports};
+use crate::common::{self, CLOCK, TIMEOUT};
 use crate::logs::{client, now_ms, produce, read};
 
 const READY: &str = "\"ready\":true";
@@ -19,13 +20,13 @@ const HOUR_MS: i64 = 3_600_000;
 struct Three {
     dir: tempfile::TempDir,
     port: u16,
-    running: [Option<Broker>; 3],
+    running: [Option<Server>; 3],
 }
 
 impl Three {
     /// Starts the first broker, and then those that join it.
     fn found() -> Result<Three> {
-        let (dir, port) = (tempfile::tempdir()?, free_ports(&[0, 1, 2])?);
+        let (dir, port) = (tempfile::tempdir()?, free_ports(3)?);
         let mut three = Three { dir, port, running: [None, None, None] };
         for id in 1..=3 {
             std::fs::create_dir(three.dir_of(id))?;
@@ -56,7 +57,7 @@ impl Three {
         Ok(())
     }
 
-    fn broker(&mut self, id: usize) -> Result<&mut Broker> {
+    fn broker(&mut self, id: usize) -> Result<&mut Server> {
         self.running[id - 1].as_mut().context("a running broker")
     }
 
@@ -81,19 +82,6 @@ impl Three {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
-}
-
-/// The first line with these words that a broker logs.
-fn line(broker: &mut Broker, words: &str) -> Result<String> {
-    let log = BufReader::new(broker.child.stderr.take().context("stderr")?);
-    let (wanted, (send, receive)) = (words.to_owned(), std::sync::mpsc::channel());
-    std::thread::spawn(move || {
-        let mut lines = log.lines().map_while(Result::ok);
-        let _ = send.send(lines.find(|line| line.contains(&wanted)));
-        // The broker must be able to go on.
-        lines.for_each(drop);
-    });
-    receive.recv_timeout(TIMEOUT).ok().flatten().with_context(|| format!("no line with {words:?}"))
 }
 
 fn replicated() -> NewTopic {
@@ -139,7 +127,7 @@ async fn a_cluster_starts_in_any_order_and_keeps_its_data() -> Result<()> {
         }
         // One alone cannot know what has been decided. It says what it waits for, and touches nothing.
         three.start(order[0])?;
-        let waiting = line(three.broker(order[0])?, "waiting for the metadata quorum")?;
+        let waiting = three.broker(order[0])?.wait_for_line(&["waiting for the metadata quorum"])?;
         ensure!(waiting.contains("(brokers 1, 2, 3)") && waiting.contains("Connection refused"), "{waiting}");
         three.kill(order[0]);
         for id in order {
@@ -154,10 +142,9 @@ async fn a_cluster_starts_in_any_order_and_keeps_its_data() -> Result<()> {
 }
 
 /// Waits until a broker exits with status 1, and returns the last line of its log.
-fn last_log_line(broker: &mut Broker) -> Result<String> {
-    let output = broker.wait_exit()?;
-    let log = String::from_utf8(output.stderr)?;
-    ensure!(output.status.code() == Some(1), "{}: {log}", output.status);
+fn last_log_line(broker: &mut Server) -> Result<String> {
+    let (status, log) = (broker.wait_exit()?, broker.output());
+    ensure!(status.code() == Some(1), "{status}: {log}");
     Ok(log.lines().last().unwrap_or_default().to_owned())
 }
 
@@ -188,7 +175,7 @@ async fn what_can_never_join_ends_and_the_others_go_on() -> Result<()> {
     let alone: String =
         settings.lines().filter(|line| !line.contains("bootstrap")).collect::<Vec<_>>().join("\n");
     let mut broker = common::start(other.path(), &alone)?;
-    broker.wait_for("/readyz", READY)?;
+    broker.wait_ready()?;
     broker.stop()?;
     let why = last_log_line(&mut common::start(other.path(), &settings)?)?;
     ensure!(why.contains("have different clusters") && why.contains("an empty data directory"), "{why}");
@@ -197,15 +184,15 @@ async fn what_can_never_join_ends_and_the_others_go_on() -> Result<()> {
     std::fs::write(three.dir_of(3).join(CLOCK), (-3 * HOUR_MS).to_string())?;
     three.start(3)?;
     three.wait(3)?;
-    let log = line(three.broker(3)?, "the clock of broker")?;
+    let log = three.broker(3)?.wait_for_line(&["the clock of broker"])?;
     ensure!(log.contains("3 h 0 min ahead of this broker's"), "{log}");
 
     // The others have gone on, and have a line for each event.
     let mut client = client(three.broker(1)?).await?;
     client.create_topic(&replicated()).await?;
     write_one_more(&mut client, &mut 0).await?;
-    let log = three.running[0].take().context("broker 1")?.stop()?.stderr;
-    let log = String::from_utf8(log)?;
+    three.broker(1)?.stop()?;
+    let log = three.broker(1)?.output();
     ensure!(!log.contains("openraft") && log.contains("no connection to broker 3"), "{log}");
     Ok(())
 }

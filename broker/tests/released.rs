@@ -15,8 +15,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use chronik_client::compression::Codec;
 use chronik_client::{Acks, BatchBuilder, Client, CommittedOffset, NewRecord, NewTopic, Producer};
+use chronik_rig::ports::free_ports;
+use chronik_rig::server::Server;
 
-use crate::common::{self, Broker, TIMEOUT, free_ports};
+use crate::common::{self, TIMEOUT};
 use crate::logs::{client, now_ms, produce, read, segment_files};
 use crate::transactions;
 
@@ -60,7 +62,7 @@ async fn data_of_released_versions_opens() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn data_that_was_just_written_opens() -> Result<()> {
     let program = std::env::var_os("CHRONIK_RELEASED_PROGRAM").map(PathBuf::from);
-    let program = program.unwrap_or_else(|| env!("CARGO_BIN_EXE_chronik").into());
+    let program = program.unwrap_or_else(|| crate::common::PROGRAM.into());
     let dir = tempfile::tempdir()?;
     write(&program, dir.path()).await?;
     if let Some(archive) = std::env::var_os("CHRONIK_RELEASED_ARCHIVE") {
@@ -72,9 +74,9 @@ async fn data_that_was_just_written_opens() -> Result<()> {
     check(dir.path(), true).await
 }
 
-async fn start(program: &Path, dir: &Path, more: &str) -> Result<Broker> {
+async fn start(program: &Path, dir: &Path, more: &str) -> Result<Server> {
     let mut broker = common::start_program(program, dir, &format!("{SETTINGS}{more}"))?;
-    broker.wait_for("/readyz", "\"ready\":true")?;
+    broker.wait_ready()?;
     Ok(broker)
 }
 
@@ -111,7 +113,7 @@ fn idempotent(producer: Producer) -> bytes::Bytes {
 }
 
 async fn write(program: &Path, dir: &Path) -> Result<()> {
-    let broker = start(program, dir, "").await?;
+    let mut broker = start(program, dir, "").await?;
     let mut c = client(&broker).await?;
     topic(&mut c, "codecs", &[("chronik.wal.profile", "low")]).await?;
     one_batch_of_each_codec(&mut c).await?;
@@ -132,7 +134,7 @@ async fn write(program: &Path, dir: &Path) -> Result<()> {
     producer.produce("committed")?;
     producer.end(true)?;
     // From here on, there are segments and a checkpoint.
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     ensure!(!segment_files(dir)?.is_empty());
 
     let mut broker = start(program, dir, "").await?;
@@ -151,8 +153,7 @@ async fn write(program: &Path, dir: &Path) -> Result<()> {
     producer.wait_for_state("CompleteAbort")?;
     producer.produce("ongoing")?;
     // The records since then are only in the write-ahead log.
-    broker.child.kill()?;
-    broker.child.wait()?;
+    broker.kill()?;
     Ok(())
 }
 
@@ -168,8 +169,8 @@ async fn wait_until_compacted(client: &mut Client) -> Result<()> {
 }
 
 async fn check(dir: &Path, negative: bool) -> Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_chronik"));
-    let port = free_ports(&[0, 1])?;
+    let program = Path::new(crate::common::PROGRAM);
+    let port = free_ports(2)?;
     let peer = format!("\nchronik.peer.listener: 127.0.0.1:{port}");
     let joining = format!(
         "\nbroker.id: 4\nchronik.peer.listener: 127.0.0.1:{}\ncontroller.quorum.bootstrap.servers: 127.0.0.1:{port}",
@@ -216,8 +217,7 @@ async fn check(dir: &Path, negative: bool) -> Result<()> {
         let mut producer = transactions::Producer::connect(&broker, "tx")?;
         producer.wait_for_state("CompleteAbort")?;
         ensure!(producer.committed()? == ["committed"], "{:?}", producer.committed()?);
-        broker.child.kill()?;
-        broker.child.wait()?;
+        broker.kill()?;
     }
     Ok(())
 }

@@ -130,8 +130,8 @@ impl Numbers {
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_records_survive_the_loss_of_leaders() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let port = dev_cluster::ports(3)?;
-    let cluster = dev_cluster::start(dir.path(), 3, port, &["broker.session.timeout.ms=2000"])?;
+    let port = chronik_rig::dev_cluster::ports(3)?;
+    let mut cluster = dev_cluster::start(dir.path(), 3, port, &["broker.session.timeout.ms=2000"])?;
     let servers: Vec<String> = (port..port + 3).map(|port| format!("127.0.0.1:{port}")).collect();
     let servers = servers.join(",");
     let topic = NewTopic {

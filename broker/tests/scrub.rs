@@ -9,8 +9,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Client, Resource};
+use chronik_rig::server::Server;
 
-use crate::common::{Broker, TIMEOUT};
+use crate::common::TIMEOUT;
 use crate::logs::{self, Plain, client, now_ms, produce, read, segment_files, topic};
 
 const RECORDS: i64 = 60;
@@ -24,13 +25,13 @@ const RARELY: &str = "chronik.scrub.interval.ms: 3600000";
 const NEVER: &str = "chronik.scrub.interval.ms: -1";
 
 /// The value of a metric without labels.
-fn metric(broker: &mut Broker, name: &str) -> Result<i64> {
+fn metric(broker: &mut Server, name: &str) -> Result<i64> {
     let answer = broker.wait_for("/metrics", name)?;
     let value = answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     Ok(value.with_context(|| format!("no {name}"))?.trim().parse()?)
 }
 
-fn wait_for_metric(broker: &mut Broker, name: &str, is_expected: impl Fn(i64) -> bool) -> Result<i64> {
+fn wait_for_metric(broker: &mut Server, name: &str, is_expected: impl Fn(i64) -> bool) -> Result<i64> {
     let started = Instant::now();
     loop {
         let value = metric(broker, name)?;
@@ -54,7 +55,7 @@ async fn create_segments(dir: &Path) -> Result<PathBuf> {
         produce(&mut c, "kept", &[record]).await?;
     }
     ensure!(metric(&mut broker, "chronik_scrub_verified_bytes_total")? == 0, "the scrub is off");
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     let files = segment_files(dir)?;
     let logs: Vec<&PathBuf> = files.keys().filter(|f| f.extension().is_some_and(|e| e == "log")).collect();
     ensure!(logs.len() > 3, "{files:?}");
@@ -101,7 +102,8 @@ async fn damage_is_found_without_a_reader() -> Result<()> {
     let verified = metric(&mut broker, "chronik_scrub_verified_bytes_total")?;
     let twice = verified + 2 * RECORDS * RECORD_BYTES as i64;
     wait_for_metric(&mut broker, "chronik_scrub_verified_bytes_total", |bytes| bytes > twice)?;
-    let log = String::from_utf8(broker.stop()?.stderr)?;
+    broker.stop()?;
+    let log = broker.output();
     let reports: Vec<&str> = log.lines().filter(|line| line.contains("damage in a segment")).collect();
     ensure!(reports.len() == 1, "{log}");
     for words in ["kept", &file.display().to_string(), "checksum", "offsets 4 to 4", "continue at offset 5"] {
@@ -115,7 +117,7 @@ async fn damage_is_found_without_a_reader() -> Result<()> {
     let verified = metric(&mut broker, "chronik_scrub_verified_bytes_total")?;
     ensure!(verified < 2 << 20, "{verified} bytes: more than the damaged segment");
     ensure!(metric(&mut broker, "chronik_scrub_full_pass_timestamp_seconds")? > 0);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
 
     // As if the file was restored from a copy.
     flip(&file)?;
@@ -125,7 +127,7 @@ async fn damage_is_found_without_a_reader() -> Result<()> {
     ensure!(metric(&mut broker, "chronik_scrub_damaged_segments")? == 0);
     let mut c = client(&broker).await?;
     ensure!(read(&mut c, "kept", 0).await?.len() as i64 == RECORDS);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -142,7 +144,7 @@ async fn a_failed_read_makes_the_scrub_check_that_segment_first() -> Result<()> 
     check_rest(&mut c).await?;
     let verified = metric(&mut broker, "chronik_scrub_verified_bytes_total")?;
     ensure!(verified < 2 << 20, "{verified} bytes: more than the damaged segment");
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -158,6 +160,6 @@ async fn the_scrub_starts_when_it_is_enabled() -> Result<()> {
     wait_for_metric(&mut broker, "chronik_scrub_verified_bytes_total", |bytes| bytes > 3 << 20)?;
     wait_for_metric(&mut broker, "chronik_scrub_full_pass_timestamp_seconds", |at| at > 0)?;
     ensure!(metric(&mut broker, "chronik_scrub_damaged_segments")? == 0);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }

@@ -47,14 +47,14 @@ fn a_broker_alone_reports_a_stalled_disk_and_waits_for_it() -> Result<()> {
     let home = tempfile::tempdir()?;
     let disk = DataDisk::new(home.path())?;
     let mut broker = common::start(home.path(), &disk.settings)?;
-    broker.wait_for("/readyz", "\"ready\":true")?;
+    broker.wait_ready()?;
     disk.hang()?;
     broker.wait_for("/readyz", "disk-responding: a write to the data directory has not finished")?;
     broker.wait_for("/metrics", "chronik_disk_stalled 1")?;
     // With others to take over, it would have stopped by then.
     broker.wait_for("/metrics", "chronik_disk_write_age_seconds 6")?;
     let _responding = disk.respond()?;
-    broker.wait_for("/readyz", "\"ready\":true")?;
+    broker.wait_ready()?;
     broker.wait_for("/metrics", "chronik_disk_stalled 0")?;
     Ok(())
 }
@@ -69,7 +69,7 @@ async fn a_broker_with_a_stalled_disk_hands_over_and_stops() -> Result<()> {
     cluster.expect("topics create t --partitions 3 --replication-factor 3", "t").await?;
     disk.hang()?;
     let stopped = async || {
-        let status = cluster.running.get_mut(&3).context("broker 3")?.child.try_wait()?;
+        let status = cluster.running.get_mut(&3).context("broker 3")?.exit_status()?;
         let log = cluster.log(3);
         ensure!(log.contains("the disk is stalled, and other brokers have taken over"), "{log}");
         status.context("it still runs")

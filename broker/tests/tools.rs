@@ -8,9 +8,10 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use chronik_client::compression::Codec;
 use chronik_client::{CommittedOffset, batches};
+use chronik_rig::server::Server;
 use serde_json::{Value, json};
 
-use crate::common::{Broker, TIMEOUT};
+use crate::common::TIMEOUT;
 use crate::logs;
 
 /// Runs commands against one broker.
@@ -20,7 +21,7 @@ pub struct Shell {
 
 impl Shell {
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chronik"));
+        let mut command = Command::new(crate::common::PROGRAM);
         command.args(line.split(' ')).env("CHRONIK_BOOTSTRAP", &self.server).stdin(Stdio::null());
         command
     }
@@ -62,10 +63,10 @@ impl Shell {
 #[tokio::test(flavor = "multi_thread")]
 async fn tools_work_in_a_shell() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut broker = logs::start(dir.path(), "")?;
-    // As in `chronik broker 2>&1 | head`: it serves on, also when it logs something.
-    drop(broker.child.stderr.take());
-    let shell = Shell { server: format!("127.0.0.1:{}", broker.kafka) };
+    // As in `chronik broker 2>&1 | head`: it keeps serving, also when it logs something.
+    let mut broker = crate::common::start_after("exec 2> >(true)", dir.path(), "")?;
+    broker.wait_ready()?;
+    let shell = Shell { server: broker.bootstrap.clone() };
     shell.output("configs alter --loggers 3 --config chronik_broker.net=DEBUG", b"")?;
 
     good_lines_are_sent(&shell).context("produce")?;
@@ -75,8 +76,7 @@ async fn tools_work_in_a_shell() -> Result<()> {
     closed_pipes_end_quietly(&shell, dir.path()).context("closed pipes")?;
     an_interrupted_benchmark_leaves_nothing(&shell).context("bench")?;
     manual_and_completions(&shell, dir.path()).context("man and completions")?;
-    ensure!(broker.child.try_wait()?.is_none(), "the broker has ended");
-    Ok(())
+    broker.check_alive()
 }
 
 fn good_lines_are_sent(shell: &Shell) -> Result<()> {
@@ -113,7 +113,7 @@ fn good_lines_are_sent(shell: &Shell) -> Result<()> {
     Ok(())
 }
 
-async fn values_can_be_null_and_compressed(shell: &Shell, broker: &Broker) -> Result<()> {
+async fn values_can_be_null_and_compressed(shell: &Shell, broker: &Server) -> Result<()> {
     shell.output("topics create nulls --partitions 1", b"")?;
     shell.output("produce --topic nulls -K : --null-marker NULL -z zstd", b"a:NULL\nb:x")?;
     ensure!(shell.records("nulls")? == [(json!("a"), Value::Null), (json!("b"), json!("x"))]);
@@ -162,7 +162,7 @@ fn familiar_flags_work(shell: &Shell) -> Result<()> {
     Ok(())
 }
 
-async fn offsets_move_to_a_time(shell: &Shell, broker: &Broker) -> Result<()> {
+async fn offsets_move_to_a_time(shell: &Shell, broker: &Server) -> Result<()> {
     let mut client = logs::client(broker).await?;
     logs::topic(&mut client, "times", &[("retention.ms", "-1")]).await?;
     // 2024-01-01, 2024-01-02 and 2024-01-03.

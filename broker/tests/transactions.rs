@@ -12,35 +12,35 @@ use bytes::{BufMut, Bytes, BytesMut};
 use chronik_client::{Client, NewTopic};
 use chronik_core::ids::{ProducerEpoch, ProducerId as Id};
 use chronik_core::record_batch::{BatchBuilder, Batches, Crc, EndMarker, RecordIter};
+use chronik_rig::server::Server;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 
-use crate::common::{self, Broker, TIMEOUT};
+use crate::common::{self, TIMEOUT};
 
 const LOADING: i16 = 14;
 const NOT_AVAILABLE: i16 = 15;
 const NOT_COORDINATOR: i16 = 16;
 const CONCURRENT: i16 = 51;
 
-fn start(dir: &Path) -> Result<Broker> {
+fn start(dir: &Path) -> Result<Server> {
     let soon = "transaction.abort.timed.out.transaction.cleanup.interval.ms: 50\n\
         transaction.state.log.num.partitions: 2";
     let mut broker = common::start(dir, soon)?;
-    broker.wait_for("/readyz", "\"ready\":true")?;
+    broker.wait_ready()?;
     Ok(broker)
 }
 
-fn kill_and_restart(mut broker: Broker, dir: &Path) -> Result<Broker> {
-    broker.child.kill()?;
-    broker.child.wait()?;
+fn kill_and_restart(mut broker: Server, dir: &Path) -> Result<Server> {
+    broker.kill()?;
     drop(broker);
     start(dir)
 }
 
-async fn topic(broker: &Broker) -> Result<Client> {
-    let address = format!("127.0.0.1:{}", broker.kafka);
+async fn topic(broker: &Server) -> Result<Client> {
+    let address = broker.bootstrap.clone();
     let mut client = Client::connect(&address, Duration::from_secs(10)).await?;
     let topic = NewTopic {
         name: "t".to_string(),
@@ -65,8 +65,8 @@ pub struct Producer {
 }
 
 impl Producer {
-    pub fn connect(broker: &Broker, id: &str) -> Result<Producer> {
-        let stream = TcpStream::connect(("127.0.0.1", broker.kafka))?;
+    pub fn connect(broker: &Server, id: &str) -> Result<Producer> {
+        let stream = TcpStream::connect(&broker.bootstrap)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(Producer { stream, id: TransactionalId(text(id)), identity: (-1, -1), sequence: 0 })
     }
@@ -277,9 +277,9 @@ async fn an_open_transaction_is_aborted_by_the_next_incarnation_after_a_kill() -
     producer.wait_for_state("CompleteCommit")?;
     ensure!(producer.committed()? == ["first", "second"]);
 
-    let broker = kill_and_restart(broker, dir.path())?;
+    let mut broker = kill_and_restart(broker, dir.path())?;
     ensure!(Producer::connect(&broker, "tx")?.committed()? == ["first", "second"]);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -291,7 +291,7 @@ async fn an_open_transaction_times_out_after_a_kill() -> Result<()> {
     let mut producer = Producer::connect(&broker, "tx")?;
     producer.init(3_000)?;
     producer.produce("lost")?;
-    let broker = kill_and_restart(broker, dir.path())?;
+    let mut broker = kill_and_restart(broker, dir.path())?;
     let mut producer = Producer::connect(&broker, "tx")?;
     producer.wait_for_state("CompleteAbort")?;
     ensure!(producer.committed()?.is_empty());
@@ -301,7 +301,7 @@ async fn an_open_transaction_times_out_after_a_kill() -> Result<()> {
     other.end(true)?;
     other.wait_for_state("CompleteCommit")?;
     ensure!(other.committed()? == ["found"]);
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }
 
@@ -329,6 +329,6 @@ async fn completed_transactions_stay_completed_after_a_kill() -> Result<()> {
         let found = producer.committed()?;
         ensure!(found == expected, "{found:?}, {expected:?}");
     }
-    ensure!(broker.stop()?.status.success());
+    broker.stop()?;
     Ok(())
 }

@@ -1,15 +1,17 @@
 //! Runs the commands of the tutorial, and compares their output with the page.
 
-use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use chronik_rig::dev_cluster::ports;
+use chronik_rig::http::get;
+use chronik_rig::ports::address;
+use chronik_rig::process::Run;
+use rustix::process::Signal;
 
-use crate::common::{Broker, TIMEOUT, get};
-use crate::dev_cluster::ports;
+use crate::common::TIMEOUT;
 
 const PAGE: &str = include_str!("../../docs/start/tutorial.md");
 
@@ -55,13 +57,13 @@ fn wait_for(command: &str, expected: &str, mut output: impl FnMut() -> Result<St
 #[test]
 fn the_commands_print_what_the_page_shows() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (data, terminal) = (dir.path().join("data"), dir.path().join("terminal"));
+    let data = dir.path().join("data");
     let port = ports(3)?;
     let mut page = PAGE.replace("/tmp/tutorial", data.to_str().context("a path in UTF-8")?);
     for above in [0, 1, 2, 200] {
         page = page.replace(&format!(":{}", 9092 + above), &format!(":{}", port + above));
     }
-    let programs = Path::new(env!("CARGO_BIN_EXE_chronik")).parent().context("a directory")?;
+    let programs = Path::new(crate::common::PROGRAM).parent().context("a directory")?;
     let path = format!("{}:{}", programs.display(), std::env::var("PATH")?);
     let shell = |command: &str| {
         let mut shell = Command::new("sh");
@@ -82,18 +84,17 @@ fn the_commands_print_what_the_page_shows() -> Result<()> {
     let ((start, ready), rest) = steps.split_first().context("no commands")?;
     let (clean_up, rest) = rest.split_last().context("only one command")?;
     let start = format!("exec {start} --listen 127.0.0.1:{port} {SETTINGS}");
-    let child = shell(&start).stdout(File::create(&terminal)?).spawn()?;
-    // If the test fails, this kills the command, and its brokers end with it.
-    let mut cluster = Broker { child, kafka: port, admin: port + 200 };
-    wait_for(&start, ready, || Ok(std::fs::read_to_string(&terminal)?))?;
+    let mut cluster = Run::from(shell(&start)).start()?;
+    wait_for(&start, ready, || Ok(cluster.output()))?;
     rest.iter().copied().try_for_each(run)?;
 
-    ensure!(page.contains(&format!("<http://127.0.0.1:{}/>", cluster.admin)));
-    ensure!(get(cluster.admin, "/")?.starts_with("HTTP/1.1 200"));
+    let admin = address(port + 200);
+    ensure!(page.contains(&format!("<http://{admin}/>")));
+    get(&admin, "/")?;
 
     // Ctrl-C.
-    kill_process(Pid::from_child(&cluster.child), Signal::INT)?;
-    ensure!(cluster.child.wait()?.success());
+    cluster.signal(Signal::INT)?;
+    ensure!(cluster.wait_exit()?.success());
     run(*clean_up)?;
     ensure!(!data.exists());
     Ok(())

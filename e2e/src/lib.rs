@@ -1,10 +1,10 @@
-//! End-to-end tests, not a stable interface: a real Kubernetes cluster (`bed`), functions to use it like a user (`stage`), the test scenarios,
+//! End-to-end tests, not a stable interface: a real Kubernetes cluster (`kubernetes`), functions to use it like a user (`stage`), the test scenarios,
 //! brokers without Kubernetes under faults (`failover`) and under maintenance (`lifecycle`), and a Kafka client that checks
 //! every record (`client`). Chronik itself is only accessed over the network.
 
-pub mod bed;
 pub mod client;
 pub mod failover;
+pub mod kubernetes;
 pub mod lifecycle;
 pub mod scenarios;
 pub mod stage;

@@ -6,8 +6,8 @@ use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
-use chronik_e2e::bed::programs::{self, Programs};
-use chronik_e2e::bed::{Bed, Lock, clean, requirements};
+use chronik_e2e::kubernetes::programs::{self, Programs};
+use chronik_e2e::kubernetes::{Kubernetes, Lock, clean, requirements};
 use chronik_e2e::scenarios;
 use chronik_e2e::stage::{BROKER_IMAGE, CLIENT_IMAGE, FAILED, OPERATOR_IMAGE, Stage};
 use clap::{Args, Parser, Subcommand};
@@ -119,8 +119,8 @@ fn main() -> ExitCode {
         Task::Up(place) => Lock::take().and_then(|_lock| up(&place)).map(|_| ()),
         Task::Down => Lock::take().and_then(|_lock| clean::down()),
         Task::Sh { command } => sh(&command),
-        Task::KillNode { node } => Bed::open().and_then(|bed| bed.kill_node(node)),
-        Task::StartNode { node } => Bed::open().and_then(|bed| bed.start_nodes(&[node])),
+        Task::KillNode { node } => Kubernetes::open().and_then(|kubernetes| kubernetes.kill_node(node)),
+        Task::StartNode { node } => Kubernetes::open().and_then(|kubernetes| kubernetes.start_nodes(&[node])),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -133,23 +133,24 @@ fn main() -> ExitCode {
 
 fn prepare(root: &Path) -> Result<Programs> {
     programs::install_packages()?;
-    programs::kubernetes(&root.join("e2e/bed/kubeall"))
+    programs::kubernetes(&root.join("e2e/kubernetes/kubeall"))
 }
 
-fn up(place: &Place) -> Result<Bed> {
+fn up(place: &Place) -> Result<Kubernetes> {
     let begun = Instant::now();
     let programs = prepare(&place.root)?;
     let images = images(place)?;
     println!("starting Kubernetes with {NODES} nodes and {} images", images.len());
     let programs_ready = Instant::now();
-    let bed = Bed::up(&place.dir, &programs, NODES, &images, &place.root.join("e2e/bed/pause.c"))?;
+    let kubernetes =
+        Kubernetes::up(&place.dir, &programs, NODES, &images, &place.root.join("e2e/kubernetes/pause.c"))?;
     let (took, all) = (programs_ready.elapsed(), begun.elapsed());
     println!(
         "Kubernetes is running after {:.1} s ({:.1} s including the build of its programs)",
         took.as_secs_f64(),
         all.as_secs_f64()
     );
-    Ok(bed)
+    Ok(kubernetes)
 }
 
 fn images(place: &Place) -> Result<Vec<PathBuf>> {
@@ -172,11 +173,15 @@ fn run(args: &Run) -> Result<()> {
     let _lock = Lock::take()?;
     clear_failures(&args.scenarios.out)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = up(&args.place).and_then(|bed| {
+    let result = up(&args.place).and_then(|kubernetes| {
         for image in IMAGES {
-            ensure!(bed.has_image(image)?, "image {image} is missing in {}", args.place.images.display());
+            ensure!(
+                kubernetes.has_image(image)?,
+                "image {image} is missing in {}",
+                args.place.images.display()
+            );
         }
-        runtime.block_on(spawn_scenarios(&bed, args))
+        runtime.block_on(spawn_scenarios(&kubernetes, args))
     });
     if args.keep {
         println!(
@@ -205,10 +210,10 @@ fn clear_failures(out: &Path) -> Result<()> {
 
 /// Copies the logs of Kubernetes itself. They are in a tmpfs that is removed with the cluster.
 fn keep_logs(out: &Path) {
-    let Ok(bed) = Bed::open() else { return };
+    let Ok(kubernetes) = Kubernetes::open() else { return };
     let target = out.join(format!("{FAILED}kubernetes"));
     let copied = std::fs::create_dir_all(&target).and_then(|()| {
-        for entry in std::fs::read_dir(bed.logs())? {
+        for entry in std::fs::read_dir(kubernetes.logs())? {
             let entry = entry?;
             std::fs::copy(entry.path(), target.join(entry.file_name()))?;
         }
@@ -221,8 +226,8 @@ fn keep_logs(out: &Path) {
 }
 
 /// Runs the scenarios in a separate process, in the network namespace of the control plane.
-async fn spawn_scenarios(bed: &Bed, args: &Run) -> Result<()> {
-    let mut command = bed.command(&std::env::current_exe()?.to_string_lossy());
+async fn spawn_scenarios(kubernetes: &Kubernetes, args: &Run) -> Result<()> {
+    let mut command = kubernetes.command(&std::env::current_exe()?.to_string_lossy());
     command.arg("scenarios").args(&args.scenarios.names);
     command.arg("--in").arg(&args.place.root).arg("--out").arg(&args.scenarios.out);
     command.arg("--old").arg(&args.scenarios.old);
@@ -258,7 +263,7 @@ async fn run_scenarios(args: &Scenarios) -> Result<()> {
 
 fn sh(command: &[String]) -> Result<()> {
     let (program, args) = command.split_first().context("no program given")?;
-    let mut command: Command = Bed::open()?.command(program);
+    let mut command: Command = Kubernetes::open()?.command(program);
     let status = command.args(args).status().with_context(|| format!("cannot start {program}"))?;
     ensure!(status.success(), "{program} exited with {status}");
     Ok(())

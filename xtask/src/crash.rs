@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
+use chronik_rig::workspace::{build, succeed};
 
 /// Run crash, power loss and fault tests with the real broker.
 #[derive(clap::Args)]
@@ -16,14 +17,16 @@ pub struct Args {
 
 /// Runs the crash tests.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
-    build(root, &["-p", "chronik-faultfs"])?;
+    let program = build(root, "ci", "chronik-crash", "chronik-crash")?;
     let given = |option: &str| args.rest.iter().any(|arg| arg.starts_with(option));
     let needs_broker = !given("--broker-bin") && !given("--command-line") && !given("--help");
     if needs_broker {
-        build(root, &["-p", "chronik-broker", "--features", "test-switches"])?;
+        let build =
+            ["build", "--profile", "ci", "--package", "chronik-broker", "--features", "test-switches"];
+        succeed(crate::cargo().current_dir(root).args(build))?;
     }
     let target = crate::target_dir(root);
-    let mut crash = Command::new(target.join("ci/chronik-crash"));
+    let mut crash = Command::new(program);
     crash.current_dir(root);
     if needs_broker {
         crash.arg("--broker-bin").arg(target.join("ci/chronik"));
@@ -32,15 +35,5 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         // In the target directory: on a real disk, and ignored by git.
         crash.arg("--work-dir").arg(target.join("crash"));
     }
-    crash.args(&args.rest);
-    let status = crash.status().context("cannot run chronik-crash")?;
-    ensure!(status.success(), "the crash tests failed");
-    Ok(())
-}
-
-fn build(root: &Path, what: &[&str]) -> Result<()> {
-    let status =
-        crate::cargo().current_dir(root).args(["build", "--quiet", "--profile", "ci"]).args(what).status()?;
-    ensure!(status.success(), "the build failed");
-    Ok(())
+    succeed(crash.args(&args.rest))
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_rig::workspace::succeed;
 
 use crate::lifecycle::{BROKER, RELEASED, extract, programs_of};
 
@@ -52,12 +53,14 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         return Ok(());
     }
     if args.prepare {
-        return pass(Command::new(&tests).arg("prepare").arg("--root").arg(root));
+        return succeed(Command::new(&tests).arg("prepare").arg("--root").arg(root));
     }
     let this = std::env::current_exe()?;
     let dir = target.join("e2e");
     let images = dir.join("images");
-    pass(Command::new(&this).current_dir(root).arg("images").arg(&images).arg("--bin-dir").arg(&binaries))?;
+    succeed(
+        Command::new(&this).current_dir(root).arg("images").arg(&images).arg("--bin-dir").arg(&binaries),
+    )?;
     let mut run = Command::new(&tests);
     run.current_dir(root).env("CHRONIK_XTASK", this).arg("run").args(&args.scenarios);
     run.arg("--root").arg(root).arg("--dir").arg(&dir).arg("--images").arg(images);
@@ -72,7 +75,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
             run.arg(flag);
         }
     }
-    pass(&mut run)
+    succeed(&mut run)
 }
 
 /// Writes the charts and images that the scenario `upgrade` begins with.
@@ -88,7 +91,7 @@ fn prepare_old(root: &Path, args: &Args, to: &Path) -> Result<()> {
     };
     let mut images = Command::new(std::env::current_exe()?);
     images.current_dir(root).arg("images").arg(to.join("images")).arg("--bin-dir").arg(binaries);
-    pass(images.args(["--only", "broker", "--only", "operator"]))
+    succeed(images.args(["--only", "broker", "--only", "operator"]))
 }
 
 /// Why the tests cannot run here.
@@ -104,12 +107,5 @@ fn unable(tests: &Path) -> Result<Option<String>> {
 }
 
 fn build(root: &Path) -> Result<()> {
-    pass(crate::cargo().current_dir(root).args(["build", "--quiet", "--profile", "ci"]).args(PACKAGES))
-}
-
-fn pass(command: &mut Command) -> Result<()> {
-    let shown: Vec<_> = command.get_args().map(|arg| arg.to_string_lossy().into_owned()).collect();
-    let status = command.status().with_context(|| format!("cannot run {:?}", command.get_program()))?;
-    ensure!(status.success(), "`{}` ended with {status}", shown.join(" "));
-    Ok(())
+    succeed(crate::cargo().current_dir(root).args(["build", "--quiet", "--profile", "ci"]).args(PACKAGES))
 }

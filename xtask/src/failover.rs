@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::workspace::build;
 
 /// The arguments of a test with brokers in network namespaces.
 #[derive(clap::Args)]
@@ -44,7 +45,7 @@ impl Args {
         let target = crate::target_dir(root);
         let find = |package, program: &str| match &self.bin_dir {
             Some(dir) => Ok(dir.join(program)),
-            None => crate::clients::build(root, &target, package, program),
+            None => build(root, "ci", package, program),
         };
         let mut test = Command::new(find("chronik-e2e", &format!("chronik-{name}"))?);
         if !self.has("--program") {

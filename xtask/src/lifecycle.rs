@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use chronik_rig::workspace::succeed;
 
 use crate::failover::Args;
 
@@ -67,10 +68,4 @@ pub fn extract(root: &Path, commit: &str, path: &str, to: &Path) -> Result<()> {
             .current_dir(root),
     )?;
     succeed(Command::new("tar").arg("-xf").arg(&archive).current_dir(to))
-}
-
-fn succeed(command: &mut Command) -> Result<()> {
-    let status = command.status().with_context(|| format!("cannot start {command:?}"))?;
-    ensure!(status.success(), "{command:?}: {status}");
-    Ok(())
 }

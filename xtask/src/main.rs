@@ -1,32 +1,24 @@
 //! `cargo xtask`: runs all of the project's tasks. CI uses the same commands.
 
-mod bench;
 mod charts;
-mod clients;
-mod compare;
-mod coordinators;
 mod crash;
-mod credentials;
-mod differential;
 mod e2e;
-mod each;
-mod endurance;
 mod failover;
 mod fuzz;
 mod images;
 mod lifecycle;
-mod mirror;
-mod monitoring;
-mod partitions;
 mod release;
 mod shapes;
 mod test;
-mod throughput;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::{Context, Result};
+use chronik_rig::workspace::{cargo, target_dir};
+use chronik_suites::bench::{self, coordinators, endurance, partitions, throughput};
+use chronik_suites::kafka::{compare, differential, mirror};
+use chronik_suites::{clients, monitoring};
 use clap::Parser;
 
 #[derive(Parser)]
@@ -117,24 +109,4 @@ fn run(task: &Task) -> Result<()> {
 fn root() -> Result<PathBuf> {
     let xtask = Path::new(env!("CARGO_MANIFEST_DIR"));
     Ok(xtask.parent().context("xtask is not in a workspace")?.to_owned())
-}
-
-/// Cargo's target directory.
-fn target_dir(root: &Path) -> PathBuf {
-    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |dir| root.join(dir))
-}
-
-/// Cargo, without the variables that `cargo run` has set for xtask itself. Build scripts that compile C watch them, so that they and all
-/// that depends on them would be built again after each cargo command in a shell, and in each new checkout.
-fn cargo() -> Command {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    for (name, _) in std::env::vars_os() {
-        if name
-            .to_str()
-            .is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
-        {
-            cargo.env_remove(name);
-        }
-    }
-    cargo
 }

@@ -6,13 +6,11 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::kafka::{KAFKA_CLIENTS, fetch_schemas};
 use serde::Deserialize;
 
-/// The Kafka release whose schemas are read.
-const KAFKA_CLIENTS: &str = "org.apache.kafka:kafka-clients:4.4.0";
 const OUTPUT: &str = "broker/core/src/wire/guard/shapes.rs";
 
 /// The size in memory of a decoded value: `StrBytes` and `Bytes`, `Vec`, `BTreeMap`.
@@ -108,7 +106,7 @@ impl Versions {
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let directory = match &args.schemas {
         Some(directory) => directory.clone(),
-        None => fetch(root)?,
+        None => fetch_schemas(root)?,
     };
     let generated = generate(&directory)?;
     let output = root.join(OUTPUT);
@@ -121,35 +119,6 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         println!("wrote {OUTPUT} from {KAFKA_CLIENTS}");
     }
     Ok(())
-}
-
-/// Fetches the schemas from Maven Central to the target directory, unless they are already there.
-///
-/// # Errors
-/// When Maven fails.
-pub fn fetch(root: &Path) -> Result<PathBuf> {
-    let unpacked = crate::target_dir(root).join(KAFKA_CLIENTS.replace(':', "-"));
-    let messages = unpacked.join("common/message");
-    if messages.is_dir() {
-        return Ok(messages);
-    }
-    // Another task may do the same at this moment: the directory appears when it is complete.
-    let partial = unpacked.with_extension(std::process::id().to_string());
-    std::fs::create_dir_all(&partial)?;
-    // Without a Maven project, the plugin creates marker files in the current directory.
-    let status = Command::new("mvn")
-        .args(["-q", "-B", "dependency:unpack", "-Dmdep.unpack.includes=common/message/*.json"])
-        .arg(format!("-Dartifact={KAFKA_CLIENTS}"))
-        .arg(format!("-DoutputDirectory={}", partial.display()))
-        .current_dir(&partial)
-        .status()
-        .context("starting mvn (or name a directory with --schemas)")?;
-    ensure!(status.success(), "mvn could not unpack {KAFKA_CLIENTS}: {status}");
-    if std::fs::rename(&partial, &unpacked).is_err() {
-        std::fs::remove_dir_all(&partial)?;
-        ensure!(messages.is_dir(), "{} is not complete; delete it", unpacked.display());
-    }
-    Ok(messages)
 }
 
 /// Removes `//` comments, which Kafka's schemas contain although JSON does not allow them. Strings are not changed.

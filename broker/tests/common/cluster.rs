@@ -1,22 +1,24 @@
 //! Brokers of one cluster, which a test starts, stops and wipes one by one.
 
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::Client;
+use chronik_rig::ports::{address, free_ports};
+use chronik_rig::server::Server;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{Broker, TIMEOUT, free_ports, start_again};
+use super::{PROGRAM, TIMEOUT, start_at};
 use crate::tools::Shell;
 
 const BROKERS_MAX: u16 = 5;
 
 pub struct Cluster {
-    pub running: BTreeMap<u16, Broker>,
+    pub running: BTreeMap<u16, Server>,
     /// Knows the addresses of all brokers.
     pub shell: Shell,
     root: TempDir,
@@ -41,7 +43,7 @@ pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Resul
 impl Cluster {
     /// Starts the brokers 1 to `count`, with more lines of YAML.
     pub fn new(count: u16, settings: &str) -> Result<Cluster> {
-        let port = free_ports(&Vec::from_iter(0..3 * BROKERS_MAX))?;
+        let port = free_ports(3 * BROKERS_MAX)?;
         let servers: Vec<String> =
             (port..port + BROKERS_MAX).map(|port| format!("127.0.0.1:{port}")).collect();
         let mut cluster = Cluster {
@@ -66,7 +68,7 @@ impl Cluster {
     }
 
     /// Starts a broker's process. The first one founds the cluster.
-    pub fn spawn(&mut self, id: u16) -> Result<Broker> {
+    pub fn spawn(&mut self, id: u16) -> Result<Server> {
         let port = |kind: u16, id: u16| self.port + kind * BROKERS_MAX + id - 1;
         let mut settings = format!("broker.id: {id}\nchronik.peer.listener: 127.0.0.1:{}\n", port(2, id));
         if std::mem::replace(&mut self.is_founded, true) {
@@ -75,16 +77,14 @@ impl Cluster {
             settings += &format!("controller.quorum.bootstrap.servers: {}\n", seeds.join(","));
         }
         std::fs::create_dir_all(self.dir(id))?;
-        start_again(&self.dir(id), (port(0, id), port(1, id)), &(settings + &self.settings))
+        let (dir, addresses) = (self.dir(id), [port(0, id), port(1, id)].map(address));
+        start_at(Command::new(PROGRAM), &dir, addresses, &(settings + &self.settings), Some(&dir.join("log")))
     }
 
     /// Starts a broker, and waits until it is ready.
     pub fn start(&mut self, id: u16) -> Result<()> {
         let mut broker = self.spawn(id)?;
-        let mut log = OpenOptions::new().create(true).append(true).open(self.dir(id).join("log"))?;
-        let mut stderr = broker.child.stderr.take().context("stderr")?;
-        std::thread::spawn(move || std::io::copy(&mut stderr, &mut log));
-        broker.wait_for("/readyz", "\"ready\":true").with_context(|| self.log(id))?;
+        broker.wait_ready()?;
         self.running.insert(id, broker);
         Ok(())
     }

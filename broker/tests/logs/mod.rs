@@ -6,8 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, BatchBuilder, Client, NewRecord, NewTopic, Position, Record, batches};
+use chronik_rig::server::Server;
 
-use crate::common::{self, Broker, TIMEOUT};
+use crate::common::{self, TIMEOUT};
 
 /// Everything that runs periodically runs often.
 const FREQUENT_CLEANUP: &str = "log.retention.check.interval.ms: 200\n\
@@ -22,14 +23,14 @@ pub fn now_ms() -> i64 {
 }
 
 /// Starts a broker with more lines of YAML.
-pub fn start(dir: &Path, more: &str) -> Result<Broker> {
+pub fn start(dir: &Path, more: &str) -> Result<Server> {
     let mut broker = common::start(dir, &format!("{FREQUENT_CLEANUP}\n{more}"))?;
-    broker.wait_for("/readyz", "\"ready\":true")?;
+    broker.wait_ready()?;
     Ok(broker)
 }
 
-pub async fn client(broker: &Broker) -> Result<Client> {
-    Ok(Client::connect(&format!("127.0.0.1:{}", broker.kafka), Duration::from_secs(10)).await?)
+pub async fn client(broker: &Server) -> Result<Client> {
+    Ok(Client::connect(&broker.bootstrap, Duration::from_secs(10)).await?)
 }
 
 pub async fn topic(client: &mut Client, name: &str, settings: &[(&str, &str)]) -> Result<()> {

@@ -16,8 +16,8 @@ use chronik_client::{Client, Resource};
 use kafka_protocol::messages::ApiVersionsRequest;
 use rustix::process::{Resource::Nofile, Rlimit, getrlimit, setrlimit};
 
+use crate::common::TIMEOUT;
 use crate::common::cluster::{Cluster, eventually};
-use crate::common::{TIMEOUT, get};
 use crate::tls::authority::Authority;
 use crate::tls::logs;
 use raw::Raw;
@@ -47,12 +47,12 @@ fn properties(cluster: &Cluster, mechanism: &str, user: &str, password: &str) ->
 
 async fn connect(cluster: &Cluster, mechanism: &str, user: &str, password: &str) -> Result<Client> {
     let config = ClientConfig::read(&properties(cluster, mechanism, user, password)?).unwrap();
-    let server = format!("127.0.0.1:{}", cluster.running[&1].kafka);
+    let server = cluster.running[&1].bootstrap.clone();
     Ok(Client::connect_with(&server, TIMEOUT, config.transport(false).unwrap()).await?)
 }
 
 fn counter(cluster: &Cluster, name: &str) -> Result<usize> {
-    let (metrics, name) = (get(cluster.running[&1].admin, "/metrics")?, format!("chronik_{name}_total "));
+    let (metrics, name) = (cluster.running[&1].response("/metrics")?, format!("chronik_{name}_total "));
     Ok(metrics.lines().find_map(|line| line.strip_prefix(&name)).unwrap_or_default().parse()?)
 }
 

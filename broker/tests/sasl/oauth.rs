@@ -145,8 +145,8 @@ async fn an_issuer_is_reached_through_the_proxy_of_the_environment() -> Result<(
     let common = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER";
     std::fs::write(&client, format!("{common}\n{url}={issuer}/token\n{id}=a\n{secret}=b"))?;
     for (exempt, succeeds) in [("other.example", true), ("127.0.0.1", false)] {
-        let mut list = std::process::Command::new(env!("CARGO_BIN_EXE_chronik"));
-        list.args(["topics", "list", "-b", &format!("127.0.0.1:{}", cluster.running[&1].kafka), "--config"]);
+        let mut list = std::process::Command::new(crate::common::PROGRAM);
+        list.args(["topics", "list", "-b", &cluster.running[&1].bootstrap, "--config"]);
         let output = list.arg(client.path()).env("HTTP_PROXY", &proxy).env("NO_PROXY", exempt).output()?;
         assert_eq!(output.status.success(), succeeds, "{output:?}");
     }
@@ -199,7 +199,7 @@ async fn tools_get_their_token_from_a_file_or_from_the_issuer() -> Result<()> {
         (&foreign, "", "SASL_AUTHENTICATION_FAILED"),
     ] {
         let why = cluster.shell.refusal(
-            &format!("topics list -b 127.0.0.1:{} --config={}", cluster.running[&1].kafka, client(url, more)),
+            &format!("topics list -b {} --config={}", cluster.running[&1].bootstrap, client(url, more)),
             b"",
         )?;
         assert!(why.contains(words) && !why.contains("secret-"), "{words}: {why}");

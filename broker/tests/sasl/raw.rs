@@ -18,7 +18,7 @@ pub struct Raw(pub TcpStream);
 
 impl Raw {
     pub fn new(cluster: &Cluster, id: u16) -> Result<Raw> {
-        let stream = TcpStream::connect(("127.0.0.1", cluster.running[&id].kafka))?;
+        let stream = TcpStream::connect(&cluster.running[&id].bootstrap)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(Raw(stream))
     }

@@ -13,7 +13,7 @@ use chronik_broker::cli::ClientConfig;
 use chronik_client::{Client, Resource};
 
 use crate::common::cluster::{Cluster, eventually};
-use crate::common::{self, TIMEOUT, get};
+use crate::common::{self, TIMEOUT};
 use crate::tools::Shell;
 use authority::Authority;
 
@@ -33,7 +33,7 @@ pub async fn logs(cluster: &Cluster, words: &str) -> Result<()> {
 /// A broker with a certificate of this authority.
 fn start(ca: &Authority, more: &str) -> Result<Cluster> {
     let mut cluster = Cluster::new(1, &format!("ssl.keystore.location: {}\n{more}", ca.keystore("broker")))?;
-    cluster.shell.server = format!("127.0.0.1:{}", cluster.running[&1].kafka);
+    cluster.shell.server = cluster.running[&1].bootstrap.clone();
     Ok(cluster)
 }
 
@@ -114,7 +114,7 @@ async fn the_keys_of_a_listener_are_checked_by_their_broker_and_altered() -> Res
     let mut cluster = start(&old, "")?;
     // It is not the controller.
     cluster.start(2)?;
-    let server = format!("127.0.0.1:{}", cluster.running[&2].kafka);
+    let server = cluster.running[&2].bootstrap.clone();
     let both = [&old.trust, &new.trust].map(|file| std::fs::read_to_string(file).unwrap()).concat();
     let both = format!("security.protocol=SSL\nssl.truststore.location={}", new.file("both.pem", &both));
     let both = new.file("both.properties", &both);
@@ -150,12 +150,13 @@ async fn the_admin_server_uses_https_and_the_key_stays_secret() -> Result<()> {
     let settings = format!(
         "chronik.admin.tls: true\nssl.keystore.key: {key:?}\nssl.keystore.certificate.chain: {certificate:?}"
     );
-    let broker = common::start(dir.path(), &settings)?;
-    let (shell, file) = (Shell { server: format!("127.0.0.1:{}", broker.kafka) }, ca.client(""));
+    let mut broker = common::start(dir.path(), &settings)?;
+    let (shell, file) = (Shell { server: broker.bootstrap.clone() }, ca.client(""));
     eventually(async || shell.output(&format!("cluster cordon 3 --config {file}"), b"")).await?;
-    assert!(!get(broker.admin, "/livez").unwrap_or_default().contains("HTTP"));
+    assert!(!broker.response("/livez").unwrap_or_default().contains("HTTP"));
     let described = connect(&shell.server, &file).await?.describe_configs(&Resource::Broker(3)).await?;
-    let said = format!("{described:?} {:?}", broker.stop()?);
+    broker.stop()?;
+    let said = format!("{described:?} {}", broker.output());
     assert!(
         said.contains("https://")
             && said.contains("chronik.admin.tls")

@@ -46,7 +46,7 @@ async fn brokers_and_tools_use_the_stores_of_java_and_encrypted_keys() -> Result
 
     let settings = own("own.jks") + key_password + &trusting("trust.p12") + trust_password;
     let cluster = Cluster::new(1, &(settings + "ssl.client.auth=required").replace('=', ": "))?;
-    let server = format!("127.0.0.1:{}", cluster.running[&1].kafka);
+    let server = cluster.running[&1].bootstrap.clone();
     let client =
         |properties: &str| ca.file("java.properties", &format!("security.protocol=SSL\n{properties}"));
     for properties in [

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::{PATIENCE, broker, clock, net};
-use crate::stage::metrics::{Metrics, http};
+use crate::stage::http::{fetch_metrics, http};
 
 /// No secret: the brokers can be reached only from the namespaces of the run.
 const TOKEN: &str = "failover";
@@ -72,7 +72,7 @@ pub async fn call(id: u16, method: &str, path: &str, body: &str) -> Result<Value
 
 /// What a broker has sent since its start to replicas that were catching up; 0 if it does not answer.
 pub async fn copied_bytes(id: u16) -> u64 {
-    let metrics = Metrics::fetch(&address(id)).await;
+    let metrics = fetch_metrics(&address(id)).await;
     metrics
         .map_or(0, |metrics| metrics.sum("chronik_peer_sent_bytes_total", &[("purpose", "catch-up")]) as u64)
 }

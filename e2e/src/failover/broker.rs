@@ -1,12 +1,13 @@
 //! The brokers: processes of the real program, each in a network namespace of its own.
 
-use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use chronik_rig::process::{Run, Running};
+use chronik_rig::server::add_settings;
+use rustix::process::Signal;
 
 use super::net;
 
@@ -34,7 +35,7 @@ pub struct Broker {
     pub program: PathBuf,
     pub peers: Peers,
     settings: Vec<String>,
-    child: Option<Child>,
+    process: Option<Running>,
     is_paused: bool,
 }
 
@@ -62,7 +63,7 @@ impl Broker {
             program: program.to_owned(),
             peers: Peers::Seeds,
             settings: settings.to_vec(),
-            child: None,
+            process: None,
             is_paused: false,
         })
     }
@@ -116,32 +117,24 @@ impl Broker {
     /// # Errors
     /// If that is impossible.
     pub fn start(&mut self) -> Result<()> {
-        let settings = self.settings();
-        let log = OpenOptions::new().create(true).append(true).open(self.log())?;
         let mut command = net::command(self.id);
-        command.arg(&self.program).arg("broker");
-        for setting in &settings {
-            command.args(["--set", setting]);
-        }
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.child = Some(command.spawn().context("cannot start nsenter")?);
+        add_settings(command.arg(&self.program).arg("broker"), &self.settings());
+        self.process = Some(Run::from(command).start_with_log(&self.log())?);
         Ok(())
     }
 
     /// Whether it runs, without a fault.
     pub fn can_be_hit(&self) -> bool {
-        self.child.is_some() && !self.is_paused
+        self.process.is_some() && !self.is_paused
     }
 
     /// # Errors
     /// If it has ended by itself, with the end of its log.
     pub fn check(&mut self) -> Result<()> {
-        let Some(child) = &mut self.child else { return Ok(()) };
-        let Some(status) = child.try_wait()? else { return Ok(()) };
-        let log = std::fs::read_to_string(self.log()).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        let end = lines[lines.len().saturating_sub(20)..].join("\n");
-        anyhow::bail!("broker {} has ended by itself ({status}):\n{end}", self.id)
+        self.process
+            .as_mut()
+            .map_or(Ok(()), Running::check_alive)
+            .with_context(|| format!("broker {}", self.id))
     }
 
     /// Stops the process in the middle of what it does (SIGSTOP).
@@ -153,7 +146,7 @@ impl Broker {
         self.signal(Signal::STOP)
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Lets it continue (SIGCONT).
     ///
     /// # Errors
     /// If it is not running.
@@ -163,18 +156,14 @@ impl Broker {
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
-        let child = self.child.as_ref().with_context(|| format!("broker {} is not running", self.id))?;
-        Ok(kill_process(Pid::from_child(child), signal)?)
+        self.process.as_ref().with_context(|| format!("broker {} is not running", self.id))?.signal(signal)
     }
 
     /// # Errors
     /// If it has ended by itself.
     pub fn kill(&mut self) -> Result<()> {
         self.check()?;
-        if let Some(mut child) = self.child.take() {
-            child.kill()?;
-            child.wait()?;
-        }
+        self.process = None;
         Ok(())
     }
 
@@ -204,22 +193,12 @@ impl Broker {
     async fn ended(&mut self) -> Result<ExitStatus> {
         let begun = std::time::Instant::now();
         loop {
-            if let Some(status) = self.child.as_mut().context("it is not running")?.try_wait()? {
-                self.child = None;
+            if let Some(status) = self.process.as_mut().context("it is not running")?.exit_status()? {
+                self.process = None;
                 return Ok(status);
             }
             ensure!(begun.elapsed() < STOPPING, "broker {} does not stop", self.id);
             tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            // It may have ended by itself.
-            let _ = child.kill();
-            let _ = child.wait();
         }
     }
 }

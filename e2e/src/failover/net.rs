@@ -14,8 +14,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::bed::ip;
-use crate::bed::process::{output, run};
+use crate::kubernetes::ip;
+use crate::kubernetes::process::{output, run};
 
 /// With these, all that `unshare` starts ends when the first process does.
 const OWN: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];

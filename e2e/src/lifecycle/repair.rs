@@ -10,7 +10,7 @@ use super::run::Run;
 use crate::failover::cluster::Cluster;
 use crate::failover::reader::TOPIC;
 use crate::failover::{PATIENCE, admin};
-use crate::stage::metrics::Metrics;
+use crate::stage::http::fetch_metrics;
 
 /// A position within the first segment of each partition.
 const DAMAGED_BYTE: u64 = 100_000;
@@ -36,7 +36,7 @@ async fn damage(cluster: &mut Cluster) -> Result<()> {
     let scrub_often = ("chronik.scrub.interval.ms".to_owned(), Some("1000".to_owned()));
     client.alter_configs(&Resource::Broker(id.into()), &[scrub_often]).await?;
     let is_repaired = async |_: &Cluster| {
-        let metrics = Metrics::fetch(&admin::address(id)).await?;
+        let metrics = fetch_metrics(&admin::address(id)).await?;
         let repaired = metrics.sum("chronik_repair_segments_total", &[]);
         let damaged = metrics.sum("chronik_scrub_damaged_segments", &[]);
         ensure!(

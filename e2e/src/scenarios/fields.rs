@@ -103,7 +103,7 @@ async fn check_pod(cluster: Cluster<'_>, name: &str) -> Result<()> {
     ensure!(!log.contains(" INFO "), "the log level is not warn:\n{log}");
 
     // The image has no shell that could look from inside.
-    let processes = cluster.stage.bed.processes_of_pod(text(&pod, "/metadata/uid"));
+    let processes = cluster.stage.kubernetes.processes_of_pod(text(&pod, "/metadata/uid"));
     let process = PathBuf::from(format!("/proc/{}", processes.first().context("no process")?));
     ensure!(process.metadata()?.uid() == USER, "it runs as another user");
     ensure!(std::fs::read_to_string(process.join("environ"))?.contains("TEAM=kafka"), "TEAM is not set");

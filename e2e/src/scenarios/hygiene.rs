@@ -9,9 +9,9 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::Figures;
-use crate::bed::process::output;
+use crate::kubernetes::process::output;
 use crate::stage::api::{number, text};
-use crate::stage::metrics::Metrics;
+use crate::stage::http::fetch_metrics;
 use crate::stage::wait::{s, until};
 use crate::stage::{SYSTEM, Stage, kafka, manifest};
 
@@ -229,7 +229,7 @@ async fn metrics(stage: &Stage, operator: &Value, figures: &Figures) -> Result<(
         "a topic that was never created exists"
     );
     let broker = stage.broker_metrics(NAMESPACE, CLUSTER).await?;
-    let operator = Metrics::fetch(&format!("{}:8080", text(operator, "/status/podIP"))).await?;
+    let operator = fetch_metrics(&format!("{}:8080", text(operator, "/status/podIP"))).await?;
     ensure!(operator.sum("chronik_operator_leader", &[]) == 1.0, "the only operator is not the leader");
     let files = [("live-broker", &broker), ("live-operator", &operator)];
     for (name, metrics) in files {

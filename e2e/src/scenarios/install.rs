@@ -109,7 +109,7 @@ pub async fn addresses(cluster: Cluster<'_>) -> Result<()> {
     for status in items(&cluster.object().await?, "/status/brokers") {
         let (id, node) = (number(status, "/id") as i32, nodes::number(text(status, "/node"))?);
         let broker = seen.brokers.get(&id).with_context(|| format!("no broker {id} in {seen:?}"))?;
-        let is_on_node = broker.address.starts_with(&format!("{}:", cluster.stage.bed.address(node)));
+        let is_on_node = broker.address.starts_with(&format!("{}:", cluster.stage.kubernetes.address(node)));
         ensure!(is_on_node && broker.rack == Some(format!("z{node}")), "clients see {broker:?} on n{node}");
     }
     Ok(())

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::metrics::Metrics;
 use serde_json::{Value, json};
 
 use super::Figures;
 use crate::stage::api::{condition, text};
-use crate::stage::metrics::Metrics;
 use crate::stage::wait::{s, until};
 use crate::stage::{Stage, kafka, manifest};
 

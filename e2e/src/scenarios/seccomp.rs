@@ -24,7 +24,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
             "names": ["io_uring_setup", "io_uring_enter", "io_uring_register"], "action": "SCMP_ACT_ERRNO", "errnoRet": 1,
         }],
     });
-    stage.bed.seccomp_profile(PROFILE, &profile.to_string())?;
+    stage.kubernetes.seccomp_profile(PROFILE, &profile.to_string())?;
     stage.namespace(NAMESPACE).await?;
     stage.volume(2).await?;
     let mut cluster = manifest::cluster(NAMESPACE, CLUSTER);
@@ -71,7 +71,10 @@ async fn install_profile(stage: &Stage) -> Result<()> {
         let set = sets.first().context("no DaemonSet")?;
         let [wanted, ready] =
             ["/status/desiredNumberScheduled", "/status/numberReady"].map(|count| number(set, count));
-        ensure!(wanted == stage.bed.nodes().len() as i64 && ready == wanted, "{ready} of {wanted} ready");
+        ensure!(
+            wanted == stage.kubernetes.nodes().len() as i64 && ready == wanted,
+            "{ready} of {wanted} ready"
+        );
         Ok(())
     })
     .await?;

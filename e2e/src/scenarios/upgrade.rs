@@ -66,7 +66,7 @@ async fn install_old_operator(stage: &Stage) -> Result<()> {
     stage.ensure_nodes(&[1, 2, 3]).await?;
     for (program, image) in [("broker", BROKER_IMAGE), ("operator", OPERATOR_IMAGE)] {
         let archive = stage.old.join(format!("images/chronik-{program}.tar"));
-        stage.bed.load_version(&archive, image, &image.replace(":dev", ":old"))?;
+        stage.kubernetes.load_version(&archive, image, &image.replace(":dev", ":old"))?;
     }
     if stage.api.find("deployment", SYSTEM, OPERATOR).await?.is_some() {
         stage.delete_crds().await?;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::api::{condition, items, number, text};
 use super::wait::{s, until};
 use super::{BROKER_IMAGE, Stage, kafka, manifest, nodes};
-use crate::bed::process::signal;
+use crate::kubernetes::process::signal;
 
 /// Time limit for an operation on several brokers, on a busy machine.
 pub const LIMIT: Duration = s(240);
@@ -151,7 +151,7 @@ impl Cluster<'_> {
             }
             Change::Image if text(&object, "/spec/image") == OTHER_IMAGE => json!({"image": BROKER_IMAGE}),
             Change::Image => {
-                self.stage.bed.tag_image(BROKER_IMAGE, OTHER_IMAGE)?;
+                self.stage.kubernetes.tag_image(BROKER_IMAGE, OTHER_IMAGE)?;
                 json!({"image": OTHER_IMAGE})
             }
             Change::Request => json!({"restart": manifest::restart()}),
@@ -161,7 +161,7 @@ impl Cluster<'_> {
 
     /// Kills every process of a broker's container with SIGKILL.
     pub fn kill(&self, pod_uid: &str) -> Result<()> {
-        let processes = self.stage.bed.processes_of_pod(pod_uid);
+        let processes = self.stage.kubernetes.processes_of_pod(pod_uid);
         ensure!(!processes.is_empty(), "no process of the pod {pod_uid} found");
         processes.into_iter().for_each(|pid| signal(pid, Signal::KILL));
         Ok(())
@@ -180,7 +180,7 @@ impl Cluster<'_> {
     /// The node dies without a word, and the disk of its broker with it.
     pub async fn lose_node(&self, node: &str) -> Result<()> {
         let claim = format!("data-{}", text(&self.broker("node", node).await?, "/pod"));
-        self.stage.bed.set_wire(nodes::number(node)?, "down")?;
+        self.stage.kubernetes.set_wire(nodes::number(node)?, "down")?;
         self.stage.kill_node(nodes::number(node)?)?;
         Ok(std::fs::remove_dir_all(self.directory(&claim).await?)?)
     }

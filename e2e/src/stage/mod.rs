@@ -3,10 +3,10 @@
 
 pub mod api;
 pub mod cluster;
+pub mod http;
 pub mod kafka;
 pub mod load;
 pub mod manifest;
-pub mod metrics;
 pub mod nodes;
 pub mod traffic;
 pub mod wait;
@@ -18,14 +18,15 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_rig::metrics::Metrics;
+use chronik_rig::process::tail;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::bed::Bed;
-use crate::bed::process::tail;
+use crate::kubernetes::Kubernetes;
 use api::{Api, Condition, condition, text};
-use metrics::{Metrics, http_get};
+use http::{fetch_metrics, http_get};
 use nodes::NodeWatch;
 use wait::{s, until};
 
@@ -49,7 +50,7 @@ const COMMAND_TIMEOUT: Duration = s(180);
 
 /// Access to the Kubernetes cluster and to everything else that scenarios need.
 pub struct Stage {
-    pub bed: Bed,
+    pub kubernetes: Kubernetes,
     pub api: Api,
     pub nodes: NodeWatch,
     /// Root directory of the repository.
@@ -76,10 +77,10 @@ impl Stage {
         full: bool,
     ) -> Result<Stage> {
         std::fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
-        let (bed, api) = (Bed::open()?, Api::connect().await?);
+        let (kubernetes, api) = (Kubernetes::open()?, Api::connect().await?);
         let nodes = NodeWatch::start(api.clone());
         Ok(Stage {
-            bed,
+            kubernetes,
             api,
             nodes,
             root,
@@ -104,7 +105,7 @@ impl Stage {
 
     /// Makes `kubectl chronik` available.
     pub fn ensure_plugin(&self) -> Result<()> {
-        let plugin = self.bed.bin().join("kubectl-chronik");
+        let plugin = self.kubernetes.bin().join("kubectl-chronik");
         if !plugin.is_symlink() {
             std::os::unix::fs::symlink(std::env::current_exe()?.with_file_name("chronik-operator"), plugin)?;
         }
@@ -179,7 +180,7 @@ impl Stage {
             let number = self.volumes.fetch_add(1, Ordering::Relaxed);
             // Unique even if scenarios run several times in the same Kubernetes cluster.
             let name = format!("volume-{}-{number}", std::process::id());
-            items.push(manifest::local_volume(&name, class, *node, &self.bed.volume(&name)?));
+            items.push(manifest::local_volume(&name, class, *node, &self.kubernetes.volume(&name)?));
         }
         self.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).await
     }
@@ -246,8 +247,8 @@ impl Stage {
         for pod in self.operator_pods().await? {
             let name = text(&pod, "/metadata/name");
             // A killed process does not release its lease: the next one has to wait until it expires.
-            for process in self.bed.processes_of_pod(text(&pod, "/metadata/uid")) {
-                crate::bed::process::signal(process, rustix::process::Signal::KILL);
+            for process in self.kubernetes.processes_of_pod(text(&pod, "/metadata/uid")) {
+                crate::kubernetes::process::signal(process, rustix::process::Signal::KILL);
             }
             let delete = ["-n", SYSTEM, "delete", "pod", name, "--grace-period=0", "--force", "--wait=false"];
             self.kubectl(&delete).await?;
@@ -327,7 +328,7 @@ impl Stage {
 
     /// The current metrics of the broker.
     pub async fn broker_metrics(&self, namespace: &str, cluster: &str) -> Result<Metrics> {
-        Metrics::fetch(&self.admin_address(namespace, cluster).await?).await
+        fetch_metrics(&self.admin_address(namespace, cluster).await?).await
     }
 
     /// Calls the broker's admin API with its token.

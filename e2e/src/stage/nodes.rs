@@ -17,10 +17,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 impl Stage {
     /// Starts those of these nodes that do not run, and waits until all are ready.
     pub async fn ensure_nodes(&self, nodes: &[u32]) -> Result<()> {
-        let running = self.bed.nodes();
+        let running = self.kubernetes.nodes();
         let missing: Vec<u32> = nodes.iter().copied().filter(|node| !running.contains(node)).collect();
         missing.iter().for_each(|node| self.nodes.expect(&format!("n{node}")));
-        tokio::task::block_in_place(|| self.bed.start_nodes(&missing))?;
+        tokio::task::block_in_place(|| self.kubernetes.start_nodes(&missing))?;
         for name in nodes.iter().map(|node| format!("n{node}")) {
             until(format!("{name} ready"), s(120), || async {
                 let node = self.api.get("node", "", &name).await?;
@@ -37,7 +37,7 @@ impl Stage {
     /// Kills a node with all its containers.
     pub fn kill_node(&self, node: u32) -> Result<()> {
         self.nodes.expect(&format!("n{node}"));
-        tokio::task::block_in_place(|| self.bed.kill_node(node))
+        tokio::task::block_in_place(|| self.kubernetes.kill_node(node))
     }
 
     /// Waits until Kubernetes tries to delete a pod of a dead node.

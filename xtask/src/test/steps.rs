@@ -82,7 +82,7 @@ const WHOLE: [&str; 5] = ["--profile", "ci", "--workspace", "--features", "chron
 /// A small test target. With one, cargo enables the features of development dependencies, as it does for all tests.
 const AS_FOR_TESTS: [&str; 2] = ["--test", "mount"];
 /// The fuzz targets, and the Rust client that the broker is tested with.
-const OTHER_WORKSPACES: [&str; 2] = ["broker/fuzz/Cargo.toml", "broker/tests/clients/rust/Cargo.toml"];
+const OTHER_WORKSPACES: [&str; 2] = ["broker/fuzz/Cargo.toml", "e2e/clients/rust/Cargo.toml"];
 
 /// This program again, with another task.
 fn xtask(shell: &Shell<'_>, args: &[&str]) -> Result<()> {

@@ -1,0 +1,321 @@
+//! `cargo xtask bench`: benchmarks Chronik, Apache Kafka and a minimal reference server (the floor) on the same disk.
+//!
+//! Both servers run all the time, but only one of them is under load at a time. Each is warmed up before the first
+//! round. The table shows medians over all rounds. With `--cluster`, three brokers run beside three nodes of Kafka.
+
+mod cluster;
+pub mod coordinators;
+pub mod endurance;
+mod host;
+mod life;
+mod load;
+pub mod partitions;
+mod perf_tools;
+mod rows;
+mod security;
+pub mod throughput;
+mod used;
+mod verdict;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use chronik_rig::kafka;
+use chronik_rig::server::{Server, chronik_cluster};
+use chronik_rig::workspace::{build_broker, target_dir};
+
+use crate::place::Place;
+use host::{Disk, machine};
+use load::{Setup, Size};
+use rows::{Load, Measured, ROWS, Row, Target};
+use verdict::Results;
+
+/// With `--cluster`, no round begins that would take longer than this in all.
+const CLUSTER_LIMIT: Duration = Duration::from_secs(8 * 60);
+/// The same with `--security`.
+const SECURITY_LIMIT: Duration = Duration::from_secs(400);
+
+/// Options of `cargo xtask bench`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Rounds; the table shows medians [default: 5, with --cluster or --security 3].
+    #[arg(long)]
+    rounds: Option<usize>,
+    /// One short round, to check that everything works. The results are not meaningful.
+    #[arg(long)]
+    quick: bool,
+    /// Measured duration of each run, in seconds.
+    #[arg(long, default_value_t = 8.0)]
+    duration: f64,
+    /// Warm-up before each run, in seconds.
+    #[arg(long, default_value_t = 3.0)]
+    warmup: f64,
+    #[command(flatten)]
+    place: Place,
+    /// Also benchmark this `chronik` program of another version, in the same rounds.
+    #[arg(long, value_name = "PROGRAM")]
+    previous: Option<PathBuf>,
+    /// Benchmark three brokers with three replicas of each partition and `acks=all`, instead of one; at most 8 minutes.
+    #[arg(long)]
+    cluster: bool,
+    /// Benchmark producers over TLS, new connections with SCRAM, and the memory of idle connections; at most 7 minutes.
+    #[arg(long, conflicts_with_all = ["cluster", "previous"])]
+    security: bool,
+    /// Do not benchmark Kafka.
+    #[arg(long)]
+    no_kafka: bool,
+    /// Only these rows, such as pipelined,floor
+    #[arg(long, value_delimiter = ',')]
+    rows: Vec<String>,
+    /// Do not measure memory, startup and recovery.
+    #[arg(long)]
+    no_life: bool,
+}
+
+/// Builds, measures, prints the table, and writes the JSON.
+///
+/// # Errors
+/// When something cannot be built, fetched or started. Failed runs are reported in the table.
+pub fn run(root: &Path, args: &Args) -> Result<()> {
+    let known = |key: &String| ROWS.iter().any(|row| row.key == key);
+    if let Some(unknown) = args.rows.iter().find(|key| !known(key)) {
+        let keys: Vec<_> = ROWS.iter().map(|row| row.key).collect();
+        anyhow::bail!("unknown row {unknown}; the rows are {}", keys.join(", "));
+    }
+    let target = target_dir(root);
+    let out = target.join("bench");
+    fs::create_dir_all(&out)?;
+    let dir = args.place.run_dir(&out.join("run"))?;
+    let disk = Disk::below(&dir)?;
+    let program = args.place.program(|| build_broker(root, "release"))?;
+    let chosen = chosen(args);
+    // Kafka's jars contain its test tools, too.
+    let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read));
+    let jars = match args.no_kafka && !needs_tools {
+        true => None,
+        false => Some(kafka::fetch_jars(root)?),
+    };
+
+    let mut results = Results::default();
+    let measured = measure_all(args, &chosen, &program, jars.as_deref(), &dir, &disk, &mut results);
+    let measured = measured.and_then(|()| match args.no_life || args.cluster || args.security {
+        true => Ok(()),
+        false => measure_life(args, &program, jars.as_deref(), &dir, &mut results),
+    });
+    // Even after an error, show what has been measured.
+    publish(&out, &disk, args, &results)?;
+    measured?;
+    let failed: Vec<&str> =
+        results.rows.iter().filter(|row| !row.failures.is_empty()).map(|row| row.title).collect();
+    ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+    fs::remove_dir_all(&dir)?;
+    Ok(())
+}
+
+/// Starts Chronik and, with `kafka`, also Kafka, with their data in `dir`, and waits until they are ready. Returns them
+/// with their names for tables.
+fn side_by_side(
+    program: &Path,
+    jars: &Path,
+    dir: &Path,
+    settings: &[String],
+    kafka: bool,
+) -> Result<Vec<(&'static str, Server)>> {
+    let mut brokers = vec![("Chronik", Server::chronik(program, &dir.join("chronik"), settings)?)];
+    if kafka {
+        brokers.push(("Kafka 4.4.0", kafka::start(jars, &dir.join("kafka"), &[])?));
+    }
+    for (name, broker) in &mut brokers {
+        broker.wait_ready().context(*name)?;
+    }
+    Ok(brokers)
+}
+
+/// The rows that the options ask for.
+fn chosen(args: &Args) -> Vec<&'static Row> {
+    let brokers = if args.cluster { rows::CLUSTER } else { 1 };
+    let wanted = |row: &&Row| {
+        row.brokers == brokers
+            && row.secured == args.security
+            && (args.rows.is_empty() || args.rows.iter().any(|key| key == row.key))
+    };
+    let possible = |row: &&Row| match row.target {
+        Target::Kafka(_) => !args.no_kafka,
+        Target::Previous(_) => args.previous.is_some(),
+        Target::Chronik(_) | Target::Floor => true,
+    };
+    ROWS.iter().filter(wanted).filter(possible).collect()
+}
+
+/// Starts the servers that the rows need.
+fn start(setup: &mut Setup<'_>, args: &Args, chosen: &[&Row]) -> Result<()> {
+    let (program, jars, dir) = (setup.program, setup.jars, setup.dir);
+    let brokers = if args.cluster { rows::CLUSTER } else { 1 };
+    if chosen.iter().any(|row| matches!(row.target, Target::Chronik(_))) {
+        let mut settings = rows::profiles();
+        settings.extend(args.place.set.iter().cloned());
+        setup.chronik =
+            chronik_cluster(program, &dir.join("chronik"), &settings, brokers).context("Chronik")?;
+    }
+    if let Some(previous) = &args.previous
+        && chosen.iter().any(|row| matches!(row.target, Target::Previous(_)))
+    {
+        let dir = dir.join("previous");
+        setup.previous =
+            chronik_cluster(previous, &dir, &args.place.set, brokers).context("the previous Chronik")?;
+    }
+    if let Some(jars) = jars
+        && chosen.iter().any(|row| matches!(row.target, Target::Kafka(_)))
+    {
+        setup.kafka = kafka::cluster(jars, &dir.join("kafka"), brokers).context("Kafka")?;
+    }
+    Ok(())
+}
+
+fn measure_all(
+    args: &Args,
+    chosen: &[&Row],
+    program: &Path,
+    jars: Option<&Path>,
+    dir: &Path,
+    disk: &Disk,
+    results: &mut Results,
+) -> Result<()> {
+    let begun = Instant::now();
+    let mut setup = Setup {
+        program,
+        jars,
+        dir,
+        disk,
+        chronik: vec![],
+        previous: vec![],
+        kafka: vec![],
+        listeners: vec![],
+    };
+    if args.security {
+        security::start(&mut setup, chosen, &args.place.set)?;
+        if !args.no_life {
+            eprintln!("memory of idle connections");
+            security::measure_idle(&setup, if args.quick { 200 } else { 2000 }, results)?;
+        }
+    } else {
+        start(&mut setup, args, chosen)?;
+    }
+    results.wal =
+        setup.chronik.iter().find_map(|broker| broker.metrics().ok()?.labels("chronik_wal_engine_info"));
+    let limit = args.cluster.then_some(CLUSTER_LIMIT).or(args.security.then_some(SECURITY_LIMIT));
+    let size = Size { warmup: args.warmup, duration: args.duration, mib: 256 };
+    let (rounds, size) = match args.quick {
+        true => (1, Size { warmup: 1.0, duration: 2.0, mib: 32 }),
+        false => (args.rounds.unwrap_or(if limit.is_some() { 3 } else { 5 }).max(1), size),
+    };
+    let empty = |row: &&Row| Measured {
+        key: row.key,
+        title: row.title,
+        samples: Vec::new(),
+        verified: false,
+        failures: Vec::new(),
+    };
+    results.rows = chosen.iter().map(empty).collect();
+    let mut warm = vec![std::mem::discriminant(&Target::Floor)];
+    for (row, measured) in chosen.iter().zip(&mut results.rows) {
+        eprintln!("warm-up  {}", row.title);
+        let server = std::mem::discriminant(&row.target);
+        match setup.warm_up(row, size, args.quick || warm.contains(&server)) {
+            Ok(verified) => measured.verified = verified,
+            Err(error) => measured.failures.push(format!("{error:#}")),
+        }
+        warm.push(server);
+    }
+    let begun_rounds = Instant::now();
+    for round in 1..=rounds {
+        let per_round = begun_rounds.elapsed() / round.saturating_sub(1).max(1) as u32;
+        if round > 1 && limit.is_some_and(|limit| begun.elapsed() + per_round > limit) {
+            eprintln!("no time for more rounds");
+            break;
+        }
+        let mut rows: Vec<_> = chosen.iter().zip(&mut results.rows).collect();
+        if round % 2 == 0 {
+            // A row's result depends on what ran before it.
+            rows.reverse();
+        }
+        for (row, measured) in rows {
+            match setup.measure(row, size) {
+                Ok(sample) => {
+                    eprintln!(
+                        "round {round}/{rounds}  {:<40} {:>9.0}/s",
+                        row.title, sample.records_per_second
+                    );
+                    measured.samples.push(sample);
+                }
+                Err(error) => {
+                    eprintln!("round {round}/{rounds}  {:<40} FAILED: {error:#}", row.title);
+                    measured.failures.push(format!("{error:#}"));
+                    for broker in &mut setup.chronik {
+                        broker.check_alive().context("Chronik")?;
+                    }
+                }
+            }
+        }
+    }
+    // Dropping `setup` stops both servers.
+    Ok(())
+}
+
+fn measure_life(
+    args: &Args,
+    program: &Path,
+    jars: Option<&Path>,
+    dir: &Path,
+    results: &mut Results,
+) -> Result<()> {
+    let times = if args.quick { 1 } else { args.rounds.unwrap_or(5).clamp(1, 5) };
+    eprintln!("memory and startup of Chronik");
+    let start = |dir: &Path| Server::chronik(program, dir, &args.place.set);
+    results.chronik_life = Some(life::life(times, program, &dir.join("chronik-life"), start)?);
+    if let Some(jars) = jars {
+        eprintln!("memory and startup of Kafka");
+        let start = |dir: &Path| kafka::start(jars, dir, &[]);
+        results.kafka_life = Some(life::life(times.min(3), program, &dir.join("kafka-life"), start)?);
+    }
+    eprintln!("recovery of Chronik");
+    let start = |dir: &Path, pool: &str| {
+        let mut settings = args.place.set.clone();
+        settings.push(pool.to_owned());
+        Server::chronik(program, dir, &settings)
+    };
+    results.recovery = Some(life::recovery(program, &dir.join("chronik-life"), start)?);
+    Ok(())
+}
+
+/// Prints the table and writes `bench-TIME.json` and `latest.json`.
+fn publish(out: &Path, disk: &Disk, args: &Args, results: &Results) -> Result<()> {
+    let machine = machine(disk);
+    println!();
+    println!("{machine}");
+    let acks = match args.cluster {
+        true => "acks=all, 3 replicas, min.insync.replicas=2",
+        false => "acks=1",
+    };
+    println!("one 256-byte record per request, one request in flight per producer, {acks}\n");
+    if args.security {
+        println!("{}", security::table(results));
+    } else {
+        println!("{}", if args.cluster { cluster::table(results) } else { results.table() });
+        println!("{}", results.goals());
+    }
+    let json = serde_json::json!({
+        "machine": machine,
+        "results": results,
+        "verdicts": results.verdicts(),
+    });
+    let json = serde_json::to_string_pretty(&json)?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+    let path = out.join(format!("bench-{now}.json"));
+    fs::write(&path, &json)?;
+    fs::write(out.join("latest.json"), &json)?;
+    println!("written to {}", path.display());
+    Ok(())
+}
