@@ -16,7 +16,7 @@ use super::plan::{Action, Claim, Decision, Delete, Lease};
 use super::{apply, fetch};
 use crate::broker::admin::{Admin, LeaseHolder};
 use crate::context::{Context, REPORTER};
-use crate::crd::cluster::{LeaseStatus, Operation};
+use crate::crd::cluster::{LeaseStatus, Operation, Step};
 
 /// A step is only taken if the state that it was decided on is not older than this.
 const FACTS_AGE_MAX: Duration = Duration::from_secs(15);
@@ -54,11 +54,8 @@ impl<'a> Actor<'a> {
         if let Some(operation) = decision.operation().filter(|_| decision.is_step()) {
             let Err(e) = self.step(&decision, read_at).await else { return decision };
             let why = e.downcast_ref().map_or_else(|| e.to_string(), apply::error_message);
-            decision = Decision::Wait(Operation {
-                step: "Pending".to_string(),
-                blocked_by: vec![why],
-                ..operation.clone()
-            });
+            decision =
+                Decision::Wait(Operation { step: Step::Pending, blocked_by: vec![why], ..operation.clone() });
         } else if let Err(e) = self.update_lease(decision.keeps_lease()).await {
             // The next reconciliation tries again, and no step is taken without the lease.
             tracing::info!(cluster = self.observed.names.cluster, "cannot update the disruption lease: {e}");
@@ -188,7 +185,7 @@ impl<'a> Actor<'a> {
     async fn report(&self, now: Option<&Operation>) {
         let before = self.observed.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
         match (before, now) {
-            (Some(before), Some(now)) if (before.broker_id, &before.step) == (now.broker_id, &now.step) => (),
+            (Some(before), Some(now)) if (before.broker_id, before.step) == (now.broker_id, now.step) => (),
             (_, Some(Operation { kind, broker_id, step, blocked_by, .. })) => {
                 let note = format!(
                     "{kind} of broker {broker_id} is waiting, step {step}: {}",

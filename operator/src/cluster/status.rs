@@ -106,8 +106,8 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     }
     let (available, why) = available(input);
     set("Available", available, why);
-    let (progressing, why) = progressing(input);
-    set("Progressing", progressing, why);
+    let (progressing, (reason, message)) = progressing(input);
+    set("Progressing", progressing, (&reason, message));
     let (degraded, why) = degraded(&problems);
     set("Degraded", degraded, why);
     let (applied, why) = config_applied(input);
@@ -257,12 +257,14 @@ fn redundant(input: &Input<'_>) -> Option<(bool, Why)> {
 /// The reason of the condition Progressing while only volumes grow.
 const GROWING: &str = "VolumeGrowing";
 
-fn progressing<'a>(input: &Input<'a>) -> (bool, (&'a str, String)) {
+fn progressing(input: &Input<'_>) -> (bool, (String, String)) {
     let growing = storage::growing(input.cluster, input.names, input.facts);
     match input.decision.operation() {
-        Some(operation) => (true, (&operation.kind, describe(operation))),
-        None if growing.is_empty() => (false, ("Idle", "no operation is in progress".to_string())),
-        None => (true, (GROWING, growing.join("; "))),
+        Some(operation) => (true, (operation.kind.to_string(), describe(operation))),
+        None if growing.is_empty() => {
+            (false, ("Idle".to_string(), "no operation is in progress".to_string()))
+        }
+        None => (true, (GROWING.to_string(), growing.join("; "))),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `ChronikCluster`: brokers, their volumes, listeners, WAL profiles and settings.
 
 mod listener;
+mod operation;
 mod operations;
 mod pool;
 mod resources;
@@ -17,12 +18,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{ExtraMetadata, settings};
 pub use listener::{Listener, ListenerType};
+pub use operation::{Operation, OperationKind, Step};
 pub use operations::{Day, DisruptionBudget, OnNodeLost, Restart, Rollout, Unavoidable, Window};
 pub use pool::{AntiAffinity, PodTemplate, Pool, ProbeTiming, Role, Storage, Volume};
 pub use security::{
     Authentication, AuthenticationType, Authorization, Certificates, ListenerTls, OAuth, SecurityStatus,
 };
-pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus, MinimumSize, Operation};
+pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus, MinimumSize};
 
 /// Desired state of the cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use super::output::{complain, list, print};
 use super::show;
 use crate::cluster::names;
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::Restart;
+use crate::crd::cluster::{OperationKind, Restart};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -43,7 +43,7 @@ pub async fn run(args: &Args) -> Result<()> {
     };
     print(&format!("Requested a {}restart of {whom}.\n", if args.force { "forced " } else { "" }))?;
     let operation = found.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
-    if operation.is_some_and(|operation| operation.kind == "Restart") {
+    if operation.is_some_and(|operation| operation.kind == OperationKind::Restart) {
         complain("Warning: this replaces an earlier request that was not finished");
     }
     if requested.spec.paused {

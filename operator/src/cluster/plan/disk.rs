@@ -5,8 +5,8 @@ use k8s_openapi::jiff::SignedDuration;
 
 use super::waiting::{objections, unsettled};
 use super::{Action, Broker, Claim, Decision, Input, LostNode};
+use crate::crd::cluster::{OperationKind, Step};
 
-pub const KIND: &str = "ReplaceDisk";
 const NO_MAJORITY: &str =
     "the metadata quorum has no majority: bring nodes or brokers back, or run `kubectl chronik recover`";
 
@@ -21,7 +21,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
         let claims: Vec<Claim> = broker.claims.iter().filter(|claim| !claim.deleting).cloned().collect();
         (!claims.is_empty()).then(|| match check(input, broker, lost) {
             Ok(()) => replace(input, broker, claims),
-            Err((step, why)) => input.wait(KIND, broker.id, step, why),
+            Err((step, why)) => input.wait(OperationKind::ReplaceDisk, broker.id, step, why),
         })
     });
     decisions.min_by_key(|decision| !decision.is_step()).unwrap_or(Decision::Nothing)
@@ -38,21 +38,20 @@ fn interrupted(broker: &Broker) -> Option<Vec<Claim>> {
 
 fn replace(input: &Input<'_>, broker: &Broker, claims: Vec<Claim>) -> Decision {
     let pod = broker.pod.as_ref().map(|pod| (pod.name.clone(), pod.uid.clone()));
-    input.act(KIND, broker.id, "Starting", Action::ReplaceDisk { claims, pod })
+    input.act(OperationKind::ReplaceDisk, broker.id, Step::Starting, Action::ReplaceDisk { claims, pod })
 }
 
 /// Checks that the disk can be given up now. The error is the step, and what it waits for.
-fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'static str, Vec<String>)> {
-    let wait =
-        |step: &'static str, why: &str| Err((step, vec![format!("node {} is lost; {why}", lost.name)]));
+fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Step, Vec<String>)> {
+    let wait = |step: Step, why: &str| Err((step, vec![format!("node {} is lost; {why}", lost.name)]));
     let policy = input.on_node_lost;
     if !policy.replace {
-        return wait("Blocked", "bring it back, or set onNodeLost.replace to true");
+        return wait(Step::Blocked, "bring it back, or set onNodeLost.replace to true");
     }
     let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
     if is_alone && !policy.allow_unreplicated_loss {
         return wait(
-            "Blocked",
+            Step::Blocked,
             "no other broker has its records: bring it back, or give them up with onNodeLost.allowUnreplicatedLoss",
         );
     }
@@ -62,20 +61,22 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
     let voters = || input.brokers.iter().filter(votes);
     let lost_voters = voters().filter(|voter| voter.lost.is_some()).count();
     if !is_alone && lost_voters > 0 && lost_voters * 2 >= voters().count() {
-        return wait("Blocked", NO_MAJORITY);
+        return wait(Step::Blocked, NO_MAJORITY);
     }
     // A recovery or a person has removed it from the cluster, which never takes its disk back.
     let is_given_up = input.has_quorum && broker.has_disk && broker.member.is_none();
     match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
         Ok(due) if due <= input.now || is_given_up => (),
-        Ok(due) => return wait("Pending", &format!("it has until {due:.0} to come back (onNodeLost.after)")),
-        Err(e) => return wait("Blocked", &format!("onNodeLost.after is invalid: {e}")),
+        Ok(due) => {
+            return wait(Step::Pending, &format!("it has until {due:.0} to come back (onNodeLost.after)"));
+        }
+        Err(e) => return wait(Step::Blocked, &format!("onNodeLost.after is invalid: {e}")),
     }
     if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some()) {
-        return wait("Pending", &format!("Kubernetes has not removed pod {} from it yet", pod.name));
+        return wait(Step::Pending, &format!("Kubernetes has not removed pod {} from it yet", pod.name));
     }
     if let Some(why) = lost.no_room.as_ref().or(broker.refused.as_ref()) {
-        return wait("Blocked", why);
+        return wait(Step::Blocked, why);
     }
     let is_busy = |other: &&Broker| {
         let is_ours = input.last.is_some_and(|last| last.broker_id == other.id && last.has_begun());
@@ -84,19 +85,19 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
         is_awaited && (is_ours || !other.has_disk)
     };
     if let Some(other) = input.brokers.iter().filter(is_busy).find_map(|other| unsettled(input, other)) {
-        return Err(("Pending", other.waits_for));
+        return Err((Step::Pending, other.waits_for));
     }
     if is_alone || is_given_up || (broker.joining && input.feature_level.is_some()) {
         return Ok(());
     }
     if input.feature_level.is_none() {
-        return wait("Blocked", NO_MAJORITY);
+        return wait(Step::Blocked, NO_MAJORITY);
     }
     match &broker.disk_loss {
         Some(Ok(answer)) => match objections(answer) {
             None => Ok(()),
             Some(reasons) => wait(
-                "Blocked",
+                Step::Blocked,
                 &format!(
                     "its disk is needed ({}): bring it back, start the other brokers, or see what is lost with `chronik cluster give-up --broker {}`",
                     reasons.join("; "),
@@ -104,7 +105,7 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (&'s
                 ),
             ),
         },
-        Some(Err(why)) => wait("Pending", why),
-        None => wait("Pending", "no broker can check whether others have its records"),
+        Some(Err(why)) => wait(Step::Pending, why),
+        None => wait(Step::Pending, "no broker can check whether others have its records"),
     }
 }

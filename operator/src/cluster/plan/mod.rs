@@ -18,8 +18,7 @@ use chronik_client::Move;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::broker::admin::{Maintenance, SafetyCheck};
-use crate::crd::cluster::{Operation, Unavoidable};
-
+use crate::crd::cluster::{Operation, OperationKind, Step, Unavoidable};
 pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Spread, Wanted};
 pub use roll::{Cause, Delete};
 
@@ -152,8 +151,8 @@ pub fn decide(input: &Input<'_>) -> Decision {
     // An operation that waits must not hold up another one, which may be what it is waiting for.
     let rank = |decision: &Decision| match decision {
         Decision::Delete(_) | Decision::Act(..) => 0,
-        Decision::Wait(operation) if operation.kind == disk::KIND => 1,
-        Decision::Wait(operation) if operation.has_begun() && operation.kind != scale::UP => 2,
+        Decision::Wait(operation) if operation.kind == OperationKind::ReplaceDisk => 1,
+        Decision::Wait(operation) if operation.has_begun() && operation.kind != OperationKind::ScaleUp => 2,
         Decision::Wait(operation) if !operation.is_scheduled() => 3,
         Decision::Wait(_) => 4,
         Decision::Nothing => 5,
@@ -166,31 +165,31 @@ fn with_lease(input: &Input<'_>, decision: Decision) -> Decision {
     let Some(next) = decision.operation().filter(|_| decision.needs_lease()) else { return decision };
     let why = match &input.lease {
         Lease::NotNeeded | Lease::Ours(_) => return decision,
-        Lease::Free => return input.act(&next.kind, next.broker_id, "Lease", Action::AcquireLease),
+        Lease::Free => return input.act(next.kind, next.broker_id, Step::Lease, Action::AcquireLease),
         Lease::Taken(holder) => format!("the operation {holder:?} holds the disruption lease"),
         Lease::Unknown(why) => format!("cannot read the disruption lease: {why}"),
     };
-    input.wait(&next.kind, next.broker_id, "Lease", vec![why])
+    input.wait(next.kind, next.broker_id, Step::Lease, vec![why])
 }
 
 impl Input<'_> {
     /// The state of an operation. Its start time is that of the reconciliation that first reported it.
-    fn operation(&self, kind: &str, broker: i32, step: &str, blocked_by: Vec<String>) -> Operation {
+    fn operation(&self, kind: OperationKind, broker: i32, step: Step, blocked_by: Vec<String>) -> Operation {
         let same = self.last.filter(|last| last.broker_id == broker && last.kind == kind);
         Operation {
-            kind: kind.to_string(),
+            kind,
             broker_id: broker,
-            step: step.to_string(),
+            step,
             started_at: same.and_then(|last| last.started_at.clone()).or(Some(Time(self.now))),
             blocked_by,
         }
     }
 
-    fn wait(&self, kind: &str, broker: i32, step: &str, blocked_by: Vec<String>) -> Decision {
+    fn wait(&self, kind: OperationKind, broker: i32, step: Step, blocked_by: Vec<String>) -> Decision {
         Decision::Wait(self.operation(kind, broker, step, blocked_by))
     }
 
-    fn act(&self, kind: &str, broker: i32, step: &str, action: Action) -> Decision {
+    fn act(&self, kind: OperationKind, broker: i32, step: Step, action: Action) -> Decision {
         let (_, what) = action.describe(broker);
         Decision::Act(action, self.operation(kind, broker, step, vec![what]))
     }

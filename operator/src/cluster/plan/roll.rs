@@ -15,7 +15,7 @@ use super::waiting::{list_partitions, objections, pending, unsettled};
 use super::{Action, Broker, ConfigVerdict, Decision, Input, Lease, Wanted, window};
 use crate::broker::admin::Maintenance;
 use crate::cluster::facts::{NotRunning, PodFacts};
-use crate::crd::cluster::{Operation, Unavoidable};
+use crate::crd::cluster::{Operation, OperationKind, Step, Unavoidable};
 
 /// Why a pod is deleted. Also the label `reason` of the metric `pods_deleted_total`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,12 +43,12 @@ impl Cause {
     }
 
     /// The type of the operation in the status.
-    fn operation_type(self) -> &'static str {
+    fn operation_type(self) -> OperationKind {
         match self {
-            Cause::Config | Cause::Image => "Roll",
-            Cause::Requested => "Restart",
-            Cause::Broken => "Recreate",
-            Cause::Evicted => super::scale::DOWN,
+            Cause::Config | Cause::Image => OperationKind::Roll,
+            Cause::Requested => OperationKind::Restart,
+            Cause::Broken => OperationKind::Recreate,
+            Cause::Evicted => OperationKind::ScaleDown,
         }
     }
 }
@@ -88,7 +88,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     let others = || input.brokers.iter().filter(|b| candidates.iter().all(|c| c.broker.id != b.id));
     let restarted = input.last.filter(|last| last.has_begun() && !last.is_scaling()).and_then(|last| {
         let broker = unsettled(input, others().find(|b| b.id == last.broker_id && !b.retired)?)?;
-        Some(input.wait(&last.kind, broker.id, broker.step, broker.waits_for))
+        Some(input.wait(last.kind, broker.id, broker.step, broker.waits_for))
     });
     let next = candidates.iter().min_by_key(|c| {
         let is_due = c.next_window(input).is_none();
@@ -108,37 +108,43 @@ pub fn decide(input: &Input<'_>) -> Decision {
     }
     let (kind, id) = (next.cause.operation_type(), next.broker.id);
     if let Some(begin) = next.next_window(input) {
-        return input.wait(kind, id, "Scheduled", vec![format!("the maintenance window at {begin}")]);
+        return input.wait(kind, id, Step::Scheduled, vec![format!("the maintenance window at {begin}")]);
     }
     // A new broker may be waiting for this very restart.
     if let Some(broker) = others().filter(|b| !b.joining).find_map(|b| unsettled(input, b)) {
-        return input.wait(kind, id, "PreRestart", broker.waits_for);
+        return input.wait(kind, id, Step::PreRestart, broker.waits_for);
     }
     if let Some(pending) = input.brokers.iter().find(|b| b.waits_for_node() && !next.broker.will_share_node) {
         let why = format!(
             "pod {} has no node yet, and could take that of broker {id}: add a node, or lower replicas until the restart is done",
             pending.pod_name
         );
-        return input.wait(kind, id, "PreRestart", vec![why]);
+        return input.wait(kind, id, Step::PreRestart, vec![why]);
     }
     if let Some(leaving) = input.brokers.iter().find(|b| b.is_decommissioning() && next.pod.ready) {
-        return input.wait(kind, id, "PreRestart", vec![format!("broker {} is being removed", leaving.id)]);
+        return input.wait(
+            kind,
+            id,
+            Step::PreRestart,
+            vec![format!("broker {} is being removed", leaving.id)],
+        );
     }
     next.restart(input)
 }
 
 /// Takes back the drain of a running broker, unless the decision about restarts needs it.
 pub fn undrain(input: &Input<'_>, roll: &Decision) -> Decision {
-    let needed = roll.operation().filter(|operation| matches!(&*operation.step, "Draining" | "Stopping"));
+    let needed =
+        roll.operation().filter(|operation| matches!(operation.step, Step::Draining | Step::Stopping));
     let is_needed = |b: &Broker| needed.is_some_and(|operation| operation.broker_id == b.id);
     let Some(broker) = input.brokers.iter().find(|b| b.is_draining() && b.is_ready() && !is_needed(b)) else {
         return Decision::Nothing;
     };
     let last = input.last.filter(|last| last.broker_id == broker.id && !last.is_scaling());
     input.act(
-        last.map_or("Roll", |last| &last.kind),
+        last.map_or(OperationKind::Roll, |last| last.kind),
         broker.id,
-        "CatchingUp",
+        Step::CatchingUp,
         Action::Undo(Maintenance::Drain),
     )
 }
@@ -221,7 +227,7 @@ impl Candidate<'_> {
     /// Drains the broker, and then deletes its pod.
     fn restart(&self, input: &Input<'_>) -> Decision {
         let (kind, id) = (self.cause.operation_type(), self.broker.id);
-        let step = if self.broker.is_draining() { "Draining" } else { "PreRestart" };
+        let step = if self.broker.is_draining() { Step::Draining } else { Step::PreRestart };
         let replace = match self.check_restart(input) {
             Ok(unavoidable) => self.replace(input, false, &unavoidable),
             Err(blocked_by) => return input.wait(kind, id, step, blocked_by),
@@ -230,7 +236,7 @@ impl Candidate<'_> {
             return replace;
         }
         if !self.broker.is_draining() {
-            return input.act(kind, id, "Draining", Action::Begin(Maintenance::Drain));
+            return input.act(kind, id, Step::Draining, Action::Begin(Maintenance::Drain));
         }
         pending(self.broker).map_or(replace, |waits_for| input.wait(kind, id, step, waits_for))
     }
@@ -284,7 +290,7 @@ impl Candidate<'_> {
         let (kind, id) = (self.cause.operation_type(), self.broker.id);
         let at_risk = self.broker.at_risk.as_ref().filter(|_| !forced);
         if let Some(why) = self.broker.refused.as_ref().or(at_risk) {
-            return input.wait(kind, id, "PreRestart", vec![why.clone()]);
+            return input.wait(kind, id, Step::PreRestart, vec![why.clone()]);
         }
         let stopping = vec![format!("pod {} is terminating", self.pod.name)];
         Decision::Delete(Delete {
@@ -294,7 +300,7 @@ impl Candidate<'_> {
             why: self.why.clone(),
             unavoidable: unavoidable.to_vec(),
             forced,
-            operation: input.operation(kind, id, "Stopping", stopping),
+            operation: input.operation(kind, id, Step::Stopping, stopping),
         })
     }
 }

@@ -10,9 +10,8 @@ use super::waiting::{left, objections, pending, unsettled};
 use super::{Action, Broker, Cause, Claim, Decision, Delete, Input};
 use crate::broker::admin::Maintenance;
 use crate::cluster::nodes::how_to_give_up;
+use crate::crd::cluster::{OperationKind, Step};
 
-pub const UP: &str = "ScaleUp";
-pub const DOWN: &str = "ScaleDown";
 /// If an evicted pod gets the node back, the next attempt waits this long.
 const EVICT_AFTER: SignedDuration = SignedDuration::from_mins(1);
 
@@ -21,9 +20,12 @@ pub fn feature_level(input: &Input<'_>) -> Decision {
     let members: Vec<&Broker> = input.brokers.iter().filter(|b| b.member.is_some()).collect();
     let is_too_low = input.feature_level.is_some_and(|level| level < MAINTENANCE_LEVEL);
     match members[..] {
-        [_, .., last] if is_too_low && members.iter().all(|b| b.is_ready()) => {
-            input.act(UP, last.id, "Starting", Action::RaiseFeatureLevel(MAINTENANCE_LEVEL))
-        }
+        [_, .., last] if is_too_low && members.iter().all(|b| b.is_ready()) => input.act(
+            OperationKind::ScaleUp,
+            last.id,
+            Step::Starting,
+            Action::RaiseFeatureLevel(MAINTENANCE_LEVEL),
+        ),
         _ => Decision::Nothing,
     }
 }
@@ -32,11 +34,11 @@ pub fn up(input: &Input<'_>) -> Decision {
     let is_founded = input.brokers.iter().any(|b| !b.joining);
     let mut joining = input.brokers.iter().filter(|b| is_founded && b.joining && !b.leaving);
     if let Some(broker) = joining.find_map(|b| unsettled(input, b)) {
-        return input.wait(UP, broker.id, "Starting", broker.waits_for);
+        return input.wait(OperationKind::ScaleUp, broker.id, Step::Starting, broker.waits_for);
     }
     let new = || input.brokers.iter().filter(|b| b.needs_share && !b.leaving);
     let Some(id) = new().next().map(|b| b.id) else { return Decision::Nothing };
-    let wait = |why: Vec<String>| input.wait(UP, id, "Pending", why);
+    let wait = |why: Vec<String>| input.wait(OperationKind::ScaleUp, id, Step::Pending, why);
     if let Some(leaving) = input.brokers.iter().find(|b| b.leaving) {
         return wait(vec![format!("broker {} is being removed", leaving.id)]);
     }
@@ -46,14 +48,19 @@ pub fn up(input: &Input<'_>) -> Decision {
     match &input.spread {
         None => wait(vec!["not all brokers are registered yet".to_string()]),
         Some(Err(why)) => wait(vec![why.clone()]),
-        Some(Ok(spread)) if spread.moving > 0 => {
-            input.wait(UP, id, "Rebalancing", vec![left(spread.moving, spread.bytes_left)])
-        }
+        Some(Ok(spread)) if spread.moving > 0 => input.wait(
+            OperationKind::ScaleUp,
+            id,
+            Step::Rebalancing,
+            vec![left(spread.moving, spread.bytes_left)],
+        ),
         Some(Ok(spread)) if spread.moves.is_empty() => {
             let claims = new().filter_map(|b| b.claims.first().cloned()).collect();
-            input.act(UP, id, "Rebalancing", Action::FinishJoining(claims))
+            input.act(OperationKind::ScaleUp, id, Step::Rebalancing, Action::FinishJoining(claims))
         }
-        Some(Ok(spread)) => input.act(UP, id, "Rebalancing", Action::Rebalance(spread.moves.clone())),
+        Some(Ok(spread)) => {
+            input.act(OperationKind::ScaleUp, id, Step::Rebalancing, Action::Rebalance(spread.moves.clone()))
+        }
     }
 }
 
@@ -68,17 +75,27 @@ pub fn disturbed(input: &Input<'_>) -> Option<Vec<String>> {
 
 pub fn down(input: &Input<'_>) -> Decision {
     if let Some(staying) = input.brokers.iter().find(|b| b.is_decommissioning() && !b.leaving) {
-        return input.act(UP, staying.id, "Rebalancing", Action::Undo(Maintenance::Decommission));
+        return input.act(
+            OperationKind::ScaleUp,
+            staying.id,
+            Step::Rebalancing,
+            Action::Undo(Maintenance::Decommission),
+        );
     }
     // A StatefulSet gives up its highest ordinal first.
     let leaving = || input.brokers.iter().rev().filter(|b| b.leaving);
     let Some(last) = leaving().next() else { return Decision::Nothing };
     if input.brokers.iter().all(|b| b.joining) {
         let why = "it has to found the cluster first. If it cannot start, delete the cluster and its claims, and apply it again";
-        return input.wait(DOWN, last.id, "Blocked", vec![why.to_string()]);
+        return input.wait(OperationKind::ScaleDown, last.id, Step::Blocked, vec![why.to_string()]);
     }
     if input.feature_level.is_none() {
-        return input.wait(DOWN, last.id, "Pending", vec!["no broker responds to the operator".to_string()]);
+        return input.wait(
+            OperationKind::ScaleDown,
+            last.id,
+            Step::Pending,
+            vec!["no broker responds to the operator".to_string()],
+        );
     }
     let is_empty = |b: &Broker| b.member.is_none() || (b.is_decommissioning() && pending(b).is_none());
     if let Some(retired) = leaving().find(|b| b.retired && is_empty(b)) {
@@ -90,15 +107,20 @@ pub fn down(input: &Input<'_>) -> Decision {
     if let Some(moving) = leaving().find(|b| !is_empty(b)) {
         let mut why = pending(moving).unwrap_or_default();
         why.extend(moving.is_fenced().then(|| how_to_empty(input, moving)));
-        let wait = || input.wait(DOWN, moving.id, "Decommissioning", why);
+        let wait = || input.wait(OperationKind::ScaleDown, moving.id, Step::Decommissioning, why);
         return leaving().find_map(|broker| evict(input, broker)).unwrap_or_else(wait);
     }
     match (disturbed(input).filter(|_| last.is_ready()), last.claims.first()) {
-        (Some(why), _) => input.wait(DOWN, last.id, "Pending", why),
-        (None, Some(claim)) => input.act(DOWN, last.id, "Stopping", Action::Retire(claim.clone())),
-        (None, None) => {
-            input.wait(DOWN, last.id, "Pending", vec![format!("pod {} has no claim yet", last.pod_name)])
+        (Some(why), _) => input.wait(OperationKind::ScaleDown, last.id, Step::Pending, why),
+        (None, Some(claim)) => {
+            input.act(OperationKind::ScaleDown, last.id, Step::Stopping, Action::Retire(claim.clone()))
         }
+        (None, None) => input.wait(
+            OperationKind::ScaleDown,
+            last.id,
+            Step::Pending,
+            vec![format!("pod {} has no claim yet", last.pod_name)],
+        ),
     }
 }
 
@@ -123,16 +145,18 @@ fn evict(input: &Input<'_>, broker: &Broker) -> Option<Decision> {
         && answer.unavoidable.is_empty()
         && input.brokers.iter().all(is_known)
         && disturbed(input).is_none();
-    free_node(input, broker, DOWN, Cause::Evicted).filter(|_| is_safe)
+    free_node(input, broker, OperationKind::ScaleDown, Cause::Evicted).filter(|_| is_safe)
 }
 
 /// Stops a new broker that cannot join, because it is on the node of one that the quorum needs.
 pub fn evict_joining(input: &Input<'_>) -> Decision {
     let mut stuck = input.brokers.iter().filter(|b| b.joining && !b.is_ready());
-    stuck.find_map(|broker| free_node(input, broker, UP, Cause::Broken)).unwrap_or(Decision::Nothing)
+    stuck
+        .find_map(|broker| free_node(input, broker, OperationKind::ScaleUp, Cause::Broken))
+        .unwrap_or(Decision::Nothing)
 }
 
-fn free_node(input: &Input<'_>, broker: &Broker, kind: &str, cause: Cause) -> Option<Decision> {
+fn free_node(input: &Input<'_>, broker: &Broker, kind: OperationKind, cause: Cause) -> Option<Decision> {
     let is_displaced = |b: &&Broker| !b.leaving && !b.joining && b.displaced_by.contains(&broker.id);
     let displaced = input.brokers.iter().find(is_displaced)?;
     let pod = broker.pod.as_ref().filter(|pod| !pod.terminating && broker.at_risk.is_none())?;
@@ -147,7 +171,7 @@ fn free_node(input: &Input<'_>, broker: &Broker, kind: &str, cause: Cause) -> Op
             operation: input.operation(
                 kind,
                 broker.id,
-                "Stopping",
+                Step::Stopping,
                 vec![format!("pod {} is terminating", pod.name)],
             ),
         })
@@ -155,13 +179,13 @@ fn free_node(input: &Input<'_>, broker: &Broker, kind: &str, cause: Cause) -> Op
 }
 
 fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
-    let wait = |step: &str, why: String| input.wait(DOWN, broker.id, step, vec![why]);
+    let wait = |step: Step, why: String| input.wait(OperationKind::ScaleDown, broker.id, step, vec![why]);
     let is_cordoned = |b: &Broker| b.member.as_ref().is_some_and(|member| member.cordoned);
     let staying =
         input.brokers.iter().filter(|b| !b.leaving && b.holds_partitions && !is_cordoned(b)).count();
     match (&input.widest_topic, disturbed(input)) {
         (Some(Ok(Some((topic, factor)))), _) if *factor > staying => wait(
-            "Blocked",
+            Step::Blocked,
             format!(
                 "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left and not cordoned: lower its replication factor, or raise replicas of the pool again"
             ),
@@ -174,33 +198,38 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
                     dead.id
                 )
             }));
-            input.wait(DOWN, broker.id, "Pending", why)
+            input.wait(OperationKind::ScaleDown, broker.id, Step::Pending, why)
         }
-        (Some(Ok(_)), None) => {
-            input.act(DOWN, broker.id, "Decommissioning", Action::Begin(Maintenance::Decommission))
-        }
-        (Some(Err(why)), None) => wait("Pending", why.clone()),
-        (None, None) => wait("Pending", "the topics have not been read yet".to_string()),
+        (Some(Ok(_)), None) => input.act(
+            OperationKind::ScaleDown,
+            broker.id,
+            Step::Decommissioning,
+            Action::Begin(Maintenance::Decommission),
+        ),
+        (Some(Err(why)), None) => wait(Step::Pending, why.clone()),
+        (None, None) => wait(Step::Pending, "the topics have not been read yet".to_string()),
     }
 }
 
 /// Removes what is left of a broker without replicas.
 fn remove(input: &Input<'_>, broker: &Broker) -> Decision {
-    let wait = |step: &str, why: String| input.wait(DOWN, broker.id, step, vec![why]);
+    let wait = |step: Step, why: String| input.wait(OperationKind::ScaleDown, broker.id, step, vec![why]);
     if let Some(pod) = &broker.pod {
         let node = pod.node.as_ref().map(|node| format!(" on node {node}")).unwrap_or_default();
         let mut why = vec![format!("pod {}{node} has not ended yet", pod.name)];
         why.extend(pod.node.as_deref().filter(|_| broker.is_node_down).map(how_to_give_up));
-        return input.wait(DOWN, broker.id, "Stopping", why);
+        return input.wait(OperationKind::ScaleDown, broker.id, Step::Stopping, why);
     }
     // The data claim goes last, since it records that the broker is retired.
     let claims: Vec<Claim> = broker.claims.iter().rev().filter(|claim| !claim.deleting).cloned().collect();
     match &broker.member {
-        Some(member) if member.fenced => input.act(DOWN, broker.id, "Removing", Action::Unregister),
-        Some(_) => wait("Stopping", format!("the session of broker {} has not ended yet", broker.id)),
-        None if claims.is_empty() => {
-            wait("Removing", format!("the claims of pod {} are being deleted", broker.pod_name))
+        Some(member) if member.fenced => {
+            input.act(OperationKind::ScaleDown, broker.id, Step::Removing, Action::Unregister)
         }
-        None => input.act(DOWN, broker.id, "Removing", Action::DeleteClaims(claims)),
+        Some(_) => wait(Step::Stopping, format!("the session of broker {} has not ended yet", broker.id)),
+        None if claims.is_empty() => {
+            wait(Step::Removing, format!("the claims of pod {} are being deleted", broker.pod_name))
+        }
+        None => input.act(OperationKind::ScaleDown, broker.id, Step::Removing, Action::DeleteClaims(claims)),
     }
 }

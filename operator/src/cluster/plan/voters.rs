@@ -5,8 +5,7 @@ use std::cmp::Reverse;
 use chronik_core::controller::usual_voter_count;
 
 use super::{Action, Broker, Decision, Input, scale};
-
-const KIND: &str = "ChangeVoters";
+use crate::crd::cluster::{OperationKind, Step};
 
 pub fn decide(input: &Input<'_>) -> Decision {
     let is_changing = input.brokers.iter().any(|b| b.leaving || b.member.is_none());
@@ -28,12 +27,12 @@ pub fn decide(input: &Input<'_>) -> Decision {
         |b: &Broker| voters.len() == count && voters.iter().any(|voter| in_rack(voter) > in_rack(b) + 1);
     // Adding comes first, so that the quorum is never smaller than at the end.
     if let Some(next) = best.filter(|b| voters.len() < count || would_spread(b)) {
-        return input.act(KIND, next.id, "Voting", Action::SetVoter(true));
+        return input.act(OperationKind::ChangeVoters, next.id, Step::Voting, Action::SetVoter(true));
     }
     // Of two voters, neither could ever be restarted.
     let surplus = input.brokers.iter().filter(|b| b.is_voter() && (!b.may_vote || voters.len() > count));
     match surplus.min_by_key(|b| (b.may_vote, Reverse(in_rack(b)), b.controller)) {
-        Some(next) => input.act(KIND, next.id, "Voting", Action::SetVoter(false)),
+        Some(next) => input.act(OperationKind::ChangeVoters, next.id, Step::Voting, Action::SetVoter(false)),
         None => Decision::Nothing,
     }
 }

@@ -4,6 +4,7 @@ use chronik_client::readable;
 
 use super::{Broker, Input};
 use crate::broker::admin::{PartitionReason, SafetyCheck};
+use crate::crd::cluster::Step;
 
 /// How many partitions a message lists.
 const LISTED_MAX: usize = 5;
@@ -63,7 +64,7 @@ pub fn list_partitions(partitions: &[PartitionReason], count: u64) -> Vec<String
 /// A broker that is not ready or has not caught up. Others must not be restarted before it is.
 pub struct Unsettled {
     pub id: i32,
-    pub step: &'static str,
+    pub step: Step,
     pub waits_for: Vec<String>,
 }
 
@@ -71,26 +72,26 @@ pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
     let found = |step, waits_for| Some(Unsettled { id: broker.id, step, waits_for });
     let name = &broker.pod_name;
     if broker.retired {
-        return found("Removing", vec![format!("broker {} is being removed", broker.id)]);
+        return found(Step::Removing, vec![format!("broker {} is being removed", broker.id)]);
     }
     let Some(pod) = &broker.pod else {
-        return found("Starting", vec![format!("pod {name} does not exist yet")]);
+        return found(Step::Starting, vec![format!("pod {name} does not exist yet")]);
     };
     if pod.terminating {
-        return found("Stopping", vec![format!("pod {name} is terminating")]);
+        return found(Step::Stopping, vec![format!("pod {name} is terminating")]);
     }
     if let Some(not_running) = &pod.not_running {
-        return found("Starting", vec![format!("pod {name}: {}", not_running.message())]);
+        return found(Step::Starting, vec![format!("pod {name}: {}", not_running.message())]);
     }
     if !pod.ready {
         let waits_for: Vec<String> =
             broker.waits_for.iter().map(|why| format!("broker {}: {why}", broker.id)).collect();
         let unknown = || vec![format!("pod {name} is not ready")];
-        return found("Starting", if waits_for.is_empty() { unknown() } else { waits_for });
+        return found(Step::Starting, if waits_for.is_empty() { unknown() } else { waits_for });
     }
     if broker.is_fenced() {
         return found(
-            "Starting",
+            Step::Starting,
             vec![format!("the other brokers have lost contact with broker {}", broker.id)],
         );
     }
@@ -103,11 +104,11 @@ pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
         Some(Ok(answer)) => {
             let mut waits_for = vec![format!("broker {} is catching up: {:.1} %", broker.id, answer.percent)];
             waits_for.extend(answer.waiting_for.iter().take(LISTED_MAX).cloned());
-            found("CatchingUp", waits_for)
+            found(Step::CatchingUp, waits_for)
         }
-        Some(Err(why)) => found("CatchingUp", vec![why.clone()]),
+        Some(Err(why)) => found(Step::CatchingUp, vec![why.clone()]),
         None => found(
-            "CatchingUp",
+            Step::CatchingUp,
             vec![format!("broker {} does not report whether it has caught up", broker.id)],
         ),
     }

@@ -4,12 +4,11 @@ use k8s_openapi::jiff::SignedDuration;
 
 use super::{Blocker, GROWING, Input, POD_REFUSED, Why};
 use crate::cluster::facts::{NotRunning, PodFacts};
-use crate::cluster::nodes;
 use crate::cluster::placement::recorded_disk;
 use crate::cluster::plan::ConfigVerdict;
 use crate::cluster::storage::{self, is_default};
-use crate::cluster::{live, names, replacement};
-use crate::crd::cluster::BrokerStatus;
+use crate::cluster::{live, names, nodes, replacement};
+use crate::crd::cluster::{BrokerStatus, OperationKind};
 
 /// How long a volume may grow until this counts as a problem.
 const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -165,8 +164,8 @@ fn not_grown(input: &Input<'_>) -> Option<String> {
 /// Why the cluster is not ready yet, if that passes by itself.
 fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
     if let Some(operation) = input.decision.operation().filter(|operation| !operation.is_scheduled()) {
-        let reason = match &*operation.kind {
-            "ReplaceDisk" => "ReplacingDisk",
+        let reason = match operation.kind {
+            OperationKind::ReplaceDisk => "ReplacingDisk",
             _ if operation.is_scaling() => "Scaling",
             _ => "Rolling",
         };

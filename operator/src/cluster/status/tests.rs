@@ -8,7 +8,7 @@ use super::*;
 use crate::broker::admin::{self, ClusterBroker, Identity, Readiness};
 use crate::cluster::build::tests::{outside, small};
 use crate::cluster::facts::testing::{container, pod};
-use crate::crd::cluster::Operation;
+use crate::crd::cluster::{Operation, OperationKind, Step};
 
 /// The input of `status`, as owned values.
 struct Scenario {
@@ -164,7 +164,7 @@ fn transition_times_only_change_with_the_status() {
     scenario.cluster.status = Some(scenario.status());
     scenario.now = at("2026-01-01T13:00:00Z");
     assert_eq!(scenario.status(), *scenario.cluster.status.as_ref().unwrap(), "the status does not change");
-    scenario.decision = Decision::Wait(Operation { kind: "Roll".into(), ..Operation::default() });
+    scenario.decision = Decision::Wait(Operation { kind: OperationKind::Roll, ..Operation::default() });
     let status = scenario.status();
     let since =
         |kind: &str| status.conditions.iter().find(|c| c.type_ == kind).unwrap().last_transition_time.clone();
@@ -278,9 +278,9 @@ fn a_profile_in_use_and_a_volume_that_cannot_grow_leave_the_cluster_ready() {
 fn an_operation_is_reported_with_what_it_is_waiting_for() {
     let mut scenario = healthy();
     let operation = Operation {
-        kind: "Roll".into(),
+        kind: OperationKind::Roll,
         broker_id: 0,
-        step: "PreRestart".into(),
+        step: Step::PreRestart,
         started_at: None,
         blocked_by: vec!["t-3: would go offline".into()],
     };
@@ -530,14 +530,17 @@ fn a_cluster_is_available_while_the_others_can_do_without_a_broker() {
 
 #[test]
 fn a_blocked_operation_needs_a_person_and_a_scheduled_one_does_not() {
-    let status = |kind: &str, step: &str| {
-        let operation = Operation { kind: kind.into(), step: step.into(), ..Operation::default() };
+    let status = |kind, step| {
+        let operation = Operation { kind, step, ..Operation::default() };
         Scenario { decision: Decision::Wait(operation), ..healthy() }.status()
     };
-    assert_eq!(reason(&status("ScaleDown", "Blocked"), "Degraded"), ("True", "ScaleDownBlocked"));
-    assert_eq!(reason(&status("ReplaceDisk", "Blocked"), "Degraded"), ("True", "NodeLost"));
-    assert_eq!(reason(&status("ScaleUp", "Rebalancing"), "Ready"), ("False", "Scaling"));
-    assert_eq!(reason(&status("Roll", "Scheduled"), "Ready"), ("True", "Ready"));
+    assert_eq!(
+        reason(&status(OperationKind::ScaleDown, Step::Blocked), "Degraded"),
+        ("True", "ScaleDownBlocked")
+    );
+    assert_eq!(reason(&status(OperationKind::ReplaceDisk, Step::Blocked), "Degraded"), ("True", "NodeLost"));
+    assert_eq!(reason(&status(OperationKind::ScaleUp, Step::Rebalancing), "Ready"), ("False", "Scaling"));
+    assert_eq!(reason(&status(OperationKind::Roll, Step::Scheduled), "Ready"), ("True", "Ready"));
 }
 
 /// Three voters with ready pods, of which broker 1 is the controller. Only these respond.

@@ -5,6 +5,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Operation;
+
 use super::{ListenerType, SecurityStatus, without_descriptions};
 
 /// Observed state, as of the last reconciliation.
@@ -124,45 +126,6 @@ pub struct BrokerStatus {
     /// Hash of the static configuration that the broker runs with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_hash: Option<String>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Operation {
-    /// Roll (apply a new image, configuration or pod template), Restart (on request), Recreate (replace a failing pod),
-    /// ScaleUp, ScaleDown, ReplaceDisk or ChangeVoters.
-    #[serde(rename = "type")]
-    pub kind: String,
-    /// The broker concerned.
-    pub broker_id: i32,
-    /// Before it has begun: Scheduled (for a maintenance window), Blocked (a person has to act), PreRestart, Pending or Lease. Then
-    /// Draining, Decommissioning, Stopping, Removing, Starting, CatchingUp, Rebalancing or Voting.
-    pub step: String,
-    /// When the operation was first observed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub started_at: Option<Time>,
-    /// What the operation is waiting for.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub blocked_by: Vec<String>,
-}
-
-impl Operation {
-    pub fn has_begun(&self) -> bool {
-        !matches!(&*self.step, "Scheduled" | "Blocked" | "PreRestart" | "Pending" | "Lease")
-    }
-
-    pub fn is_scheduled(&self) -> bool {
-        self.step == "Scheduled"
-    }
-
-    pub fn is_blocked(&self) -> bool {
-        self.step == "Blocked"
-    }
-
-    /// Whether it changes the members of the cluster. All others give a broker a new pod.
-    pub fn is_scaling(&self) -> bool {
-        matches!(&*self.kind, "ScaleUp" | "ScaleDown" | "ChangeVoters")
-    }
 }
 
 /// The disruption lease of the metadata quorum.

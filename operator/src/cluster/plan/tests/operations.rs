@@ -15,7 +15,7 @@ fn action(input: &Input<'_>) -> (i32, Action) {
 }
 
 #[track_caller]
-fn assert_waits(input: &Input<'_>, step: &str, words: &str) {
+fn assert_waits(input: &Input<'_>, step: Step, words: &str) {
     let decision = decide(input);
     assert!(
         waited(&decision).step == step && waited(&decision).blocked_by[0].contains(words),
@@ -28,14 +28,14 @@ fn a_restart_takes_the_lease_drains_and_ends_the_drain() {
     let mut brokers = [outdated_broker(0), broker(1), broker(2)];
     assert_waits(
         &Input { lease: Lease::Taken("by-hand".into()), ..with_lease(&brokers) },
-        "Lease",
+        Step::Lease,
         "by-hand",
     );
     assert_eq!(action(&Input { lease: Lease::Free, ..with_lease(&brokers) }), (0, Action::AcquireLease));
     assert_eq!(action(&with_lease(&brokers)), (0, Action::Begin(Maintenance::Drain)));
     brokers[0].member.as_mut().unwrap().draining = true;
     brokers[0].progress = Some(Ok(Progress { pending_count: 2, ..Progress::default() }));
-    assert_waits(&with_lease(&brokers), "Draining", "2 partitions left");
+    assert_waits(&with_lease(&brokers), Step::Draining, "2 partitions left");
     brokers[0].progress = Some(Ok(Progress { done: true, ..Progress::default() }));
     assert_eq!(deleted(&decide(&with_lease(&brokers))).pod, "demo-main-0");
     brokers[0].pod = Some(pod(0, "new"));
@@ -57,7 +57,7 @@ fn changes_wait_for_the_maintenance_window_and_requests_do_not() {
     let windows = [Window { days: vec![], start: "22:00".into(), end: "23:00".into() }];
     let brokers = [outdated_broker(0), outdated_broker(1)];
     let closed = Input { windows: &windows, ..with_lease(&brokers) };
-    assert_waits(&closed, "Scheduled", "2026-01-01T22:00:00Z");
+    assert_waits(&closed, Step::Scheduled, "2026-01-01T22:00:00Z");
     assert!(disruptable(&brokers, &decide(&closed), Unavoidable::Proceed) && !decide(&closed).keeps_lease());
     let restart = Restart { requested_at: Time(now()), broker_ids: vec![1], force: false };
     assert_eq!(action(&Input { restart: Some(&restart), ..closed }).0, 1);
@@ -81,7 +81,7 @@ fn an_old_single_broker_is_restarted_for_those_that_join_and_the_level_is_raised
 fn a_cluster_does_not_shrink_below_a_replication_factor() {
     let voter = Broker { holds_partitions: false, ..broker(0) };
     let brokers = [voter, broker(1), broker(2), Broker { leaving: true, ..broker(3) }];
-    assert_waits(&with_lease(&brokers), "Blocked", "topic orders has 3 replicas, but only 2");
+    assert_waits(&with_lease(&brokers), Step::Blocked, "topic orders has 3 replicas, but only 2");
 }
 
 #[test]
@@ -102,40 +102,48 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
     assert!(is_replaced(&with_lease(&brokers)));
     assert_waits(
         &with_lease(&[lost(9, None), broker(1)]),
-        "Pending",
+        Step::Pending,
         "n7 is lost; it has until 2026-01-01T12:01:00Z",
     );
-    assert_waits(&with_lease(&[lost(10, Some("no node")), broker(1)]), "Blocked", "no node");
+    assert_waits(&with_lease(&[lost(10, Some("no node")), broker(1)]), Step::Blocked, "no node");
     assert_waits(
         &with_lease(&[Broker { disk_loss: None, ..lost(10, None) }, broker(1)]),
-        "Pending",
+        Step::Pending,
         "no broker",
     );
     assert_waits(
         &with_lease(&[Broker { pod: Some(pod(0, "new")), ..lost(10, None) }, broker(1)]),
-        "Pending",
+        Step::Pending,
         "has not removed pod",
     );
     let mut only_voter = brokers.clone();
     only_voter[0].member.as_mut().unwrap().voter = true;
-    assert_waits(&with_lease(&only_voter), "Blocked", "kubectl chronik recover");
+    assert_waits(&with_lease(&only_voter), Step::Blocked, "kubectl chronik recover");
     let restarted = [lost(0, None), broker(1)];
     assert_waits(
         &Input { feature_level: None, ..with_lease(&restarted) },
-        "Blocked",
+        Step::Blocked,
         "kubectl chronik recover",
     );
     let recovered = [Broker { member: None, disk_loss: None, ..lost(0, None) }, broker(1)];
     assert!(is_replaced(&with_lease(&recovered)));
     assert!(!decide(&Input { has_quorum: false, ..with_lease(&recovered) }).is_step());
     let never = OnNodeLost { replace: false, ..OnNodeLost::default() };
-    assert_waits(&Input { on_node_lost: &never, ..with_lease(&brokers) }, "Blocked", "onNodeLost.replace");
-    assert_waits(&with_lease(&brokers[..1]), "Blocked", "allowUnreplicatedLoss");
+    assert_waits(
+        &Input { on_node_lost: &never, ..with_lease(&brokers) },
+        Step::Blocked,
+        "onNodeLost.replace",
+    );
+    assert_waits(&with_lease(&brokers[..1]), Step::Blocked, "allowUnreplicatedLoss");
     let allowed = OnNodeLost { allow_unreplicated_loss: true, ..OnNodeLost::default() };
     assert!(is_replaced(&Input { on_node_lost: &allowed, ..with_lease(&brokers[..1]) }));
     // A restored claim has no recorded disk, but it has records.
     let restored = [Broker { joining: true, member: None, has_disk: false, ..lost(10, None) }];
-    assert_waits(&Input { feature_level: None, ..with_lease(&restored) }, "Blocked", "allowUnreplicatedLoss");
+    assert_waits(
+        &Input { feature_level: None, ..with_lease(&restored) },
+        Step::Blocked,
+        "allowUnreplicatedLoss",
+    );
 }
 
 #[test]
@@ -195,11 +203,11 @@ fn a_bad_change_does_not_spread_and_nothing_holds_up_its_repair() {
     for pod in brokers.iter_mut().flat_map(|b| &mut b.pod) {
         (pod.ready, pod.not_running) = (false, Some(NotRunning::Failing("exit status 1".into())));
     }
-    assert_waits(&with_lease(&brokers), "PreRestart", "demo-main-0: exit status 1");
+    assert_waits(&with_lease(&brokers), Step::PreRestart, "demo-main-0: exit status 1");
     brokers[0].pod = Some(PodFacts { terminating: true, ..pod(0, "old") });
     assert_eq!(deleted(&decide(&with_lease(&brokers))).pod, "demo-main-1");
     let brokers = [Broker { no_address: Some("no load balancer".into()), ..outdated_broker(0) }];
-    assert_waits(&with_lease(&brokers), "PreRestart", "no load balancer");
+    assert_waits(&with_lease(&brokers), Step::PreRestart, "no load balancer");
 }
 
 #[test]
@@ -228,8 +236,12 @@ fn a_restart_waits_for_pods_without_a_node_unless_it_makes_room_for_them() {
         waited(&decide(&with_lease(&brokers))).blocked_by.concat().contains("could take that of broker 0")
     );
     brokers[0].will_share_node = true;
-    let recreated =
-        Operation { kind: "Recreate".into(), broker_id: 1, step: "Starting".into(), ..Operation::default() };
+    let recreated = Operation {
+        kind: OperationKind::Recreate,
+        broker_id: 1,
+        step: Step::Starting,
+        ..Operation::default()
+    };
     for last in [None, Some(&recreated)] {
         assert_eq!(action(&Input { last, ..with_lease(&brokers) }), (0, Action::Begin(Maintenance::Drain)));
     }

@@ -15,7 +15,7 @@ fn an_outdated_broker_is_restarted_if_it_is_safe() {
     let decision = decide(&input(&brokers, &ConfigVerdict::Valid));
     let delete = deleted(&decision);
     assert_eq!((delete.uid.as_str(), delete.cause), ("uid-0-old", Cause::Config));
-    assert_eq!((delete.operation.kind.as_str(), delete.operation.step.as_str()), ("Roll", "Stopping"));
+    assert_eq!((delete.operation.kind, delete.operation.step), (OperationKind::Roll, Step::Stopping));
 
     let mut other_image = brokers.clone();
     other_image[0].wanted.as_mut().unwrap().image = "j".into();
@@ -70,7 +70,7 @@ fn a_corrected_spec_repairs_a_cluster_whose_brokers_are_all_down() {
     let delete = deleted(&decision);
     assert_eq!((delete.pod.as_str(), delete.cause), ("demo-main-0", Cause::Broken));
     assert!(delete.why.contains("ErrImagePull"));
-    assert_eq!(delete.operation.kind, "Recreate");
+    assert_eq!(delete.operation.kind, OperationKind::Recreate);
     // The first broker already has the new pod. It is not ready, but that does not block the second one.
     let mut fresh = broker(0);
     fresh.pod.as_mut().unwrap().ready = false;
@@ -112,7 +112,7 @@ fn other_brokers_have_to_be_ready_and_caught_up() {
     let mut brokers = [broker(0), outdated_broker(1)];
     brokers[0].pod = None;
     let decision = decide(&input(&brokers, &ConfigVerdict::Valid));
-    assert_eq!((waited(&decision).broker_id, waited(&decision).step.as_str()), (1, "PreRestart"));
+    assert_eq!((waited(&decision).broker_id, waited(&decision).step), (1, Step::PreRestart));
     assert_eq!(waited(&decision).blocked_by, ["pod demo-main-0 does not exist yet"]);
 
     // A broker that was restarted by the operator also has to catch up.
@@ -120,15 +120,15 @@ fn other_brokers_have_to_be_ready_and_caught_up() {
     let behind = PostRestart { caught_up: false, percent: 50.0, ..PostRestart::default() };
     brokers[0].post_restart = Some(Ok(behind));
     let last = Operation {
-        kind: "Roll".into(),
+        kind: OperationKind::Roll,
         broker_id: 0,
-        step: "Starting".into(),
+        step: Step::Starting,
         started_at: Some(Time(now())),
         blocked_by: vec![],
     };
     let after = Input { last: Some(&last), ..input(&brokers, &ConfigVerdict::Valid) };
     let decision = decide(&after);
-    assert_eq!((waited(&decision).broker_id, waited(&decision).step.as_str()), (0, "CatchingUp"));
+    assert_eq!((waited(&decision).broker_id, waited(&decision).step), (0, Step::CatchingUp));
     assert_eq!(waited(&decision).started_at, last.started_at);
 }
 
@@ -143,7 +143,7 @@ fn a_restart_request_replaces_only_older_pods() {
     let due = at("2026-01-01T11:30:00Z");
     let decision = ask(&due);
     assert_eq!(deleted(&decision).cause, Cause::Requested);
-    assert_eq!(deleted(&decision).operation.kind, "Restart");
+    assert_eq!(deleted(&decision).operation.kind, OperationKind::Restart);
     assert_eq!(ask(&at("2026-01-01T10:00:00Z")), Decision::Nothing);
     // A request for a future time has no effect yet.
     assert_eq!(ask(&at("2026-01-01T13:00:00Z")), Decision::Nothing);
@@ -186,7 +186,7 @@ fn a_pod_is_kept_if_kubernetes_would_not_create_the_next_one() {
         let ask = Input { restart: Some(&restart), ..input(&brokers, &ConfigVerdict::Valid) };
         let decision = decide(&ask);
         assert_eq!(waited(&decision).blocked_by, [refused.clone().unwrap()]);
-        assert_eq!(waited(&decision).step, "PreRestart");
+        assert_eq!(waited(&decision).step, Step::PreRestart);
         assert!(!disruptable(&brokers, &Decision::Nothing, Unavoidable::Proceed));
     }
 }
