@@ -10,6 +10,7 @@ use bytes::Bytes;
 use chronik_client::Record;
 use chronik_core::compression::Codec;
 
+use super::cases::SHORT_RETENTION_MS;
 use super::side::{CompactedBatch, Log};
 use super::workload::Case;
 
@@ -27,7 +28,7 @@ struct Facts {
     codec: Codec,
     /// Timestamp type, transactional, control, delete horizon.
     flags: i16,
-    /// `None` if the timestamp was set by the broker.
+    /// `None` if it depends on the clock of the broker.
     max_timestamp: Option<i64>,
     producer: Option<(usize, i16, i32)>,
     records: usize,
@@ -36,12 +37,16 @@ struct Facts {
 const CODEC_BITS: i16 = 0x7;
 
 impl Facts {
-    fn of(batch: &CompactedBatch) -> Self {
+    fn of(batch: &CompactedBatch, case: &Case) -> Self {
+        // An empty batch has the timestamp of the records that it lost last. Where tombstones expire during the run, which
+        // those are depends on the timing of the passes.
+        let varies = batch.is_log_append_time()
+            || batch.records.is_empty() && case.delete_retention_ms() == SHORT_RETENTION_MS as i64;
         Self {
             last_offset: batch.last_offset,
             codec: batch.codec,
             flags: batch.attributes & !CODEC_BITS,
-            max_timestamp: (!batch.is_log_append_time()).then_some(batch.max_timestamp),
+            max_timestamp: (!varies).then_some(batch.max_timestamp),
             producer: batch.producer,
             records: batch.records.len(),
         }
@@ -133,7 +138,7 @@ impl Pair<'_> {
             !batch.records.is_empty() || last == Some(batch.base_offset)
         };
         let of = |log: &Log| -> BTreeMap<i64, Facts> {
-            log.batches.iter().filter(matters).map(|b| (b.base_offset, Facts::of(b))).collect()
+            log.batches.iter().filter(matters).map(|b| (b.base_offset, Facts::of(b, self.case))).collect()
         };
         for (base, a, b) in joined(of(self.reference), of(self.broker)) {
             let [a, b] = [a, b].map(|facts| facts.as_ref().map_or("nothing".to_owned(), Facts::shown));
