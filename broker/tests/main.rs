@@ -15,6 +15,7 @@ mod live_settings;
 mod log_life;
 mod logs;
 mod maintenance;
+mod manual;
 mod monitoring;
 #[cfg(feature = "test-switches")]
 mod panics;

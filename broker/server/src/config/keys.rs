@@ -6,7 +6,9 @@ use std::sync::LazyLock;
 
 use chronik_core::ids::BrokerId;
 use chronik_core::metadata::config::table::broker_setting;
-use chronik_core::metadata::config::{BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting};
+use chronik_core::metadata::config::{
+    BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting, Update,
+};
 use chronik_storage::wal::FlushMode;
 
 use super::{Config, EngineChoice, authorizer, kafka, listeners::HostPort};
@@ -91,6 +93,11 @@ impl Key {
     /// leading `chronik.`.
     pub fn env_name(&self) -> String {
         env_name(self.name)
+    }
+
+    /// Whether it can be changed while the broker runs.
+    pub fn is_live(&self) -> bool {
+        matches!(self.field, Field::Metadata(setting) if setting.update == Update::Dynamic)
     }
 
     /// Whether its values are whole numbers.

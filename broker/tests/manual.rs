@@ -1,0 +1,101 @@
+//! The manual agrees with the program, and its links lead somewhere.
+
+use std::path::{Path, PathBuf};
+
+use chronik_broker::config::{KEYS, find};
+use regex::Regex;
+
+const LINK: &str = r"\[([^\]]*)\]\(([^)\s]+)\)";
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn read(page: &Path) -> String {
+    std::fs::read_to_string(page).unwrap()
+}
+
+/// All Markdown files below a directory.
+fn pages(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for path in dir.read_dir().unwrap().map(|entry| entry.unwrap().path()) {
+        let name = path.file_name().unwrap().to_string_lossy();
+        if name.ends_with(".md") {
+            found.push(path);
+        } else if path.is_dir() && !name.starts_with('.') && !["target", "node_modules"].contains(&&*name) {
+            found.extend(pages(&path));
+        }
+    }
+    found
+}
+
+/// The lines outside of code blocks.
+fn prose(page: &Path) -> String {
+    read(page).split("```").step_by(2).collect()
+}
+
+/// Whether a page has a heading with this anchor, as GitHub derives it.
+fn has_anchor(page: &Path, anchor: &str) -> bool {
+    let is_kept = |c: &char| c.is_alphanumeric() || " -_".contains(*c);
+    prose(page).lines().filter(|line| line.starts_with('#')).any(|heading| {
+        let words: String = heading.to_lowercase().chars().filter(is_kept).collect();
+        words.trim().replace(' ', "-") == anchor
+    })
+}
+
+#[test]
+fn links_lead_to_files_and_headings() {
+    let (link, mut broken, mut count) = (Regex::new(LINK).unwrap(), Vec::new(), 0);
+    for page in pages(&root()) {
+        for found in link.captures_iter(&prose(&page)).filter(|found| !found[2].contains("://")) {
+            let (path, anchor) = found[2].split_once('#').unwrap_or((&found[2], ""));
+            let target = if path.is_empty() { page.clone() } else { page.parent().unwrap().join(path) };
+            if !target.exists() || !anchor.is_empty() && !has_anchor(&target, anchor) {
+                broken.push(format!("{}: {}", page.display(), &found[2]));
+            }
+            count += 1;
+        }
+    }
+    assert!(count > 100 && broken.is_empty(), "of {count} links, these are broken: {broken:#?}");
+}
+
+#[test]
+fn every_setting_is_documented() {
+    let manual: String = pages(&root().join("docs")).iter().map(|page| read(page)).collect();
+    let missing = KEYS.iter().map(|key| key.name).filter(|name| !manual.contains(&format!("`{name}`")));
+    assert_eq!(missing.collect::<Vec<_>>(), [""; 0]);
+}
+
+/// The row of a table of settings, from the code. A cell stays if it only adds links and code marks, or is a link.
+fn generated_row(row: &str, link: &Regex) -> Option<String> {
+    let ["", names, meaning, values, default, live, ""] = row.split('|').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let key = find(names.split('`').nth(1)?)?;
+    let plain = |text: &str| link.replace_all(text.trim(), "$1").replace('`', "");
+    let cell = |old: &str, new: &str| {
+        let is_link = link.find(old).is_some_and(|found| found.as_str() == old.trim());
+        if is_link || plain(old) == plain(new) { old.to_owned() } else { format!(" {new} ") }
+    };
+    let cells = [
+        cell(meaning, key.doc),
+        cell(values, &key.allowed()),
+        cell(default, &format!("`{}`", key.default).replace("``", "")),
+        cell(live, if key.is_live() { "yes" } else { "" }),
+    ];
+    Some(format!("|{names}|{}|", cells.join("|")))
+}
+
+#[test]
+fn the_tables_of_settings_are_those_of_the_code() {
+    let (page, link) = (root().join("docs/reference/settings.md"), Regex::new(LINK).unwrap());
+    let old = read(&page);
+    let new: Vec<String> =
+        old.lines().map(|row| generated_row(row, &link).unwrap_or(row.to_owned())).collect();
+    if std::env::var("CHRONIK_GOLDEN").is_ok_and(|mode| mode == "write") {
+        return std::fs::write(page, new.join("\n") + "\n").unwrap();
+    }
+    for (old, new) in old.lines().zip(new) {
+        assert_eq!(old, new, "CHRONIK_GOLDEN=write updates the page");
+    }
+}
