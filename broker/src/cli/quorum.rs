@@ -31,11 +31,11 @@ enum QuorumCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Show what is lost if the cluster goes on with these disks only; with --execute, make the first one the only voter
+    /// Show what is lost if the cluster continues with these disks only; with --execute, make the first one the only voter
     Recover {
         #[command(flatten)]
         disks: DiskArgs,
-        /// Brokers whose disks are lost for good; separate several with commas
+        /// Brokers whose disks are lost permanently; separate several with commas
         #[arg(long, value_name = "ID", value_delimiter = ',')]
         lost: Vec<i32>,
         /// Write the recovery to the first disk
@@ -158,7 +158,7 @@ fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Wri
     let (index, topics) = (last_entry.index, count(disk.image.topic_count(), "topic"));
     writeln!(
         out,
-        "The metadata is kept up to entry {index}, with {topics}. If the lost voters went on without"
+        "The metadata is kept up to entry {index}, with {topics}. If the lost voters continued without"
     )?;
     writeln!(
         out,
@@ -208,5 +208,5 @@ fn print_partitions(recovery: &Recovery, out: &mut impl Write) -> Result<()> {
         return Ok(());
     }
     writeln!(out)?;
-    Table::new(["TOPIC", "PARTITION", "GOES ON AT", "LOST"], rows).print(out)
+    Table::new(["TOPIC", "PARTITION", "CONTINUES AT", "LOST"], rows).print(out)
 }

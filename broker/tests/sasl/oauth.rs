@@ -76,7 +76,7 @@ async fn only_signed_and_valid_tokens_of_the_issuer_are_accepted() -> Result<()>
     }
     assert!(!cluster.log(1).contains("eyJhbGc"), "no token is logged");
     std::fs::write(&file, "half a file")?;
-    logs(&cluster, "goes on with 1 key(s)").await?;
+    logs(&cluster, "continues with 1 key(s)").await?;
     present(&cluster, &with(json!({}))).map(drop)
 }
 

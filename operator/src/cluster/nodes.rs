@@ -16,13 +16,13 @@ use super::storage::millis;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{AntiAffinity, Pool};
 
-/// With this taint, a person says that a node is shut down for good.
+/// With this taint, a person says that a node is shut down permanently.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// The next step for a node that is not ready.
 pub fn how_to_give_up(node: &str) -> String {
     format!(
-        "start the node again or, if it is shut down for good, delete its Node object or run: kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute"
+        "start the node again or, if it is shut down permanently, delete its Node object or run: kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute"
     )
 }
 

@@ -41,7 +41,7 @@ pub enum Command {
     Restart(restart::Args),
     /// Show what another number of brokers would mean, and apply it with --execute
     Scale(scale::Args),
-    /// Continue after most voters are lost for good: stop the brokers, show what is lost, and ask
+    /// Continue after most voters are lost permanently: stop the brokers, show what is lost, and ask
     Recover(recover::Args),
 }
 

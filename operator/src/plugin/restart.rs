@@ -27,7 +27,7 @@ pub struct Args {
     /// Show the progress until the brokers are back
     #[arg(long)]
     wait: bool,
-    /// With --wait: fail after this time; the restart goes on [default: no limit]
+    /// With --wait: fail after this time; the restart continues [default: no limit]
     #[arg(long, value_name = "SECONDS", requires = "wait")]
     timeout: Option<u64>,
 }

@@ -29,6 +29,18 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use crate::peer::{Part, PeerRequest, PeerResponse, Peers, Service, ServiceError};
 use crate::quorum::MetadataStore;
 
+#[derive(Debug, thiserror::Error)]
+enum HeartbeatError {
+    #[error("there is none")]
+    NoController,
+    #[error(transparent)]
+    Refused(#[from] ControllerError),
+    #[error(transparent)]
+    Peer(#[from] crate::peer::PeerError),
+    #[error("an unexpected answer: {0:?}")]
+    UnexpectedResponse(Box<PeerResponse>),
+}
+
 const HEARTBEAT: Duration = Duration::from_millis(HEARTBEAT_MS);
 /// With a shorter session, one late heartbeat would fence a broker.
 const SESSION_MIN_MS: i64 = 1_000;
@@ -306,7 +318,7 @@ impl Controller {
         &self,
         peers: &Arc<Peers>,
         (broker_epoch, phase): (BrokerEpoch, Phase),
-    ) -> Result<HeartbeatAnswer, String> {
+    ) -> Result<HeartbeatAnswer, HeartbeatError> {
         let metadata_offset = self.metadata.applied_offset();
         let is_full = phase == Phase::Serving && self.is_full.get().is_some_and(|is_full| is_full());
         let phase = if is_full && !Bug::FullDiskIgnored.is_planted() { Phase::Full } else { phase };
@@ -319,14 +331,13 @@ impl Controller {
             disk: *self.disk.borrow(),
             unreachable: self.unreachable.borrow().clone(),
         };
-        let controller = self.metadata.leader().ok_or("there is none")?;
+        let controller = self.metadata.leader().ok_or(HeartbeatError::NoController)?;
         if controller == self.broker_id {
-            return self.heartbeat(heartbeat).map_err(|e| e.to_string());
+            return Ok(self.heartbeat(heartbeat)?);
         }
-        match peers.call_within(ANSWER_LIMIT, controller, PeerRequest::Heartbeat(heartbeat)).await {
-            Ok(PeerResponse::Heartbeat(answer)) => answer.map_err(|e| e.to_string()),
-            Ok(other) => Err(format!("an unexpected answer: {other:?}")),
-            Err(e) => Err(e.to_string()),
+        match peers.call_within(ANSWER_LIMIT, controller, PeerRequest::Heartbeat(heartbeat)).await? {
+            PeerResponse::Heartbeat(answer) => Ok(answer?),
+            other => Err(HeartbeatError::UnexpectedResponse(Box::new(other))),
         }
     }
 
@@ -383,7 +394,7 @@ async fn send_heartbeats(controller: Weak<Controller>, peers: Arc<Peers>) {
             tokio::spawn(async move { peers.call_within(HEARTBEAT, active, PeerRequest::Ping).await });
         }
         let Some(state) = state.filter(|_| controller.has_others()) else { continue };
-        match controller.send_heartbeat(&peers, state).await {
+        match controller.send_heartbeat(&peers, state).await.map_err(|e| e.to_string()) {
             Ok(answer) => {
                 last_error = None;
                 controller.answer.send_replace(Some(answer));

@@ -151,7 +151,7 @@ fn replay<M: Machine>(
                 Ok(record) if record.offset < from => continue,
                 Ok(record) => machine
                     .replay(at_ms, origin, record.key.unwrap_or_default(), record.value)
-                    .map_err(|why| (record.offset, why)),
+                    .map_err(|why| (record.offset, why.to_string())),
                 Err(e) => Err((header.base_offset, e.to_string())),
             };
             match replayed {

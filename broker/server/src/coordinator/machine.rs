@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core::clock::Now;
+use chronik_core::coordinator::RecordError;
 use chronik_core::expired::Expired;
 use chronik_core::ids::{ProducerEpoch, ProducerId};
 use chronik_core::metadata::MetadataImage;
@@ -39,7 +40,7 @@ pub trait Machine: Send + Sized + 'static {
         origin: Origin,
         key: &[u8],
         value: Option<&[u8]>,
-    ) -> Result<(), String>;
+    ) -> Result<(), RecordError>;
 
     /// Applies the end of a producer's transaction while loading.
     fn replay_end(&mut self, _marker: EndMarker) {}

@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use chronik_core::clock::Now;
+use chronik_core::coordinator::RecordError;
 use chronik_core::group::{Answer, AssignorKind, Call, GroupConfig, MigrationPolicy, Shard, Step, Ticket};
 use chronik_core::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::config::table::BrokerSetting;
-use chronik_core::metadata::config::table::broker_setting;
+use chronik_core::metadata::config::table::{BrokerSetting, broker_setting};
 use chronik_core::metadata::config::{ConfigSource, broker_values};
 use chronik_core::metadata::image::OFFSETS_TOPIC;
 use chronik_core::planted::Bug;
@@ -63,7 +63,7 @@ impl Machine for Shard {
         origin: Origin,
         key: &[u8],
         value: Option<&[u8]>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RecordError> {
         if Bug::GenerationsForgotten.is_planted() && key.starts_with(&[0, 2])
             || Bug::AssignmentsForgotten.is_planted() && key.starts_with(&[0, 8])
         {
@@ -71,7 +71,7 @@ impl Machine for Shard {
         }
         let producer =
             (origin != Origin::NONE && !Bug::OffsetsBeforeMarker.is_planted()).then_some(origin.producer_id);
-        Shard::replay_at(self, at_ms, producer, key, value).map_err(|e| e.to_string())
+        Shard::replay_at(self, at_ms, producer, key, value)
     }
 
     fn replay_end(&mut self, marker: EndMarker) {

@@ -239,7 +239,7 @@ impl<'a> Session<'a> {
         }
         let first = self.conn.authenticated.get_or_init(|| user.clone());
         if *first != user {
-            return Err(format!("a connection of {first:?} cannot go on as {user:?}"));
+            return Err(format!("a connection of {first:?} cannot continue as {user:?}"));
         }
         let lifetime =
             valid_for.into_iter().chain(mechanism.session_max).min().map(|time| time.min(SESSION_MAX));

@@ -22,6 +22,19 @@ fn invalid(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 
+/// Why a frame is not a message.
+#[derive(Debug, thiserror::Error)]
+pub enum DecodeError {
+    #[error("it is empty")]
+    Empty,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("{0} unexpected bytes at its end")]
+    UnexpectedBytes(usize),
+    #[error("{0} bytes of records, which is not what was announced")]
+    RecordBytes(usize),
+}
+
 /// What can be sent on a connection.
 pub trait Message: Serialize + DeserializeOwned {
     /// Bytes that are too many for JSON.
@@ -33,8 +46,8 @@ pub trait Message: Serialize + DeserializeOwned {
     ///
     /// # Errors
     /// When it should have others.
-    fn attach(&mut self, bytes: Bytes) -> Result<(), String> {
-        if bytes.is_empty() { Ok(()) } else { Err(format!("{} unexpected bytes at its end", bytes.len())) }
+    fn attach(&mut self, bytes: Bytes) -> Result<(), DecodeError> {
+        if bytes.is_empty() { Ok(()) } else { Err(DecodeError::UnexpectedBytes(bytes.len())) }
     }
 }
 
@@ -55,9 +68,9 @@ pub fn encode(message: &impl Message) -> io::Result<Bytes> {
     Ok(frame.freeze())
 }
 
-fn decode<T: Message>(frame: &Bytes) -> Result<T, String> {
+fn decode<T: Message>(frame: &Bytes) -> Result<T, DecodeError> {
     let mut json = serde_json::Deserializer::from_slice(frame).into_iter::<T>();
-    let mut message = json.next().ok_or("it is empty")?.map_err(|e| e.to_string())?;
+    let mut message = json.next().ok_or(DecodeError::Empty)??;
     message.attach(frame.slice(json.byte_offset()..))?;
     Ok(message)
 }

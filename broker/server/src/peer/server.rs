@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::frame::{Message, Messages, encode, send};
+use super::frame::{DecodeError, Message, Messages, encode, send};
 use super::stream::{self, Writer};
 use super::{Introduction, PeerRequest, PeerResponse, Peers, Purpose, handshake};
 use crate::logging::LineLimit;
@@ -42,11 +42,11 @@ impl Message for Answer {
         }
     }
 
-    fn attach(&mut self, bytes: Bytes) -> Result<(), String> {
+    fn attach(&mut self, bytes: Bytes) -> Result<(), DecodeError> {
         match &mut self.body {
             Ok(PeerResponse::Replicated(answers)) => answers.attach(bytes),
             _ if bytes.is_empty() => Ok(()),
-            _ => Err(format!("{} unexpected bytes at its end", bytes.len())),
+            _ => Err(DecodeError::UnexpectedBytes(bytes.len())),
         }
     }
 }

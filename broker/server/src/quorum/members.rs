@@ -44,12 +44,12 @@ pub async fn run(store: Weak<MetadataStore>) {
 }
 
 /// Makes the next change that the membership needs, if any.
-async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instant>) -> Result<(), String> {
+async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instant>) -> anyhow::Result<()> {
     let membership = store.raft.metrics().borrow().membership_config.membership().clone();
     if let [_, .., last] = &membership.get_joint_config()[..] {
         // An earlier controller has not finished its change.
         let change = ChangeMembers::ReplaceAllVoters(last.clone());
-        return store.raft.change_membership(change, true).await.map(drop).map_err(|e| e.to_string());
+        return Ok(store.raft.change_membership(change, true).await.map(drop)?);
     }
     let image = store.image();
     let (mut members, wanted) = (store.members(&image), image.chosen_voters());
@@ -76,14 +76,14 @@ async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instan
     if let Some(next) = next_voters(&members, wanted) {
         tracing::info!("changing the voters of the metadata quorum to brokers {}", names(&next));
         let change = ChangeMembers::ReplaceAllVoters(next);
-        store.raft.change_membership(change, true).await.map_err(|e| e.to_string())?;
+        store.raft.change_membership(change, true).await?;
     } else if wanted == Some(&voting(&members)) && is_usual(&members) {
         // The administrator's choice is one that the cluster could have made, so it chooses again from here on.
         let forget = |now: &MetadataImage| {
             let record = (now.chosen_voters() == wanted).then_some(MetadataRecord::Voters { brokers: None });
             Ok((Vec::from_iter(record), ()))
         };
-        store.change(forget).await.map_err(|e| e.to_string())?;
+        store.change(forget).await?;
     }
     // Disks that were replaced never come back.
     let retired = membership.nodes().filter(|(id, voter)| {
@@ -93,7 +93,7 @@ async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instan
         retired.map(|(id, _)| *id).filter(|id| membership.voter_ids().all(|voter| voter != *id)).collect();
     if !retired.is_empty() {
         let change = ChangeMembers::RemoveNodes(retired);
-        store.raft.change_membership(change, true).await.map_err(|e| e.to_string())?;
+        store.raft.change_membership(change, true).await?;
     }
     Ok(())
 }

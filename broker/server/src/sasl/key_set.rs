@@ -73,7 +73,7 @@ impl KeySet {
         match read {
             Ok(keys) => self.keys.store(Arc::new(keys)),
             Err(e) => tracing::warn!(
-                "cannot read sasl.oauthbearer.jwks.endpoint.url, and goes on with {} key(s): {e:#}",
+                "cannot read sasl.oauthbearer.jwks.endpoint.url, and continues with {} key(s): {e:#}",
                 self.current().len()
             ),
         }

@@ -17,6 +17,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use chronik_core::clock::Now;
+use chronik_core::coordinator::RecordError;
 use chronik_core::ids::{BrokerId, ProducerId};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::BrokerSetting;
@@ -365,8 +366,8 @@ impl Machine for Shard {
         _: Origin,
         key: &[u8],
         value: Option<&[u8]>,
-    ) -> Result<(), String> {
-        Shard::replay_at(self, at_ms, key, value).map_err(|e| e.to_string())
+    ) -> Result<(), RecordError> {
+        Shard::replay_at(self, at_ms, key, value)
     }
 
     fn loaded(&mut self, now: Now) -> Outcome<Shard> {

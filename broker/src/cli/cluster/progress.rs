@@ -37,7 +37,7 @@ impl Meter {
         let answered = self.samples.back().map_or(Duration::ZERO, |(at, _)| *at);
         match self.started.elapsed() - answered < SILENCE_LIMIT {
             true => Ok(()),
-            false => Err(error.context("the cluster goes on by itself, but its progress cannot be read")),
+            false => Err(error.context("the cluster continues by itself, but its progress cannot be read")),
         }
     }
 

@@ -5,6 +5,8 @@ use chronik_core::ids::{BrokerEpoch, TopicIdPartition, Uuid};
 use chronik_core::replication::{Answer, Fetch};
 use serde::{Deserialize, Serialize};
 
+use crate::peer::frame::DecodeError;
+
 /// A follower's request to the leader of some partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateRequest {
@@ -63,11 +65,11 @@ impl ReplicateResponse {
     ///
     /// # Errors
     /// When their size is not as announced.
-    pub fn attach(&mut self, mut bytes: Bytes) -> Result<(), String> {
+    pub fn attach(&mut self, mut bytes: Bytes) -> Result<(), DecodeError> {
         if self.sizes.len() != self.answers.len()
             || self.sizes.iter().copied().try_fold(0, usize::checked_add) != Some(bytes.len())
         {
-            return Err(format!("{} bytes of records, which is not what was announced", bytes.len()));
+            return Err(DecodeError::RecordBytes(bytes.len()));
         }
         for ((_, _, answer), size) in self.answers.iter_mut().zip(&self.sizes) {
             answer.found.attach(bytes.split_to(*size));
