@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::clients::Route;
-use crate::mix::{Fault, Feature, Mix};
+use crate::mix::{Feature, Mix};
 use crate::oracle::Topic;
 use crate::os::{self, Disk, HostId, address_of, world};
 use crate::random::{number, one_in, pause, pick};
@@ -71,6 +71,8 @@ pub struct Broker {
     pub stays_down: Cell<bool>,
     /// A fault has chosen it.
     pub is_busy: Cell<bool>,
+    /// It has had a fault that gives it a reason to end.
+    pub may_fail: Cell<bool>,
     stop: Cell<Option<oneshot::Sender<()>>>,
 }
 
@@ -78,8 +80,10 @@ pub struct Cluster {
     brokers: Vec<Broker>,
     /// The only broker whose data may be destroyed.
     pub victim: HostId,
-    /// Whether a fault may give each broker, or the victim, a reason to end.
-    may_fail: (bool, bool),
+    /// Whether faults destroy the victim's data.
+    has_damage: bool,
+    /// Whether the WAL is on the second disk.
+    pub has_wal_disk: bool,
     settings: Vec<(&'static str, String)>,
     has_tiny_logs: bool,
 }
@@ -88,10 +92,11 @@ impl Cluster {
     pub fn new(mix: &Mix) -> Cluster {
         let one_of = |values: &[&str]| pick(values).unwrap_or(&"").to_string();
         let mut settings: Vec<_> = SETTINGS.iter().map(|(name, value)| (*name, value.to_string())).collect();
+        let has_wal_disk = one_in(2);
         settings.extend([
             ("chronik.expected.brokers", mix.brokers().to_string()),
             ("chronik.data.dir", format!("/0/{DATA_DIR}")),
-            ("chronik.wal.dir", one_of(&["/0/wal", "/1/wal"])),
+            ("chronik.wal.dir", format!("/{}/wal", usize::from(has_wal_disk))),
             ("chronik.wal.flush.mode", one_of(&["dsync", "fdatasync"])),
             ("chronik.wal.in.flight", one_of(&["1", "1", "4"])),
         ]);
@@ -103,12 +108,8 @@ impl Cluster {
         let cluster = Cluster {
             brokers: (0..mix.brokers()).map(|_| Broker::default()).collect(),
             victim: number(1..=mix.brokers() as u64) as HostId,
-            may_fail: (
-                [Fault::FailingDisk, Fault::FullDisk, Fault::HungDisk]
-                    .iter()
-                    .any(|fault| mix.faults.contains(fault)),
-                mix.faults.iter().any(|fault| fault.destroys_data()),
-            ),
+            has_damage: mix.faults.iter().any(|fault| fault.destroys_data()),
+            has_wal_disk,
             settings,
             has_tiny_logs: mix.has(Feature::TinyLogs),
         };
@@ -168,10 +169,14 @@ impl Cluster {
             wait_until_ended(id).await;
             let failure = failure.lock().unwrap_or_else(PoisonError::into_inner).take();
             failures = if failure.is_some() { failures + 1 } else { 0 };
-            let is_damaged = self.may_fail.1 && id == self.victim;
+            let is_damaged = self.has_damage && id == self.victim;
             if let Some(why) = failure {
                 tracing::info!("broker {id} has failed: {why:#}");
-                ensure!(self.may_fail.0 || is_damaged, "no failure without a cause", "broker {id}: {why:#}");
+                ensure!(
+                    self.broker(id).may_fail.get() || is_damaged,
+                    "no failure without a cause",
+                    "broker {id}: {why:#}"
+                );
             }
             if is_damaged && failures >= FAILURES_MAX {
                 tracing::info!("broker {id} gets new disks");

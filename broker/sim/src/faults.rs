@@ -83,7 +83,10 @@ fn with_disks(id: HostId, change: impl FnMut(&mut Disk)) {
 /// Gives a broker a fault while `meanwhile` runs.
 async fn suffer(run: &Run, id: HostId, fault: Fault, meanwhile: impl Future<Output = ()>) {
     let broker = run.cluster.broker(id);
-    let disk = usize::from(one_in(3));
+    let disk = usize::from(run.cluster.has_wal_disk && one_in(2));
+    if matches!(fault, Fault::FailingDisk | Fault::FullDisk | Fault::HungDisk) {
+        broker.may_fail.set(true);
+    }
     broker.is_busy.set(true);
     count_fault(fault);
     tracing::info!("broker {id}: {fault:?}");

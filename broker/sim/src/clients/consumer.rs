@@ -34,6 +34,15 @@ pub async fn fetch(
         .with_partition(partition)
         .with_fetch_offset(from)
         .with_partition_max_bytes(max_bytes);
+    send_fetch(route, topic_id, partition, is_read_committed).await
+}
+
+async fn send_fetch(
+    route: &mut Route,
+    topic_id: Uuid,
+    partition: FetchPartition,
+    is_read_committed: bool,
+) -> Option<PartitionData> {
     let topic = FetchTopic::default().with_topic_id(topic_id).with_partitions(vec![partition]);
     let request =
         FetchRequest::default().with_isolation_level(is_read_committed.into()).with_topics(vec![topic]);
@@ -87,6 +96,12 @@ async fn read(
     let (records, next) = visible(&data, from);
     let (log_start, last_stable, high_watermark) =
         (data.log_start_offset, data.last_stable_offset, data.high_watermark);
+    let limit = if is_read_committed { last_stable } else { high_watermark };
+    ensure!(
+        next <= limit.max(from),
+        "only committed records",
+        "{partition} returns offsets up to {next}, beyond {limit}"
+    );
     let read = Read {
         broker: route.broker,
         from,
@@ -175,6 +190,24 @@ async fn read_replicas(run: &Run, partition: Partition) -> Result<Vec<Read>, Str
     Ok(reads)
 }
 
+/// A consumer that has read beyond the end of an epoch is told so (KIP-320). Only a leader that was replaced may not know.
+async fn check_epoch_ends(run: &Run, broker: HostId, partition: Partition) {
+    let (topic_id, mut route) = (run.records.borrow().topic_ids[&partition.0], Route::to(broker));
+    let ends = run.records.borrow_mut().epoch_ends(partition);
+    for (epoch, offset) in ends {
+        let wanted = FetchPartition::default().with_partition(partition.1).with_fetch_offset(offset + 1);
+        let Some(data) = send_fetch(&mut route, topic_id, wanted.with_last_fetched_epoch(epoch), false).await
+        else {
+            continue;
+        };
+        ensure!(
+            data.error_code != 0 || data.diverging_epoch.end_offset >= 0 || data.log_start_offset > offset,
+            "leader epochs",
+            "{partition} on broker {broker} has offset {offset} in epoch {epoch}"
+        );
+    }
+}
+
 /// Checks that all replicas of a partition come to show the same, and all that they must.
 pub async fn check_replicas(run: &Run, partition: Partition) {
     let deadline = now() + PATIENCE;
@@ -196,5 +229,6 @@ pub async fn check_replicas(run: &Run, partition: Partition) {
             ),
             _ => run.records.borrow().check_whole(partition, read),
         }
+        check_epoch_ends(run, read.broker, partition).await;
     }
 }

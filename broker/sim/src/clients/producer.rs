@@ -1,4 +1,4 @@
-//! Idempotent producers. They also send batches twice at once, and again after their acknowledgement.
+//! Idempotent producers. They also send batches twice at once, again after their acknowledgement, and after a long stall.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use chronik_storage::clock::now_ms;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
-use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, ProduceResponse};
+use kafka_protocol::messages::{ElectLeadersRequest, InitProducerIdRequest, ProduceRequest, ProduceResponse};
 use uuid::Uuid;
 
 use super::route::Answer;
@@ -97,7 +97,10 @@ impl Batch {
         let deadline = now() + PATIENCE / 2;
         loop {
             let answer = self.send(run, route, BY_ID).await;
-            if answer.error.is_none() || self.partition.0 == Topic::Unclean || now() > deadline {
+            if answer.error != Some(ResponseError::OutOfOrderSequenceNumber)
+                || self.partition.0 == Topic::Unclean
+                || now() > deadline
+            {
                 return answer;
             }
             route.move_on().await;
@@ -112,9 +115,13 @@ pub async fn produce(run: &Run, partition: Partition) {
         if partition.0 == Topic::Mixed && run.mix.has(Feature::Compaction) { 1 } else { REMEMBERED };
     // In a partition that is often idle, old batches are the newest, and logs become empty.
     let idle_one_in = if partition.0 == Topic::Mixed && one_in(2) { 4 } else { 40 };
+    let may_burst = partition.0 != Topic::Unclean && remembered == REMEMBERED;
+    // The last batches of producers that stall until the end.
+    let mut stalled: Vec<Vec<Batch>> = Vec::new();
     while !run.is_ending.get() {
         let request = InitProducerIdRequest::default().with_transactional_id(None);
-        let response = route.retry(4, &request, |response| response.error_code).await.response;
+        let Answer { response, error, .. } = route.retry(4, &request, |response| response.error_code).await;
+        ensure!(error.is_none(), "retries succeed", "no producer id: {error:?}");
         let (producer, mut sequence) =
             (Producer { id: response.producer_id.0, epoch: response.producer_epoch }, 0);
         let mut sent: VecDeque<Batch> = VecDeque::new();
@@ -139,16 +146,18 @@ pub async fn produce(run: &Run, partition: Partition) {
                 "{partition} starts at {log_start}, not at {deleted}"
             );
             sent.push_front(batch);
-            if partition.0 != Topic::Unclean && remembered == REMEMBERED && one_in(5) {
-                sent = (0..REMEMBERED)
-                    .map(|_| Batch::new(run, partition, producer, &mut sequence, None))
-                    .collect();
-                send_at_once(run, &mut route, sent.make_contiguous()).await;
-                sent.make_contiguous().reverse();
+            if may_burst && one_in(5) {
+                let burst = send_burst(run, &mut route, partition, producer, &mut sequence).await;
+                retry_burst(run, &mut route, &burst).await;
+                sent = burst.into_iter().rev().collect();
             }
             sent.truncate(remembered);
             let is_idle = one_in(idle_one_in);
             pause(if is_idle { 1000..=8000 } else { 10..=400 }).await;
+            if may_burst && one_in(16) {
+                stalled.push(send_burst(run, &mut route, partition, producer, &mut sequence).await);
+                break;
+            }
             if let Some(again) = pick(&sent).filter(|_| is_idle || one_in(4))
                 && !is_accepted(partition, again.insist(run, &mut route).await.error)
             {
@@ -156,13 +165,36 @@ pub async fn produce(run: &Run, partition: Partition) {
             }
         }
     }
+    if !stalled.is_empty() {
+        // So that they also meet leaders that have lost their batches.
+        run.cluster.wait_until_well().await;
+        route
+            .call(2, &ElectLeadersRequest::default().with_topic_partitions(None).with_timeout_ms(2500))
+            .await;
+    }
+    for burst in &stalled {
+        retry_burst(run, &mut route, burst).await;
+    }
 }
 
-/// Has all batches in flight before the first is committed. As after a change of the leader, the last one may overtake the others.
-async fn send_at_once(run: &Run, route: &mut Route, batches: &[Batch]) {
-    for batch in batches {
+/// Sends as many new batches as may be in flight, without waiting until they are committed.
+async fn send_burst(
+    run: &Run,
+    route: &mut Route,
+    partition: Partition,
+    producer: Producer,
+    sequence: &mut i32,
+) -> Vec<Batch> {
+    let batches: Vec<Batch> =
+        (0..REMEMBERED).map(|_| Batch::new(run, partition, producer, sequence, None)).collect();
+    for batch in &batches {
         route.call(BY_ID, &batch.request.clone().with_acks(1)).await;
     }
+    batches
+}
+
+/// As after a change of the leader, the last batch may overtake the others.
+async fn retry_burst(run: &Run, route: &mut Route, batches: &[Batch]) {
     if let Some(last) = batches.last() {
         last.send(run, route, BY_ID).await;
     }

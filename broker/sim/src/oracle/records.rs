@@ -191,6 +191,13 @@ impl Records {
         epochs.insert(offset, epoch);
     }
 
+    /// Each epoch but the last, with an offset that is known to be of a later one.
+    pub fn epoch_ends(&mut self, partition: Partition) -> Vec<(i32, i64)> {
+        let epochs = &self.log(partition).epochs;
+        let pairs = epochs.values().zip(epochs.iter().skip(1));
+        pairs.filter(|(old, (_, new))| old < new).map(|(old, (offset, _))| (*old, *offset)).collect()
+    }
+
     pub fn acknowledged(&mut self, partition: Partition, ids: &[RecordId], base_offset: i64) {
         if partition.0 != Topic::Unclean {
             ids.iter().zip(base_offset..).for_each(|(id, offset)| self.locate(partition, *id, offset));
