@@ -244,6 +244,10 @@ replace! {
         out.write(found);
         Ok(0)
     };
+    fn realpath(path: *const c_char, resolved: *mut c_char) -> *mut c_char where resolved.is_null() => {
+        // There are no links, and all paths are absolute.
+        files::attr(&find(AT_FDCWD, path)?).map(|_| libc::strdup(path))
+    };
     fn statvfs64(path: *const c_char, out: *mut libc::statvfs64) -> c_int => {
         let (size, free) = files::space(&find(AT_FDCWD, path)?);
         let mut found: libc::statvfs64 = mem::zeroed();
