@@ -156,7 +156,7 @@ async fn three_brokers_are_one_cluster() -> Result<()> {
     any_broker_serves_all_topics(&cluster).await.context("topics")?;
     groups_are_found_at_their_coordinators(&cluster).await.context("groups")?;
     another_controller_takes_over(&mut cluster).await.context("the controller's loss")?;
-    strangers_are_refused(&cluster).context("strangers")?;
+    foreign_brokers_are_refused(&cluster).context("strangers")?;
     cluster.running.stop()
 }
 
@@ -171,7 +171,7 @@ fn join(dir: &Path, seed: u16, more: &str) -> Result<Server> {
     common::start(dir, &settings)
 }
 
-fn strangers_are_refused(cluster: &Cluster) -> Result<()> {
+fn foreign_brokers_are_refused(cluster: &Cluster) -> Result<()> {
     let other_cluster = "broker.id: 4\nchronik.cluster.id: other";
     for (more, why) in [("", "broker 3 already runs at"), (other_cluster, "belongs to cluster")] {
         let dir = tempfile::tempdir()?;

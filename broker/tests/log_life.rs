@@ -36,7 +36,7 @@ async fn wait_for_log_start(client: &mut Client, topic: &str, wanted: i64) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_records_are_deleted_for_good() -> Result<()> {
+async fn expired_records_are_deleted_permanently() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let broker = start(dir.path())?;
     let mut c = client(&broker).await?;

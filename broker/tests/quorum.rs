@@ -149,7 +149,7 @@ fn last_log_line(broker: &mut Server) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_can_never_join_ends_and_the_others_go_on() -> Result<()> {
+async fn what_can_never_join_ends_and_the_others_continue() -> Result<()> {
     let mut three = Three::found()?;
     three.all_vote().await?;
 

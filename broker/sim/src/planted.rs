@@ -5,14 +5,12 @@ use chronik_core::planted::Bug;
 use crate::mix::{Fault, Feature, Mix};
 
 /// Each of these needs so many things to happen at once that it takes dozens of seeds, or more than have been tried.
-const RARE: [Bug; 8] = [
+const RARE: [Bug; 6] = [
     Bug::DeleteBeforeLogged,
     Bug::UnflushedEndsCounted,
     Bug::StaleIncarnationInSync,
     Bug::OldSnapshotKept,
-    Bug::EpochStartsNotSent,
     Bug::CutAtDamage,
-    Bug::TruncationForgetsProducer,
     Bug::DeletedEpochsForgotten,
 ];
 

@@ -67,7 +67,7 @@ fn contains(text: Result<String>, words: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_three_goes_on_although_the_others_knew_more() -> Result<()> {
+async fn one_of_three_continues_although_the_others_knew_more() -> Result<()> {
     let mut cluster = Cluster::new(3, "")?;
     cluster.voters(&[1, 2, 3]).await?;
     create(&cluster, "single", &[2]).await?;
@@ -84,7 +84,7 @@ async fn one_of_three_goes_on_although_the_others_knew_more() -> Result<()> {
     contains(shell.output(&format!("quorum inspect {}", data(&cluster, 3)), b""), "Missing brokers: 1,2")?;
     contains(shell.output(&format!("{execute} {}", data(&cluster, 1)), b""), "No recovery is needed")?;
     contains(shell.refusal(&execute.replace("1,2", "1"), b""), "nothing is known of broker 2")?;
-    contains(shell.output(&recover, b""), "single  0          3           all records")?;
+    contains(shell.output(&recover, b""), "single  0          3             all records")?;
     ensure!(times(&cluster.dir(3))? == before, "something was written");
 
     // An attempt that ends before the snapshot can be repeated, and a complete one is not.
@@ -115,7 +115,7 @@ async fn one_of_three_goes_on_although_the_others_knew_more() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_of_five_go_on_with_the_records_of_both() -> Result<()> {
+async fn two_of_five_continue_with_the_records_of_both() -> Result<()> {
     let mut cluster = Cluster::new(5, "")?;
     cluster.voters(&[1, 2, 3, 4, 5]).await?;
     create(&cluster, "both", &[2, 4]).await?;
@@ -136,7 +136,7 @@ async fn two_of_five_go_on_with_the_records_of_both() -> Result<()> {
     let report = cluster.dir(4).join("2.json");
     std::fs::write(&report, shell.output(&format!("quorum inspect {older} --json"), b"")?)?;
     let recover = format!("quorum recover {newer} {} --lost 1,3,5 --execute", report.display());
-    contains(shell.output(&recover, b""), "behind  0          2           any records from offset")?;
+    contains(shell.output(&recover, b""), "behind  0          2             any records from offset")?;
     std::fs::remove_dir_all(data(&cluster, 3))?;
     [4, 2, 3].into_iter().try_for_each(|id| cluster.start(id))?;
     cluster.voters(&[2, 3, 4]).await?;

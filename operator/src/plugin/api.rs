@@ -58,7 +58,7 @@ impl Connection {
     }
 }
 
-pub struct Found {
+pub struct ClusterHandle {
     client: Client,
     pub cluster: ChronikCluster,
     /// The time of the API server. A restart request is compared with the times of pods, and this machine's clock may be off.
@@ -67,7 +67,7 @@ pub struct Found {
 
 impl Target {
     /// Reads the cluster, and warns if its status is out of date.
-    pub(super) async fn find(&self) -> Result<Found> {
+    pub(super) async fn find(&self) -> Result<ClusterHandle> {
         let config = self.connection.config().await.map_err(|error| {
             anyhow!("no usable Kubernetes configuration: {error}; see --kubeconfig and --context")
         })?;
@@ -93,7 +93,7 @@ impl Target {
         if let Some(why) = show::outdated(&cluster) {
             complain(&format!("Warning: {why}"));
         }
-        Ok(Found { client, cluster, now })
+        Ok(ClusterHandle { client, cluster, now })
     }
 }
 
@@ -142,7 +142,7 @@ pub fn manager() -> PatchParams {
     PatchParams { field_manager: Some("kubectl-chronik".into()), ..PatchParams::default() }
 }
 
-impl Found {
+impl ClusterHandle {
     /// The objects of a kind in the cluster's namespace.
     pub fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> Api<K> {
         Api::default_namespaced(self.client.clone())

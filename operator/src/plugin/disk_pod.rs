@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::api::{Found, explain};
+use super::api::{ClusterHandle, explain};
 use super::output::complain;
 use crate::cluster::names::{CONTAINER, DATA, WAL};
 use crate::cluster::settings::{DATA_DIR, wal_dir};
@@ -26,7 +26,7 @@ const START_LIMIT: Duration = Duration::from_secs(180);
 
 /// The volumes of a broker.
 pub struct Disk<'a> {
-    pub found: &'a Found,
+    pub found: &'a ClusterHandle,
     pub broker: i32,
     /// The name of the broker's own pod.
     pub pod: String,

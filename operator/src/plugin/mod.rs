@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-use api::{Found, Target};
+use api::{ClusterHandle, Target};
 use output::{complain, print};
 
 /// Show and operate Chronik clusters.
@@ -62,7 +62,7 @@ pub async fn run(command: Command) -> ExitCode {
 async fn execute(command: Command) -> Result<()> {
     match command {
         Command::Status(target) => {
-            let Found { cluster, now, .. } = target.find().await?;
+            let ClusterHandle { cluster, now, .. } = target.find().await?;
             print(&show::status(&cluster, now))
         }
         Command::Why(target) => {
@@ -71,7 +71,7 @@ async fn execute(command: Command) -> Result<()> {
             print(&show::events(found.events().await?, found.now))
         }
         Command::Lease(target) => {
-            let Found { cluster, now, .. } = target.find().await?;
+            let ClusterHandle { cluster, now, .. } = target.find().await?;
             print(&show::lease(&cluster, now))
         }
         Command::Restart(args) => restart::run(&args).await,

@@ -14,7 +14,7 @@ use kube::api::Patch;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{Found, Target, explain, manager};
+use super::api::{ClusterHandle, Target, explain, manager};
 use super::disk_pod::Disk;
 use super::output::{complain, list, print};
 use super::show;
@@ -99,7 +99,7 @@ pub fn to_inspect<'a>(cluster: &'a ChronikCluster, lost: &[i32]) -> Result<Vec<&
     Ok(reachable)
 }
 
-async fn recover(found: &Found, brokers: &[&BrokerStatus], args: &Args) -> Result<()> {
+async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) -> Result<()> {
     let names = Names::of(&found.cluster, "");
     let sets = tokio::time::timeout(STOP_LIMIT, stop(found, &names, brokers)).await.map_err(|_| {
         anyhow!("the brokers have not stopped: check that the operator runs, and has this plugin's version")
@@ -186,7 +186,7 @@ async fn plan<'a>(
 }
 
 /// Returns the StatefulSet of each pool when these brokers have no pods.
-async fn stop(found: &Found, names: &Names, brokers: &[&BrokerStatus]) -> Result<Vec<StatefulSet>> {
+async fn stop(found: &ClusterHandle, names: &Names, brokers: &[&BrokerStatus]) -> Result<Vec<StatefulSet>> {
     let (sets, pods) = (found.api::<StatefulSet>(), found.api::<Pod>());
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -224,13 +224,13 @@ async fn is_accepted(cluster: &str) -> Result<bool> {
 }
 
 /// A broker does not start with an empty disk while its claim names another one.
-async fn allow_empty_disk(found: &Found, pod: &str) -> Result<()> {
+async fn allow_empty_disk(found: &ClusterHandle, pod: &str) -> Result<()> {
     let patch = Patch::Merge(json!({"metadata": {"annotations": {DISK_UUID: null}}}));
     let claims = found.api::<PersistentVolumeClaim>();
     claims.patch(&format!("{DATA}-{pod}"), &manager(), &patch).await.map(drop).map_err(explain)
 }
 
-async fn annotate(found: &Found, value: Value) -> Result<()> {
+async fn annotate(found: &ClusterHandle, value: Value) -> Result<()> {
     let patch = Patch::Merge(json!({"metadata": {"annotations": {RECOVERING: value}}}));
     found
         .api::<ChronikCluster>()

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::api::{Found, Target, explain};
+use super::api::{ClusterHandle, Target, explain};
 use super::output::{complain, list, print};
 use super::show;
 use crate::cluster::names;
@@ -71,7 +71,7 @@ pub fn request(cluster: &ChronikCluster, brokers: &[i32], force: bool, now: Time
     Ok(json!([{"op": "add", "path": "/spec/restart", "value": restart}]))
 }
 
-async fn follow(found: &Found, requested: &ChronikCluster) -> Result<()> {
+async fn follow(found: &ClusterHandle, requested: &ChronikCluster) -> Result<()> {
     let mut shown = String::new();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;

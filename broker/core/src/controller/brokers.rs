@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_belong_to_one_broker_for_good() {
+    fn disks_belong_to_one_broker_permanently() {
         let image = cluster(&[(1, None), (2, None)]);
         let refused = |image: &MetadataImage, request: &Registration| {
             let e = register_broker(image, request).unwrap_err();

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn each_disk_gets_one_generation_for_good() {
+    fn each_disk_gets_one_generation_permanently() {
         let mut image = founded_at(1, &[(1, None)]);
         for (id, disk, generation) in [(2, 2, 1), (3, 3, 2), (2, 2, 1), (2, 4, 3)] {
             let (records, given) = join(&image, &request(id, disk)).unwrap();

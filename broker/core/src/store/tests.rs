@@ -154,7 +154,7 @@ fn feed(segment_end: i64) -> Feed {
 }
 
 #[test]
-fn replay_over_newer_segments_changes_nothing_and_goes_on_behind_them() {
+fn replay_over_newer_segments_changes_nothing_and_continues_behind_them() {
     let mut f = feed(2);
     for (offset, sequence) in [(0, 0), (1, 1), (2, 2), (3, 3)] {
         f.append(0, offset, sequence);
@@ -271,7 +271,7 @@ fn a_named_hole_fences_only_whom_it_names_and_only_if_the_segments_lack_it() {
 }
 
 #[test]
-fn after_an_unnamed_hole_only_those_who_go_on_without_a_gap_are_served() {
+fn after_an_unnamed_hole_only_those_who_continue_without_a_gap_are_served() {
     let mut f = feed(2);
     f.append(1, 0, 0);
     f.hole(None);

@@ -90,9 +90,9 @@ fn problem(image: &MetadataImage, topic: &TopicImage, p: &PartitionImage) -> Opt
 }
 
 /// A partition with its topic, number and problem.
-type Found<'a> = (&'a TopicImage, i32, &'a PartitionImage, Option<Problem>);
+type PartitionEntry<'a> = (&'a TopicImage, i32, &'a PartitionImage, Option<Problem>);
 
-fn describe((topic, partition, p, problem): Found<'_>) -> PartitionStatus {
+fn describe((topic, partition, p, problem): PartitionEntry<'_>) -> PartitionStatus {
     PartitionStatus {
         topic: topic.name.to_string(),
         partition,
@@ -109,7 +109,7 @@ fn describe((topic, partition, p, problem): Found<'_>) -> PartitionStatus {
     }
 }
 
-fn partitions(image: &MetadataImage) -> impl Iterator<Item = Found<'_>> {
+fn partitions(image: &MetadataImage) -> impl Iterator<Item = PartitionEntry<'_>> {
     image.topics().flat_map(move |topic| {
         (0..).zip(&topic.partitions).map(move |(index, p)| (&**topic, index, p, problem(image, topic, p)))
     })

@@ -97,7 +97,7 @@ impl Key {
 
     /// Whether it can be changed while the broker runs.
     pub fn is_live(&self) -> bool {
-        matches!(self.field, Field::Metadata(setting) if setting.update == Update::Dynamic)
+        broker_setting(self.name).is_some_and(|setting| setting.update == Update::Dynamic)
     }
 
     /// Whether its values are whole numbers.

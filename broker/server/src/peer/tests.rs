@@ -120,7 +120,7 @@ async fn busy_workers_delay_no_heartbeats() {
 }
 
 #[tokio::test]
-async fn strangers_are_refused_with_the_reason() {
+async fn foreign_brokers_are_refused_with_the_reason() {
     let a = one(1, 1).await;
     for (id, disk, cluster, expected) in
         [(2, 2, "d", "but broker 2 at"), (1, 3, "c", "two brokers have the id 1")]

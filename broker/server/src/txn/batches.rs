@@ -21,7 +21,7 @@ const PARTITIONS_MAX: usize = 1000;
 pub type Answered = Result<TransactionAnswer, Unanswered>;
 
 /// What one other broker is asked.
-struct Asked {
+struct PeerSession {
     session: Uuid,
     is_begun: bool,
     /// The number of the next request.
@@ -38,7 +38,7 @@ pub struct Batches {
     /// Set when this broker can reach others.
     others: OnceLock<Arc<dyn OtherBrokers>>,
     /// As long as answers are missing, by broker.
-    asked: Mutex<HashMap<BrokerId, Asked>>,
+    asked: Mutex<HashMap<BrokerId, PeerSession>>,
 }
 
 impl Batches {
@@ -48,7 +48,7 @@ impl Batches {
         let _ = self.others.set(others);
     }
 
-    fn asked(&self) -> MutexGuard<'_, HashMap<BrokerId, Asked>> {
+    fn asked(&self) -> MutexGuard<'_, HashMap<BrokerId, PeerSession>> {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -62,7 +62,7 @@ impl Batches {
         let mut all = self.asked();
         let asked = all.entry(to).or_insert_with(|| {
             tokio::spawn(self.clone().send(to));
-            Asked::new()
+            PeerSession::new()
         });
         asked.waiting.push_back((asked.next, request));
         asked.missing.insert(asked.next, answer);
@@ -98,9 +98,9 @@ impl Batches {
     }
 }
 
-impl Asked {
-    fn new() -> Asked {
-        Asked {
+impl PeerSession {
+    fn new() -> PeerSession {
+        PeerSession {
             session: Uuid::new_v4(),
             is_begun: false,
             next: 0,

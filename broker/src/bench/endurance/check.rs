@@ -25,7 +25,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 /// The results of reading back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Found {
+pub struct ReadBack {
     /// The number of partitions that were read.
     pub partitions: u64,
     /// The number of acknowledged records.
@@ -38,8 +38,8 @@ pub struct Found {
     pub read: u64,
 }
 
-impl Found {
-    fn add(&mut self, other: &Found) {
+impl ReadBack {
+    fn add(&mut self, other: &ReadBack) {
         self.partitions += other.partitions;
         self.acknowledged += other.acknowledged;
         self.deleted += other.deleted;
@@ -52,13 +52,13 @@ impl Found {
 ///
 /// # Errors
 /// When the broker cannot be reached or returns an error.
-pub async fn all(run: &Arc<Run>) -> Result<Found> {
+pub async fn all(run: &Arc<Run>) -> Result<ReadBack> {
     let next = Arc::new(AtomicUsize::new(0));
     let readers = (0..READERS).map(|_| {
         let (run, next) = (Arc::clone(run), Arc::clone(&next));
         tokio::spawn(async move {
             let mut client = run.server.connect().await?;
-            let mut found = Found::default();
+            let mut found = ReadBack::default();
             while let Some(partition) = run.partitions.get(next.fetch_add(1, Relaxed)) {
                 if !partition.given_up.load(Relaxed) {
                     found.add(&one(&run, partition, &mut client).await?);
@@ -67,14 +67,14 @@ pub async fn all(run: &Arc<Run>) -> Result<Found> {
             anyhow::Ok(found)
         })
     });
-    let mut found = Found::default();
+    let mut found = ReadBack::default();
     for reader in readers.collect::<Vec<_>>() {
         found.add(&reader.await?.context("cannot read back")?);
     }
     Ok(found)
 }
 
-async fn one(run: &Run, partition: &Partition, client: &mut Client) -> Result<Found> {
+async fn one(run: &Run, partition: &Partition, client: &mut Client) -> Result<ReadBack> {
     let place = &partition.place;
     let named = |what: String| format!("{}-{}: {what}", place.topic, place.index);
     for _ in 0..ATTEMPTS {
@@ -112,7 +112,7 @@ async fn one(run: &Run, partition: &Partition, client: &mut Client) -> Result<Fo
         }
         let (acknowledged, deleted, read) = (end as u64, start.min(end) as u64, there.len() as u64);
         let compacted = (end - start).max(0) as u64 - read.min((end - start).max(0) as u64);
-        return Ok(Found { partitions: 1, acknowledged, deleted, compacted, read });
+        return Ok(ReadBack { partitions: 1, acknowledged, deleted, compacted, read });
     }
     bail!(named(format!("retention moved the start of the log {ATTEMPTS} times while it was read")))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::check::Found;
+use super::check::ReadBack;
 use super::cold::ColdRead;
 use super::run::{PHASES, Phase, Run, locked};
 use super::topics::{KEYS, Kind, RETENTION_BYTES, SEGMENT_BYTES};
@@ -55,7 +55,7 @@ pub struct Report {
     /// The results of the reader of old records.
     pub cold: Option<ColdRead>,
     /// The results of reading back.
-    pub found: Found,
+    pub found: ReadBack,
     /// The number of faults.
     pub fault_count: u64,
     /// Descriptions of the first faults.
@@ -66,7 +66,13 @@ pub struct Report {
 
 impl Report {
     /// Creates the report after a run whose load lasted `lasted`.
-    pub fn new(run: &Run, cold: Option<ColdRead>, found: Found, lasted: Duration, check: Duration) -> Self {
+    pub fn new(
+        run: &Run,
+        cold: Option<ColdRead>,
+        found: ReadBack,
+        lasted: Duration,
+        check: Duration,
+    ) -> Self {
         let phases: Vec<_> =
             PHASES.iter().zip(&run.phases).map(|(name, phase)| PhaseReport::new(name, phase)).collect();
         let written = phases.iter().map(|phase| phase.bytes).sum();

@@ -55,7 +55,7 @@ const WAL_BYTES: u64 = 512 << 20;
 struct Report {
     phases: Vec<Phase>,
     cold: Option<Cold>,
-    found: Found,
+    found: ReadBack,
     fault_count: u64,
     faults: Vec<String>,
     bound_bytes: std::collections::BTreeMap<String, u64>,
@@ -78,7 +78,7 @@ struct Cold {
 }
 
 #[derive(Debug, Deserialize)]
-struct Found {
+struct ReadBack {
     partitions: u64,
     acknowledged: u64,
     deleted: u64,

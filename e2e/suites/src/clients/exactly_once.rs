@@ -71,7 +71,7 @@ impl<'t, 'a> Flow<'t, 'a> {
         for index in 0..2 {
             flow.programs.push(flow.start(index)?);
         }
-        flow.go_on(u32::MAX)?;
+        flow.make_progress(u32::MAX)?;
         Ok(flow)
     }
 
@@ -114,7 +114,7 @@ impl<'t, 'a> Flow<'t, 'a> {
     }
 
     /// Waits for some transactions, or for the end of the input.
-    fn go_on(&mut self, transactions: u32) -> Result<()> {
+    fn make_progress(&mut self, transactions: u32) -> Result<()> {
         let wanted = self.transactions.saturating_add(transactions);
         let gone_on = until("transactions", WITHIN, || {
             self.listen()?;
@@ -138,7 +138,7 @@ impl<'t, 'a> Flow<'t, 'a> {
     /// Ends the programs when they have done all, and lets every client that can verify their output.
     fn conclude(mut self) -> Result<String> {
         self.feed()?;
-        self.go_on(u32::MAX)?;
+        self.make_progress(u32::MAX)?;
         for program in &mut self.programs {
             program.stop()?;
         }
@@ -162,7 +162,7 @@ impl<'t, 'a> Flow<'t, 'a> {
             Kill(index) => self.replace(index),
             Pause(index) => {
                 self.programs[index].signal(Signal::STOP)?;
-                self.go_on(u32::MAX).context("one program is paused")?;
+                self.make_progress(u32::MAX).context("one program is paused")?;
                 self.programs[index].signal(Signal::CONT)
             }
         }
@@ -179,7 +179,7 @@ impl<'t, 'a> Flow<'t, 'a> {
             if left < Some(CHUNK) {
                 self.feed()?;
             }
-            self.go_on(TRANSACTIONS)?;
+            self.make_progress(TRANSACTIONS)?;
             if let Some((how, after_ms)) = disturbances.iter().cycle().nth(round) {
                 std::thread::sleep(Duration::from_millis(*after_ms));
                 self.disturb(*how)?;

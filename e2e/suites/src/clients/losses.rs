@@ -33,14 +33,15 @@ impl Tests<'_> {
         };
         let mut working: Vec<Work<'_, '_>> = self.having("produce").into_iter().filter_map(begin).collect();
         let mut all_go_on = |when: &str| {
-            working
-                .retain_mut(|work| work.go_on(when).map_err(|error| done(work.client, Err(error))).is_ok());
+            working.retain_mut(|work| {
+                work.make_progress(when).map_err(|error| done(work.client, Err(error))).is_ok()
+            });
         };
-        all_go_on("at first");
+        all_continue("at first");
         for broker in 1..=BROKERS {
             let who = format!("broker {broker}");
             self.report.outcome("kill", &who, || cluster.brokers.kill(broker));
-            all_go_on(&format!("without {who}"));
+            all_continue(&format!("without {who}"));
             self.report.outcome("start", &who, || cluster.restart(broker));
         }
         each(working.len(), working, |work| {

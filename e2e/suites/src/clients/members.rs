@@ -178,7 +178,7 @@ fn numbers(text: &str) -> BTreeSet<u32> {
 }
 
 /// After the broker's death: they go on, and one after another leaves or dies.
-fn go_on_and_part(client: &Client, mut group: Group<'_, '_>) -> Result<String> {
+fn continue_and_leave(client: &Client, mut group: Group<'_, '_>) -> Result<String> {
     group.write(client, MORE_RECORDS)?;
     group.take_all("after the broker's death they go on")?;
     group.settle("after the broker's death they share")?;
@@ -217,7 +217,7 @@ impl Tests<'_> {
         // All are alive: whoever waits would lose members.
         each(groups.len(), groups, |(client, since, group)| {
             let result = if outlived {
-                go_on_and_part(client, group)
+                continue_and_leave(client, group)
             } else {
                 Err(anyhow!("there is no broker any more"))
             };

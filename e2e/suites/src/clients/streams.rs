@@ -35,12 +35,12 @@ impl<'t, 'a> Counting<'t, 'a> {
         tests.said(client, "lines", 0, LINES, &args[..1])?;
         let program = start(tests, client, &args)?;
         let mut counting = Counting { tests, client, since, args, written: LINES, program };
-        counting.go_on().context("at first")?;
+        counting.make_progress().context("at first")?;
         Ok(counting)
     }
 
     /// Feeds the program, and waits until it has counted some of that.
-    fn go_on(&mut self) -> Result<()> {
+    fn make_progress(&mut self) -> Result<()> {
         self.program.new_lines()?;
         self.tests.said(self.client, "lines", self.written, LINES, &self.args[..1])?;
         self.written += LINES;
@@ -62,7 +62,7 @@ impl<'t, 'a> Counting<'t, 'a> {
         for deaths in 1.. {
             self.program.kill()?;
             self.program = start(self.tests, self.client, &self.args)?;
-            self.go_on().with_context(|| format!("after its death number {deaths}"))?;
+            self.make_progress().with_context(|| format!("after its death number {deaths}"))?;
             if deaths >= DEATHS && safe.load(Ordering::Relaxed) {
                 break;
             }

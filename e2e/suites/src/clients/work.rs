@@ -72,7 +72,7 @@ impl<'t, 'a> Work<'t, 'a> {
     }
 
     /// Waits until all of them have done more than was under way at the time of the call.
-    pub fn go_on(&mut self, when: &str) -> Result<()> {
+    pub fn make_progress(&mut self, when: &str) -> Result<()> {
         let goal = self.progress()?.into_iter().max().unwrap_or(0) + RECORDS;
         let mut progress = Vec::new();
         let gone_on = until(when, WITHIN, || {

@@ -22,7 +22,7 @@ fn a_decision_is_carried_out_after_a_restart() {
 }
 
 #[test]
-fn an_ongoing_transaction_goes_on() {
+fn an_ongoing_transaction_continues() {
     let mut fixture = Fixture::new();
     let producer = fixture.init();
     fixture.add(producer, &[("t", 0)]).unwrap();

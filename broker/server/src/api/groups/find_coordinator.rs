@@ -23,7 +23,7 @@ const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
 /// A coordinator's broker and address.
-type Found = Result<(i32, StrBytes, i32), ResponseError>;
+type CoordinatorAddress = Result<(i32, StrBytes, i32), ResponseError>;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<FindCoordinatorRequest>()?;
@@ -52,7 +52,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
             find(&image, topic.as_ref().map_err(|e| *e)?, key, &conn.listener)
         };
-        let fields = |found: Found| {
+        let fields = |found: CoordinatorAddress| {
             count(&broker, found.as_ref().err());
             match found {
                 Ok((id, host, port)) => (0, id, host, port),
@@ -84,7 +84,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-fn find(image: &MetadataImage, topic: &TopicImage, key: &str, listener: &str) -> Found {
+fn find(image: &MetadataImage, topic: &TopicImage, key: &str, listener: &str) -> CoordinatorAddress {
     let partition = partition_of_id(topic, key).and_then(|number| topic.partition(number));
     let leader = partition.and_then(|p| image.broker(p.leader)).filter(|broker| !broker.fenced);
     let leader = leader.ok_or(ResponseError::CoordinatorNotAvailable)?;

@@ -470,7 +470,7 @@ async fn a_controller_that_is_deposed_while_it_decides_decides_again() {
 
 /// It could lose its disk's identity until then, and found another cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_takes_nobody_until_it_is_sure_to_go_on() {
+async fn a_founder_takes_nobody_until_it_is_sure_to_continue() {
     let [founder] = cluster().await;
     let join = Join {
         is_restored: false,

@@ -113,26 +113,26 @@ fn renew_under_load(broker: &Secured, users: &[User<'_>]) -> Result<String> {
     let create = |topic: &str| broker.create(topic, PARTITIONS);
     let working = users.iter().map(|user| Work::begin(&user.tests, user.client, 1, create));
     let mut working = working.collect::<Result<Vec<_>>>()?;
-    let mut go_on = |when: &str| {
+    let mut make_progress = |when: &str| {
         let mut all = working.iter_mut().zip(users);
         all.try_for_each(|(work, user)| {
-            work.go_on(when).with_context(|| format!("{}, {when}", user.identity.user))
+            work.make_progress(when).with_context(|| format!("{}, {when}", user.identity.user))
         })
     };
-    go_on("at first")?;
+    make_progress("at first")?;
     let (accepted, open) = (broker.accepted()?, broker.metric("connections")?);
 
     for user in users.iter().filter(|user| matches!(user.case, Case::Password | Case::SessionsAndPassword)) {
         replace_password(broker, &user.identity)?;
     }
     let (authentications, replaced) = (broker.metric("authentications_total")?, Instant::now());
-    let probe = replace_certificates(broker, &mut go_on)?;
+    let probe = replace_certificates(broker, &mut make_progress)?;
     replace(&broker.dir.join("keystore"), &expired)?;
     broker.logs(&["WARN", "CN=too-old", "expired"])?;
     ensure!(connects(broker, &probe)?, "the broker has not kept its valid certificate");
     // After this, every connection that is in use has a session that began with the new passwords.
     while replaced.elapsed() < SESSION {
-        go_on("with an expired certificate in the keystore")?;
+        make_progress("with an expired certificate in the keystore")?;
     }
     // One connection of the producer, and those of the consumer to the leader and to the coordinator.
     let in_use = 3 * users.iter().filter(|user| user.case.has_sessions()).count() as u64;
@@ -141,7 +141,7 @@ fn renew_under_load(broker: &Secured, users: &[User<'_>]) -> Result<String> {
         renewed = broker.metric("authentications_total")? - authentications;
         Ok(renewed >= in_use)
     })?;
-    go_on("in new sessions")?;
+    make_progress("in new sessions")?;
 
     ensure!(broker.accepted()? == accepted, "{} connections instead of {accepted}", broker.accepted()?);
     until(&format!("{open} connections are open"), WITHIN, || Ok(broker.metric("connections")? == open))?;
@@ -176,11 +176,14 @@ fn replace_password(broker: &Secured, identity: &Identity) -> Result<()> {
 }
 
 /// Renews the broker's certificate, and changes the authority as `docs/operate/tls.md` says. Returns a user who knows only the new one.
-fn replace_certificates(broker: &Secured, mut go_on: impl FnMut(&str) -> Result<()>) -> Result<Identity> {
+fn replace_certificates(
+    broker: &Secured,
+    mut make_progress: impl FnMut(&str) -> Result<()>,
+) -> Result<Identity> {
     let (first, next, both) = (&broker.authority, &broker.next_authority, broker.both_authorities());
     replace(&broker.dir.join("keystore"), &first.issue("renewed-broker", 2)?)?;
     broker.logs(&["INFO", "CN=renewed-broker"])?;
-    go_on("with a renewed certificate")?;
+    make_progress("with a renewed certificate")?;
 
     let of_next = |name, trusted| {
         Identity::new(&broker.dir, name, Mechanism::Certificate, &next.issue(name, 1)?, trusted)
@@ -194,7 +197,7 @@ fn replace_certificates(broker: &Secured, mut go_on: impl FnMut(&str) -> Result<
     ] {
         ensure!(connects(broker, probe)? != is_served, "the broker already acts as {when}");
         replace(&broker.dir.join(file), text)?;
-        go_on(when)?;
+        make_progress(when)?;
         until(when, WITHIN, || Ok(connects(broker, probe)? == is_served))?;
     }
     Ok(new)
