@@ -13,8 +13,10 @@ use chronik_rig::server::{Server, add_settings};
 use crate::kafka::Connection;
 use crate::topics::{PARTITIONS, TOPICS};
 
-/// For a start, recovery included, and for a stop.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a start may take, recovery included.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a running broker may take to exit, after SIGTERM or a failure of its disk.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How to start a broker.
 #[derive(Clone, Debug)]
@@ -85,7 +87,7 @@ impl Spec {
             None => self.chronik(),
         };
         let started = Instant::now();
-        let process = Run::from(command).limit(TIMEOUT).start_with_log(&self.log)?;
+        let process = Run::from(command).limit(START_TIMEOUT).start_with_log(&self.log)?;
         let admin = self.command.is_none().then(|| self.admin_address());
         Ok(Broker {
             server: Server { process, bootstrap: self.address(), admin },
@@ -153,6 +155,7 @@ impl Broker {
                 broker.and_then(|mut broker| broker.partitions_with_leader("crash-nothing")).is_ok()
             })?,
         }
+        self.server.limit = EXIT_TIMEOUT;
         Ok(self.started.elapsed())
     }
 

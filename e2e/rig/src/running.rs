@@ -15,7 +15,7 @@ use crate::process::{tail, until, wait};
 pub struct Running {
     command: Command,
     /// How long it may take to print a line that is waited for, or to exit.
-    pub(crate) limit: Duration,
+    pub limit: Duration,
     child: Child,
     log: File,
     /// Where the output of this start begins in the log.

@@ -36,9 +36,9 @@ const NODES_MAX: u32 = 5;
 /// Held by whoever has a Kubernetes cluster up.
 const LOCK: &str = "/run/chronik-e2e.lock";
 /// Names the directory of the Kubernetes cluster that is up, or was when its program was killed.
-const POINTER: &str = "/run/chronik-e2e.dir";
+const POINTER: &str = "/run/chronik-e2e.bed";
 /// In the Kubernetes cluster's directory: what it is made of.
-const STATE: &str = "cluster.json";
+const STATE: &str = "bed.json";
 /// In the Kubernetes cluster's directory: the image of the pause program.
 const PAUSE: &str = "pause.tar";
 /// What the kubelet sets for the whole machine; set back at the end.

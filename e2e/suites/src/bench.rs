@@ -260,7 +260,9 @@ fn measure_all(
             }
         }
     }
-    // Dropping `setup` stops both servers.
+    // What they have not flushed would be written during the next measurements.
+    drop(setup);
+    rustix::fs::syncfs(fs::File::open(dir)?)?;
     Ok(())
 }
 

@@ -19,7 +19,7 @@ mod work;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use chronik_rig::server::Server;
@@ -124,6 +124,8 @@ fn start_broker(bin: &Path, dir: &Path) -> Result<Server> {
     // Each new group waits so long for more members: 3 s by default.
     let mut broker = Server::chronik(bin, dir, &["group.initial.rebalance.delay.ms=300".to_owned()])?;
     broker.wait_ready()?;
+    // For later stops and starts.
+    broker.limit = Duration::from_secs(45);
     Ok(broker)
 }
 

@@ -32,7 +32,7 @@ impl Tests<'_> {
             Work::begin(self, client, MEMBERS, create).map_err(|error| done(client, Err(error))).ok()
         };
         let mut working: Vec<Work<'_, '_>> = self.having("produce").into_iter().filter_map(begin).collect();
-        let mut all_go_on = |when: &str| {
+        let mut all_continue = |when: &str| {
             working.retain_mut(|work| {
                 work.make_progress(when).map_err(|error| done(work.client, Err(error))).is_ok()
             });
