@@ -162,8 +162,7 @@ fn disk_fills_up(env: &TestEnv, left: u64) -> Result<String> {
         Ok(refused)
     })?;
     load.verify(&running).context("before the restart")?;
-    let status = running.terminate()?;
-    ensure!(status.success(), "the broker stopped with {status}:\n{}", running.tail());
+    running.stop()?;
     let restarted = spec.start()?;
     load.verify(&restarted).context("after the restart")?;
     Ok(format!("{refused} requests rejected, {} records kept", load.journal.acked_records()))
@@ -240,6 +239,7 @@ fn other_cluster(env: &TestEnv) -> Result<String> {
 /// Checks that the broker fails to start. Returns the line of its output that contains all these words.
 fn expect_failed_start(spec: &Spec, words: &[&str]) -> Result<String> {
     let mut running = spec.spawn()?;
+    running.limit = TIMEOUT;
     let status = running.wait_exit()?;
     let output = running.output();
     ensure!(!status.success(), "the broker ended with {status}, not with an error:\n{output}");
