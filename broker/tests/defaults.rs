@@ -1,6 +1,6 @@
 //! What a cluster does where nothing is set, and with partitions whose records are lost.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use chronik_client::Move;
 
 use crate::common::cluster::{Cluster, eventually};
@@ -31,6 +31,19 @@ async fn create(cluster: &Cluster, name: &str, replicas: &[i32], settings: &[(&s
     in_sync(cluster, name, replicas).await
 }
 
+/// The contents of all files that these brokers have set aside.
+fn set_aside(cluster: &Cluster, brokers: &[u16]) -> Result<String> {
+    let mut saved = String::new();
+    for id in brokers {
+        for dir in std::fs::read_dir(cluster.dir(*id).join("data/set-aside")).into_iter().flatten() {
+            for file in std::fs::read_dir(dir?.path())? {
+                saved += &String::from_utf8_lossy(&std::fs::read(file?.path())?);
+            }
+        }
+    }
+    Ok(saved)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_of_the_first_start_survive_the_loss_of_the_first_broker() -> Result<()> {
     let mut cluster = Cluster::new(1, "chronik.expected.brokers: 3\noffsets.topic.num.partitions: 2\n")?;
@@ -59,12 +72,15 @@ async fn lost_records_are_given_up_by_a_person_or_by_the_setting() -> Result<()>
     cluster.voters(&[1, 2, 3, 4, 5]).await?;
     create(&cluster, "alone", &[4], &[]).await?;
     create(&cluster, "unclean", &[4, 5], &[("unclean.leader.election.enable", "true")]).await?;
+    create(&cluster, "fenced", &[4, 5], &[]).await?;
     cluster.expect("cluster status", "too few replicas for the loss of a broker: alone.").await?;
-    append(&cluster, "alone", "lost").await?;
+    append(&cluster, "alone", "given up").await?;
     append(&cluster, "unclean", "on both").await?;
     cluster.kill(5);
     in_sync(&cluster, "unclean", &[4]).await?;
+    in_sync(&cluster, "fenced", &[4]).await?;
     append(&cluster, "unclean", "only on four").await?;
+    append(&cluster, "fenced", "kept by four").await?;
     cluster.kill(4);
     cluster.start(5)?;
     in_sync(&cluster, "unclean", &[5]).await?;
@@ -77,14 +93,27 @@ async fn lost_records_are_given_up_by_a_person_or_by_the_setting() -> Result<()>
 
     cluster.start(4)?;
     in_sync(&cluster, "unclean", &[4, 5]).await?;
-    cluster.expect("cluster verify", "").await?;
+    cluster.expect("cluster verify --topic unclean", "").await?;
     ensure!(cluster.log(4).contains("removed from the log"), "it keeps what both replicas have");
-    let saved =
-        std::fs::read_dir(cluster.dir(4).join("data/set-aside"))?.next().context("nothing is set aside")?;
-    let file = std::fs::read_dir(saved?.path())?.next().context("no file")??;
-    let bytes = std::fs::read(file.path())?;
-    let has = |value: &str| bytes.windows(value.len()).any(|part| part == value.as_bytes());
-    ensure!(has("only on four") && !has("on both"), "{file:?}");
+    eventually(async || {
+        let saved = set_aside(&cluster, &[4])?;
+        ensure!(
+            saved.contains("only on four") && saved.contains("given up") && !saved.contains("on both"),
+            "{saved:?}"
+        );
+        Ok(())
+    })
+    .await?;
+
+    // A replica that is fenced is saved when it moves away, and one that has matched its leader is not.
+    eventually(async || Ok(ensure!(cluster.log(4).contains("is fenced and keeps its records")))).await?;
+    for name in ["fenced", "unclean"] {
+        let away = Move { topic: name.into(), partition: 0, replicas: Some(vec![5]) };
+        cluster.client().await?.reassign(&[away]).await?;
+    }
+    eventually(async || Ok(ensure!(cluster.log(4).matches("and is removed here").count() == 3))).await?;
+    let saved = set_aside(&cluster, &[4])?;
+    ensure!(saved.contains("kept by four") && !saved.contains("on both"), "{saved:?}");
     Ok(())
 }
 
@@ -119,14 +148,7 @@ async fn all_records_that_the_leader_lacks_are_set_aside_before_a_replica_is_cop
     }
     cluster.start(4)?;
     in_sync(&cluster, name, &[4, 5]).await?;
-    let mut saved = String::new();
-    for id in [4, 5] {
-        for dir in std::fs::read_dir(cluster.dir(id).join("data/set-aside")).into_iter().flatten() {
-            for file in std::fs::read_dir(dir?.path())? {
-                saved += &String::from_utf8_lossy(&std::fs::read(file?.path())?);
-            }
-        }
-    }
+    let saved = set_aside(&cluster, &[4, 5])?;
     ensure!(["first", "second", "third", "last"].iter().all(|value| saved.contains(value)), "{saved:?}");
     Ok(())
 }

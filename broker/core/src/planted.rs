@@ -106,6 +106,8 @@ bugs! {
     HungDiskIgnored,
     /// A partition that cannot write its segments keeps the write-ahead log from being reused.
     CheckpointBlocked,
+    /// A replica that moves away after an unclean election is removed without being set aside.
+    MoveDeletesLostRecords,
 }
 
 impl Bug {

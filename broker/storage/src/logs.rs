@@ -323,7 +323,7 @@ impl LogManager {
         let Some(image) = topic.partition(partition.id.partition) else { return };
         let had_others = partition.state().log.has_other_replicas();
         if !image.replicas.contains(&self.broker_id) {
-            partition.discard(image.leader_epoch);
+            partition.moved_away(&self.links, image);
         } else if image.replicas.len() > 1 || had_others {
             partition.decided(&self.links, image, topic.min_in_sync(image));
         } else if image.leader != self.broker_id {

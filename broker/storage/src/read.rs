@@ -33,6 +33,9 @@ fn check_open(state: &State) -> Result<(), ReadError> {
     }
 }
 
+/// Says whether a partition may be read.
+type Check = fn(&State) -> Result<(), ReadError>;
+
 /// Where to read the bytes from, after the lock is released.
 enum Source {
     Ready(Vec<Bytes>),
@@ -50,9 +53,16 @@ enum DiskRead {
 }
 
 impl Partition {
-    fn plan(&self, from: Offset, to: Offset, max_bytes: usize, min_one: bool) -> Result<Source, ReadError> {
+    fn plan(
+        &self,
+        from: Offset,
+        to: Offset,
+        max_bytes: usize,
+        min_one: bool,
+        check: Check,
+    ) -> Result<Source, ReadError> {
         let state = self.state();
-        check_open(&state)?;
+        check(&state)?;
         let log = &state.log;
         let (limit, up_to) = match (log.last_stable_offset(), log.high_watermark()) {
             (stable, _) if to <= stable => (stable, ReadUpTo::LastStableOffset),
@@ -87,10 +97,34 @@ impl Partition {
         max_bytes: usize,
         min_one: bool,
     ) -> Result<ReadBytes, ReadError> {
-        let mut from = from;
+        self.read_checked(from, to, max_bytes, min_one, check_open).await
+    }
+
+    /// For saving the records of a replica, not for serving them.
+    pub(super) async fn read_even_if_fenced(
+        self: Arc<Self>,
+        from: Offset,
+        to: Offset,
+        max_bytes: usize,
+    ) -> Result<ReadBytes, ReadError> {
+        let check: Check = |state| match state.closed() {
+            Some(Closed::Fenced(_)) => Ok(()),
+            _ => check_open(state),
+        };
+        self.read_checked(from, to, max_bytes, true, check).await
+    }
+
+    async fn read_checked(
+        self: Arc<Self>,
+        mut from: Offset,
+        to: Offset,
+        max_bytes: usize,
+        min_one: bool,
+        check: Check,
+    ) -> Result<ReadBytes, ReadError> {
         let mut moved = 0;
         while moved < MAX_ATTEMPTS {
-            let source = self.plan(from, to, max_bytes, min_one)?;
+            let source = self.plan(from, to, max_bytes, min_one, check)?;
             let found = match source {
                 Source::Ready(pieces) => return Ok(read_of(pieces)),
                 other => {

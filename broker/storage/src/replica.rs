@@ -3,6 +3,7 @@
 //!
 //! The role is locked before the state of the log.
 
+mod moved_away;
 mod set_aside;
 mod truncation;
 mod withdrawal;
@@ -114,6 +115,8 @@ pub(super) struct Assignment {
     successor: Option<(BrokerId, BrokerEpoch)>,
     /// In this epoch, the leader lacks the records from this offset on, which are being saved. Meanwhile, this replica asks nothing.
     to_set_aside: Option<Divergence>,
+    /// The last epoch in which this replica has led, or has found that the leader has all its records.
+    matched_in: Option<LeaderEpoch>,
     /// The queues of the brokers that are notified when records become durable.
     subscribers: Vec<Arc<ChangedPartitions>>,
 }
@@ -165,6 +168,7 @@ impl Partition {
             role: Role::None,
             successor: None,
             to_set_aside: None,
+            matched_in: None,
             subscribers: Vec::new(),
         };
         if let Some(last) = assignment.take() {
@@ -172,44 +176,20 @@ impl Partition {
             let still_counts = [links.me, NO_LEADER].contains(&image.leader)
                 && image.unclean_epoch == last.image.unclean_epoch;
             next.successor = last.successor.filter(|_| still_counts);
-            next.to_set_aside = last.to_set_aside.filter(|found| found.epoch == image.leader_epoch);
-            (next.role, next.subscribers) = (last.role, last.subscribers);
+            next.to_set_aside = last
+                .to_set_aside
+                .filter(|found| found.epoch == image.leader_epoch && image.replicas.contains(&links.me));
+            (next.role, next.subscribers, next.matched_in) = (last.role, last.subscribers, last.matched_in);
         }
         self.take_role(assignment.insert(next));
-    }
-
-    /// The partition has no replica on this broker in this epoch: removes its records.
-    pub(super) fn discard(self: &Arc<Self>, epoch: LeaderEpoch) {
-        let mut assignment = self.assignment();
-        let subscribers = assignment.take().map(|last| last.subscribers);
-        self.paused_until_ms.store(0, Ordering::Relaxed);
-        let mut state = self.state();
-        let is_unused = subscribers.is_none() && state.log.leading().is_none();
-        let is_empty = state.log.log_end() == 0 && state.closed().is_none();
-        // Once is enough. A log that was just opened may be incomplete because of damage, but knows only older epochs.
-        let is_under_way =
-            state.log.is_truncating() || state.log.is_incomplete() && state.log.epoch() == epoch;
-        if is_unused && (is_empty || is_under_way) {
-            return;
-        }
-        match state.discard(epoch) {
-            Ok(waiting) => {
-                waiting.into_iter().for_each(not_leader);
-                self.submit(EntryKind::Truncate, 0..0, epoch, 0, Bytes::new());
-                tracing::info!(partition = self.name(), "its replica has moved away, and is removed here");
-            }
-            Err(e) => tracing::error!(partition = self.name(), "cannot remove its replica: {e}"),
-        }
-        drop(state);
-        self.listeners.wake();
-        subscribers.iter().flatten().for_each(|other| other.add(self.id));
     }
 
     /// Leads or follows as decided, as soon as the log allows it.
     fn take_role(&self, assignment: &mut Assignment) {
         self.paused_until_ms.store(0, Ordering::Relaxed);
         self.has_full_replica.store(false, Ordering::Relaxed);
-        let Assignment { links, image, min_in_sync, role, successor, to_set_aside, subscribers } = assignment;
+        let Assignment { links, image, min_in_sync, role, successor, to_set_aside, matched_in, subscribers } =
+            assignment;
         let (me, epoch) = (links.me, image.leader_epoch);
         let last = subscribers.clone();
         let mut state = self.state();
@@ -223,6 +203,10 @@ impl Partition {
         }
         let taken = match role {
             _ if to_set_aside.is_some() || image.leader == me && successor.is_some() => Ok(()),
+            _ if !image.replicas.contains(&me) => state.follow(epoch).map(|waiting| {
+                waiting.into_iter().for_each(not_leader);
+                (*role, *subscribers) = (Role::None, Vec::new());
+            }),
             Role::Leader { leader, .. } if leader.epoch() == epoch => {
                 leader.decided(image);
                 leader.set_min_in_sync(*min_in_sync);
@@ -236,7 +220,7 @@ impl Partition {
             }
             _ if image.leader == me => state.log.become_leader(epoch).map(|()| {
                 let leader = Leader::new(me, image, *min_in_sync, &state.log, steady_ms());
-                *role = Role::Leader { leader, followers: BTreeMap::new() };
+                (*role, *matched_in) = (Role::Leader { leader, followers: BTreeMap::new() }, Some(epoch));
                 let others = image.replicas.iter().filter(|id| **id != me);
                 *subscribers = others.map(|id| links.follower(*id)).collect();
             }),
@@ -392,7 +376,8 @@ impl Partition {
         lacks_records: bool,
     ) -> Result<Appended, AppendRefused> {
         let mut assignment = self.assignment();
-        let Some(Assignment { links, image, role, to_set_aside, subscribers, .. }) = assignment.as_mut()
+        let Some(Assignment { links, image, role, to_set_aside, matched_in, subscribers, .. }) =
+            assignment.as_mut()
         else {
             return Ok(Appended::Mismatch);
         };
@@ -406,6 +391,7 @@ impl Partition {
                 Ok(Appended::Mismatch)
             }
             Ok(Step::Append) => {
+                *matched_in = Some(image.leader_epoch);
                 let (writes, high_watermark) = self.replicate(&mut state, answer.found)?;
                 if *is_behind && !lacks_records && (!writes || state.log.log_end() >= high_watermark) {
                     // From here on, it keeps up with those that are in sync, and may join them.

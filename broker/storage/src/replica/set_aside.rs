@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +12,13 @@ use chronik_core::ids::{LeaderEpoch, Offset};
 use chronik_core::record_batch::{Batches, Crc};
 use tokio::task::spawn_blocking;
 
-use super::Role;
+use super::{Links, Role};
 use crate::free_space;
 use crate::partition::Partition;
 
 /// Below the data directory.
 const DIRECTORY: &str = "set-aside";
-/// With partition, topic id and epoch, this fits into the name of a directory.
+/// With partition, topic id and label, this fits into the name of a directory.
 const TOPIC_CHARS_MAX: usize = 180;
 const READ_BYTES: usize = 1 << 20;
 const FLUSH_POLL: Duration = Duration::from_millis(50);
@@ -53,13 +54,31 @@ impl Partition {
     /// Saves the records that the leader lacks, if this replica has found any, and lets it follow again. Until they are saved, it
     /// keeps them and does not follow.
     pub async fn set_aside(self: &Arc<Self>) {
-        let Some(found) = self.assignment().as_ref().and_then(|assignment| assignment.to_set_aside) else {
-            return;
-        };
+        let (found, moved) = self.assignment().as_ref().map_or((None, None), |now| {
+            (now.to_set_aside, (!now.image.replicas.contains(&now.links.me)).then(|| now.image.clone()))
+        });
+        match (found, moved) {
+            (_, Some(image)) => self.set_aside_moved(&image).await,
+            (Some(found), None) => self.set_aside_divergent(found).await,
+            (None, None) => {}
+        }
+    }
+
+    pub(super) fn set_aside_later(&self, links: &Links) {
+        let (waiting, id) = (links.set_aside.clone(), self.id);
+        tokio::spawn(async move {
+            tokio::time::sleep(RETRY).await;
+            waiting.add(id);
+        });
+    }
+
+    async fn set_aside_divergent(self: &Arc<Self>, found: Divergence) {
         let saved = self.save(found).await;
         let mut assignment = self.assignment();
         // In another epoch, the logs are compared again.
-        let Some(assignment) = assignment.as_mut().filter(|now| now.image.leader_epoch == found.epoch) else {
+        let Some(assignment) =
+            assignment.as_mut().filter(|now| now.to_set_aside.is_some_and(|it| it.epoch == found.epoch))
+        else {
             return;
         };
         let Saved { from, path, is_cut, has_markers } = match saved {
@@ -71,12 +90,7 @@ impl Partition {
                      and tries again. `chronik cluster recopy` replaces them by the leader's",
                     found.end
                 );
-                let (waiting, id) = (assignment.links.set_aside.clone(), self.id);
-                tokio::spawn(async move {
-                    tokio::time::sleep(RETRY).await;
-                    waiting.add(id);
-                });
-                return;
+                return self.set_aside_later(&assignment.links);
             }
         };
         assignment.to_set_aside = None;
@@ -102,10 +116,7 @@ impl Partition {
 
     /// Writes all that the next step removes, unless the leader is known to have it, into a file of Kafka's format.
     async fn save(self: &Arc<Self>, found: Divergence) -> io::Result<Saved> {
-        let end = self.state().log.log_end();
-        while !self.has_flushed(end) {
-            tokio::time::sleep(FLUSH_POLL).await;
-        }
+        let end = self.flushed_end().await;
         let mut survey = self.survey(found.end, end).await?;
         let this = self.clone();
         let is_cut = !survey.has_markers && spawn_blocking(move || this.prepare_cut(found)).await?;
@@ -113,20 +124,41 @@ impl Partition {
         if from < found.end {
             survey = self.survey(from, end).await?;
         }
+        let path = self.store(from..end, survey.bytes, &format!("epoch-{}", found.epoch)).await?;
+        Ok(Saved { from, path, is_cut, has_markers: survey.has_markers })
+    }
+
+    pub(super) async fn save_whole(self: &Arc<Self>, label: &str) -> io::Result<PathBuf> {
+        let end = self.flushed_end().await;
+        let from = self.state().log.log_start();
+        self.store(from..end, self.survey(from, end).await?.bytes, label).await
+    }
+
+    async fn flushed_end(&self) -> Offset {
+        let end = self.state().log.log_end();
+        while !self.has_flushed(end) {
+            tokio::time::sleep(FLUSH_POLL).await;
+        }
+        end
+    }
+
+    /// Writes these offsets, which take this many bytes, into a directory whose name ends with `label`.
+    async fn store(self: &Arc<Self>, offsets: Range<Offset>, bytes: u64, label: &str) -> io::Result<PathBuf> {
+        let Range { start: from, end } = offsets;
         // Filling the disk in each attempt would stop the producers of other topics.
-        if !self.disk.space.admits(survey.bytes) {
+        if !self.disk.space.admits(bytes) {
             return Err(io::Error::other(free_space::REFUSED));
         }
         let name = self.name();
         let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
         // The id tells topics of the same name apart.
-        let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-epoch-{}", self.id.topic_id, found.epoch);
+        let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", self.id.topic_id);
         let path = self.disk.data_dir.join(DIRECTORY).join(name).join(format!("{from:020}.log"));
         if let Err(e) = self.write(from, end, &path).await {
             let _ = spawn_blocking(move || fs::remove_file(path)).await;
             return Err(e);
         }
-        Ok(Saved { from, path, is_cut, has_markers: survey.has_markers })
+        Ok(path)
     }
 
     /// Lets the log be cut, unless compaction may have removed earlier values in favour of the records that go.
@@ -179,7 +211,7 @@ impl Partition {
         if from >= end {
             return Ok(None);
         }
-        let read = self.clone().read_pieces(from, end, READ_BYTES, true).await.map_err(io::Error::other)?;
+        let read = self.clone().read_even_if_fenced(from, end, READ_BYTES).await.map_err(io::Error::other)?;
         let batches = read.pieces.concat();
         // Without a batch, compaction has removed the rest.
         let last = Batches::new(&batches, Crc::Skip).map_while(Result::ok).last();

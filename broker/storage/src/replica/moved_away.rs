@@ -1,0 +1,89 @@
+//! A replica that has moved to another broker is removed here. After an unclean election, it may have records that no other replica
+//! has, and no leader compares logs with it any more. So all its records are [set aside](super::set_aside) first.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use chronik_core::ids::LeaderEpoch;
+use chronik_core::metadata::PartitionImage;
+use chronik_core::planted::Bug;
+use chronik_core::wal::format::EntryKind;
+
+use super::{Assignment, Links, not_leader};
+use crate::partition::Partition;
+
+impl Partition {
+    /// The partition has no replica on this broker.
+    pub(crate) fn moved_away(self: &Arc<Self>, links: &Arc<Links>, image: &PartitionImage) {
+        if self.may_have_lost_records(image) && !Bug::MoveDeletesLostRecords.is_planted() {
+            self.decided(links, image, 0);
+            links.set_aside.add(self.id);
+        } else {
+            self.discard(&mut self.assignment(), image.leader_epoch);
+        }
+    }
+
+    /// Whether this log was not compared with a leader's since the last unclean election.
+    fn may_have_lost_records(&self, image: &PartitionImage) -> bool {
+        let matched_in = self.assignment().as_ref().and_then(|assignment| assignment.matched_in);
+        let log = &self.state().log;
+        let has_records = log.log_start() < log.log_end() && !log.is_incomplete();
+        has_records && matched_in.max(log.last_epoch()) < image.unclean_epoch
+    }
+
+    /// Saves all records of a replica that has moved away, and then removes it.
+    pub(super) async fn set_aside_moved(self: &Arc<Self>, image: &PartitionImage) {
+        let saved = match self.may_have_lost_records(image) {
+            // The partition epoch keeps a later move from overwriting the file.
+            true => Some(self.save_whole(&format!("moved-{}", image.partition_epoch)).await),
+            false => None,
+        };
+        let mut assignment = self.assignment();
+        // After another change, the replica may have been back, and have other records.
+        let Some(Assignment { links, .. }) = assignment.as_ref().filter(|now| now.image == *image) else {
+            return;
+        };
+        match saved {
+            Some(Err(e)) => {
+                tracing::error!(
+                    partition = self.name(),
+                    "its replica has moved away after an unclean election, and cannot be set aside: {e}. It is kept, and this is tried again"
+                );
+                return self.set_aside_later(links);
+            }
+            Some(Ok(path)) => tracing::warn!(
+                partition = self.name(),
+                "its replica has moved away after an unclean election, and may have records that the others lack. All are saved in {}",
+                path.display()
+            ),
+            None => {}
+        }
+        self.discard(&mut assignment, image.leader_epoch);
+    }
+
+    fn discard(self: &Arc<Self>, assignment: &mut Option<Assignment>, epoch: LeaderEpoch) {
+        let subscribers = assignment.take().map(|last| last.subscribers);
+        self.paused_until_ms.store(0, Ordering::Relaxed);
+        let mut state = self.state();
+        let is_unused = subscribers.is_none() && state.log.leading().is_none();
+        let is_empty = state.log.log_end() == 0 && state.closed().is_none();
+        // Once is enough. A log that was just opened may be incomplete because of damage, but knows only older epochs.
+        let is_under_way =
+            state.log.is_truncating() || state.log.is_incomplete() && state.log.epoch() == epoch;
+        if is_unused && (is_empty || is_under_way) {
+            return;
+        }
+        match state.discard(epoch) {
+            Ok(waiting) => {
+                waiting.into_iter().for_each(not_leader);
+                self.submit(EntryKind::Truncate, 0..0, epoch, 0, Bytes::new());
+                tracing::info!(partition = self.name(), "its replica has moved away, and is removed here");
+            }
+            Err(e) => tracing::error!(partition = self.name(), "cannot remove its replica: {e}"),
+        }
+        drop(state);
+        self.listeners.wake();
+        subscribers.iter().flatten().for_each(|other| other.add(self.id));
+    }
+}
