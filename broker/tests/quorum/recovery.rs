@@ -147,6 +147,20 @@ async fn two_of_five_continue_with_the_records_of_both() -> Result<()> {
     has(&cluster, "late", &["first"]).await
 }
 
+/// Until three brokers vote, the founder is the only voter. The others follow its log, and have all that their records need.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_has_never_voted_continues_without_the_founder() -> Result<()> {
+    let mut cluster = Cluster::new(2, "")?;
+    create(&cluster, "early", &[1, 2]).await?;
+    cluster.voters(&[1]).await?;
+    cluster.running.clear();
+    std::fs::remove_dir_all(data(&cluster, 1))?;
+    cluster.shell.output(&format!("quorum recover {} --lost 1 --execute", data(&cluster, 2)), b"")?;
+    [2, 1].into_iter().try_for_each(|id| cluster.start(id))?;
+    in_sync(&cluster, "early", &[1, 2]).await?;
+    has(&cluster, "early", &["first"]).await
+}
+
 /// Stops a broker, copies its data directory, and starts it again.
 fn back_up(cluster: &mut Cluster, id: u16) -> Result<()> {
     cluster.kill(id);
