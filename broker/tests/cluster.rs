@@ -156,7 +156,7 @@ async fn three_brokers_are_one_cluster() -> Result<()> {
     any_broker_serves_all_topics(&cluster).await.context("topics")?;
     groups_are_found_at_their_coordinators(&cluster).await.context("groups")?;
     another_controller_takes_over(&mut cluster).await.context("the controller's loss")?;
-    foreign_brokers_are_refused(&cluster).context("strangers")?;
+    foreign_brokers_are_refused(&cluster).context("foreign brokers")?;
     cluster.running.stop()
 }
 

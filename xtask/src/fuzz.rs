@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_rig::workspace::succeed;
 
 const RUSTFLAGS: [&str; 8] = [
     "-Cpasses=sancov-module",
@@ -76,8 +77,7 @@ fn build(root: &Path, work: &Path, targets: &[String]) -> Result<PathBuf> {
     cargo.arg("--target-dir").arg(work);
     cargo.current_dir(root.join("broker/fuzz"));
     cargo.env("CARGO_ENCODED_RUSTFLAGS", RUSTFLAGS.join("\x1f")).env_remove("RUSTFLAGS");
-    let status = cargo.status().context("starting cargo")?;
-    ensure!(status.success(), "the fuzz targets do not build: {status}");
+    succeed(&mut cargo)?;
     Ok(work.join(host).join("release"))
 }
 

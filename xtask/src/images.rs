@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::workspace::succeed;
 
 pub use oci::sha256_of_file;
 use rootfs::RootFs;
@@ -148,8 +149,7 @@ fn build(root: &Path, profile: &str, images: &[&Image]) -> Result<PathBuf> {
     for (package, program) in programs {
         cargo.args(["--package", package, "--bin", program]);
     }
-    let status = cargo.status().context("cannot run cargo")?;
-    ensure!(status.success(), "building the programs failed with {status}");
+    succeed(&mut cargo)?;
     // The target directory of the profile `dev` is named `debug`.
     let directory = if profile == "dev" { "debug" } else { profile };
     Ok(std::path::absolute(crate::target_dir(root))?.join(directory))

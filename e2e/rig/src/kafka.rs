@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use crate::ports::{address, free_addresses, free_ports};
 use crate::process::Run;
 use crate::server::Server;
-use crate::workspace::target_dir;
+use crate::workspace::{succeed, target_dir};
 
 /// The artifact with the schemas of Kafka's messages.
 pub const KAFKA_CLIENTS: &str = "org.apache.kafka:kafka-clients:4.4.0";
@@ -94,16 +94,16 @@ fn fetch(root: &Path, version: &str, options: &[&str]) -> Result<PathBuf> {
     let (stamp, list) = (jars.join("complete"), fs::read_to_string(&pom)?);
     if !fs::read_to_string(&stamp).is_ok_and(|copied| copied == list) {
         eprintln!("fetching Apache Kafka {version} from Maven Central");
-        let status = Command::new("mvn")
-            .args(["--quiet", "--batch-mode", "--file"])
-            .arg(pom)
-            .args(options)
-            .arg(format!("-Dkafka.version={version}"))
-            .arg("dependency:copy-dependencies")
-            .arg(format!("-DoutputDirectory={}", jars.display()))
-            .status()
-            .context("cannot run mvn (is Maven installed?)")?;
-        ensure!(status.success(), "mvn failed with {status}");
+        succeed(
+            Command::new("mvn")
+                .args(["--quiet", "--batch-mode", "--file"])
+                .arg(pom)
+                .args(options)
+                .arg(format!("-Dkafka.version={version}"))
+                .arg("dependency:copy-dependencies")
+                .arg(format!("-DoutputDirectory={}", jars.display())),
+        )
+        .context("cannot fetch Kafka (is Maven installed?)")?;
         fs::write(stamp, list)?;
     }
     Ok(jars)
@@ -120,14 +120,14 @@ pub fn fetch_schemas(root: &Path) -> Result<PathBuf> {
     let partial = unpacked.with_extension(std::process::id().to_string());
     std::fs::create_dir_all(&partial)?;
     // Without a Maven project, the plugin creates marker files in the current directory.
-    let status = Command::new("mvn")
-        .args(["-q", "-B", "dependency:unpack", "-Dmdep.unpack.includes=common/message/*.json"])
-        .arg(format!("-Dartifact={KAFKA_CLIENTS}"))
-        .arg(format!("-DoutputDirectory={}", partial.display()))
-        .current_dir(&partial)
-        .status()
-        .context("starting mvn (or name a directory with --schemas)")?;
-    ensure!(status.success(), "mvn could not unpack {KAFKA_CLIENTS}: {status}");
+    succeed(
+        Command::new("mvn")
+            .args(["-q", "-B", "dependency:unpack", "-Dmdep.unpack.includes=common/message/*.json"])
+            .arg(format!("-Dartifact={KAFKA_CLIENTS}"))
+            .arg(format!("-DoutputDirectory={}", partial.display()))
+            .current_dir(&partial),
+    )
+    .context("cannot fetch the schemas (or name a directory with --schemas)")?;
     if std::fs::rename(&partial, &unpacked).is_err() {
         std::fs::remove_dir_all(&partial)?;
         ensure!(messages.is_dir(), "{} is not complete; delete it", unpacked.display());

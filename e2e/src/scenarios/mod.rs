@@ -84,7 +84,7 @@ pub const ALL: [Scenario; 20] = [
     scenario!(seccomp, "a container that may not use io_uring"),
     scenario!(hygiene, "examples, pod security, idle cost, names of metrics"),
     scenario!(deletion, "deleting in every order; old volumes serve old records"),
-    scenario!(security, "TLS, passwords and ACLs; strangers; new certificates under load"),
+    scenario!(security, "TLS, passwords and ACLs; unknown clients; new certificates under load"),
     scenario!(operations, "three brokers by helm: restarts, scaling and lost nodes, under load"),
     scenario!(recovery, "a new broker takes the node of an old one; two of three nodes are lost"),
     scenario!(growth, "one broker becomes three, and its topics get replicas; all pods deleted at once"),

@@ -1,4 +1,4 @@
-//! A secured cluster keeps strangers out, and changes its certificates under load without a restart.
+//! A secured cluster refuses unknown clients, and changes its certificates under load without a restart.
 
 mod users;
 
@@ -30,7 +30,7 @@ const PORTS: [u16; 6] = [9092, 9093, 9094, 9644, 9645, 9646];
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let cluster = Cluster { stage, namespace: NAMESPACE, name: "secure" };
     create(cluster, figures).await?;
-    strangers(cluster).await?;
+    unknown_clients(cluster).await?;
     let users = users::Users::create(cluster).await?;
     let (before, bootstrap) = (cluster.instances().await?, cluster.bootstrap("outside").await?);
     let spec = LoadSpec { bootstrap, topic: TOPIC.to_owned(), rate: 1000, acks: "all", idempotent: true };
@@ -150,7 +150,7 @@ async fn addresses(cluster: Cluster<'_>, port: u16) -> Result<Vec<String>> {
         .collect())
 }
 
-async fn strangers(cluster: Cluster<'_>) -> Result<()> {
+async fn unknown_clients(cluster: Cluster<'_>) -> Result<()> {
     let operator =
         cluster.stage.secret(NAMESPACE, "secure-certificates", "operator.pem").await?.replace('\n', " ");
     let anonymous = "security.protocol=SSL\n".to_owned();
@@ -163,7 +163,7 @@ async fn strangers(cluster: Cluster<'_>) -> Result<()> {
         ("the other authority's certificate", 9093, format!("{anonymous}ssl.keystore.key={operator}\n"), ""),
         ("no certificate", 9646, anonymous, ""),
     ] {
-        let file = properties(cluster, "stranger", &(lines + ANY_HOST)).await?;
+        let file = properties(cluster, "unknown", &(lines + ANY_HOST)).await?;
         let Err(error) = describe(&addresses(cluster, port).await?.join(","), file).await else {
             bail!("port {port} accepts {who}")
         };
@@ -267,7 +267,7 @@ async fn own_certificate(cluster: Cluster<'_>) -> Result<()> {
     .await
 }
 
-/// The listener for certificates trusts the authority in a Secret, by which `strangers` was refused.
+/// The listener for certificates trusts the authority in a Secret, by which `unknown_clients` was refused.
 async fn own_clients_authority(cluster: Cluster<'_>) -> Result<()> {
     let (before, mut listeners) =
         (cluster.instances().await?, cluster.object().await?["spec"]["listeners"].take());

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::workspace::succeed;
 
 use super::{file_names, released, stdout_of};
 use crate::images::cargo;
@@ -30,15 +31,14 @@ pub fn build(root: &Path) -> Result<PathBuf> {
     }
     // One by one: together, each program would get the other's features, and so crates that its SBOM does not list.
     for (package, program) in released().flat_map(|image| image.programs) {
-        let status = cargo(root)
-            .args(["build", "--release", "--locked", "--package", package, "--bin", program])
-            .env("CARGO_TARGET_DIR", &target)
-            .env("CARGO_ENCODED_RUSTFLAGS", rust_flags.join("\x1f"))
-            .env("CFLAGS", &c_flags)
-            .env("CC_SHELL_ESCAPED_FLAGS", "1")
-            .status()
-            .context("cannot run cargo")?;
-        ensure!(status.success(), "building {program} failed with {status}");
+        succeed(
+            cargo(root)
+                .args(["build", "--release", "--locked", "--package", package, "--bin", program])
+                .env("CARGO_TARGET_DIR", &target)
+                .env("CARGO_ENCODED_RUSTFLAGS", rust_flags.join("\x1f"))
+                .env("CFLAGS", &c_flags)
+                .env("CC_SHELL_ESCAPED_FLAGS", "1"),
+        )?;
     }
     Ok(target.join("release"))
 }

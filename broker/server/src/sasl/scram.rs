@@ -91,7 +91,7 @@ fn look_up(mechanism: ScramMechanism, user: &str, image: &MetadataImage) -> (Cre
 
 /// Checks a password itself, as PLAIN sends it, against the user's credential.
 pub(super) async fn verify_password(user: &str, password: &str, image: &MetadataImage) -> Result<(), String> {
-    // Hashing is slow on purpose. Strangers must not get more than one processor with it.
+    // Hashing is slow on purpose. Clients that are not authenticated must not get more than one processor with it.
     static HASHING: Semaphore = Semaphore::const_new(1);
     let stored =
         ScramMechanism::ALL.into_iter().find(|mechanism| image.users().get(user, *mechanism).is_some());
