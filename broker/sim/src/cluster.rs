@@ -108,7 +108,7 @@ impl Cluster {
         let cluster = Cluster {
             brokers: (0..mix.brokers()).map(|_| Broker::default()).collect(),
             victim: number(1..=mix.brokers() as u64) as HostId,
-            has_damage: mix.faults.iter().any(|fault| fault.destroys_data()),
+            has_damage: mix.destroys_data(),
             has_wal_disk,
             settings,
             has_tiny_logs: mix.has(Feature::TinyLogs),
@@ -207,7 +207,7 @@ impl Cluster {
         }
     }
 
-    /// Until three brokers vote, the metadata of a new cluster does not survive the loss of its founder's disk.
+    /// Until three brokers vote, the loss of the founder's disk needs `chronik quorum recover`.
     pub async fn wait_for_voters(&self) {
         let log = TopicData::default().with_topic_name(TopicName("__cluster_metadata".into()));
         let request = DescribeQuorumRequest::default()

@@ -60,8 +60,7 @@ async fn outlast(run: &Run) {
     let metadata = run.cluster.wait_until_well().await;
     let leaders = partitions_of(&metadata, Topic::Plain).map(|partition| partition.leader_id.0 as HostId);
     // Hidden damage of another broker would be a second fault.
-    let has_damage = run.mix.faults.iter().any(|fault| fault.destroys_data());
-    let id = pick(leaders).filter(|_| !has_damage).unwrap_or(run.cluster.victim);
+    let id = pick(leaders).filter(|_| !run.mix.destroys_data()).unwrap_or(run.cluster.victim);
     let check = async {
         let [shown, deadline] = LASTING.map(|time| now() + time);
         while let Some(partition) = { run.records.borrow().not_written_since(shown) } {
@@ -218,8 +217,14 @@ fn damage(id: HostId, disk: usize, fault: Fault) {
     let is_chosen = |(path, attr): &(PathBuf, Attr)| {
         attr.size > 0 && (!only_segments || path.extension().is_some_and(|it| it == "log"))
     };
-    let Some((path, attr)) = pick(files_of(id, disk, "").into_iter().filter(is_chosen)) else { return };
-    let at = number(0..=attr.size.min(if one_in(4) { 60 } else { attr.size }) - 1);
+    let mut files: Vec<(PathBuf, Attr)> = files_of(id, disk, "").into_iter().filter(is_chosen).collect();
+    // Truncations search the newest segment of a partition.
+    if only_segments && one_in(2) {
+        files.sort_by(|a, b| b.0.cmp(&a.0));
+        files.dedup_by(|a, b| a.0.parent() == b.0.parent());
+    }
+    let Some((path, attr)) = pick(files) else { return };
+    let at = number(0..=attr.size.min(if one_in(3) { 60 } else { attr.size }) - 1);
     tracing::info!("byte {at} of {}", path.display());
     world(|world| match (fault, &mut world.hosts[id].disks[disk].files) {
         (Fault::FlippedBit, files) => _ = files.flip(&path, at),

@@ -120,6 +120,10 @@ impl Mix {
         self.features.contains(&feature)
     }
 
+    pub fn destroys_data(&self) -> bool {
+        self.faults.iter().any(|fault| fault.destroys_data())
+    }
+
     /// Whether a broker may still act as a leader or coordinator after it was replaced.
     pub fn has_stale_brokers(&self) -> bool {
         use Fault::{Blackout, ClockStep, Kill, LongAbsence, PowerLoss};

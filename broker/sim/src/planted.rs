@@ -5,7 +5,8 @@ use chronik_core::planted::Bug;
 use crate::mix::{Fault, Feature, Mix};
 
 /// Each of these needs so many things to happen at once that it takes dozens of seeds, or more than have been tried.
-const RARE: [Bug; 6] = [
+const RARE: [Bug; 7] = [
+    Bug::MoveDeletesLostRecords,
     Bug::DeleteBeforeLogged,
     Bug::UnflushedEndsCounted,
     Bug::StaleIncarnationInSync,
@@ -65,6 +66,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::OffsetsOutliveTopic => (&[RecreatedTopics], &[PowerLoss, Pause]),
         Bug::FullDiskIgnored => (&[], &[FullDisk]),
         Bug::HungDiskIgnored => (&[], &[HungDisk]),
+        Bug::MoveDeletesLostRecords => (&[UncleanElections, Moves], &[CutLinks, LongAbsence, Kill]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
     Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }

@@ -101,22 +101,26 @@ pub async fn delete_records(run: &Run) {
     }
 }
 
-/// Moves partitions, also those of the coordinators, to three of the four brokers.
+/// Moves partitions, also those of the coordinators, between the four brokers.
 pub async fn move_replicas(run: &Run) {
     let mut route = Route::new(run);
-    let topics = [
+    let mut topics = vec![
         Topic::Plain.name(),
         Topic::Mixed.name(),
         Topic::Mixed.name(),
         "__consumer_offsets",
         "__transaction_state",
     ];
-    while let Some(topic) = pick(topics).filter(|_| !run.is_ending.get()) {
+    if run.mix.has(Feature::UncleanElections) {
+        topics.extend([Topic::Unclean.name(); 3]);
+    }
+    while let Some(&topic) = pick(&topics).filter(|_| !run.is_ending.get()) {
         let mut replicas: Vec<BrokerId> = run.cluster.brokers().map(|id| BrokerId(id as i32)).collect();
         replicas.sort_by_cached_key(|_| number(0..=1000));
-        replicas.truncate(3);
+        let is_unclean = topic == Topic::Unclean.name();
+        replicas.truncate(if is_unclean { 2 } else { 3 });
         let partition = ReassignablePartition::default()
-            .with_partition_index(number(0..=1) as i32)
+            .with_partition_index(if is_unclean { 0 } else { number(0..=1) as i32 })
             .with_replicas(Some(replicas));
         let topic =
             ReassignableTopic::default().with_name(TopicName(text(topic))).with_partitions(vec![partition]);

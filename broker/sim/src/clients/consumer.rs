@@ -13,6 +13,7 @@ use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::set_aside::check_set_aside;
 use super::{Route, name_of};
 use crate::cluster::partitions_of;
 use crate::oracle::{Partition, Read, RecordId, Topic};
@@ -49,7 +50,7 @@ async fn send_fetch(
     route.call(13, &request).await?.responses.pop()?.partitions.pop()
 }
 
-fn id_of(record: &Record) -> Option<RecordId> {
+pub fn id_of(record: &Record) -> Option<RecordId> {
     std::str::from_utf8(record.headers.first()?.1.as_ref()?).ok()?.parse().ok()
 }
 
@@ -230,5 +231,8 @@ pub async fn check_replicas(run: &Run, partition: Partition) {
             _ => run.records.borrow().check_whole(partition, read),
         }
         check_epoch_ends(run, read.broker, partition).await;
+    }
+    if partition.0 == Topic::Unclean {
+        check_set_aside(run, &reads[0]).await;
     }
 }

@@ -90,7 +90,8 @@ pub async fn take_part(run: &Run, protocol: Protocol, instance: Option<String>) 
                 Protocol::Classic => member.classic_step().await,
                 Protocol::Consumer => member.consumer_step().await,
             };
-            if is_member.is_err() {
+            if let Err(error) = is_member {
+                ensure!(ends_membership(error), "retries succeed", "{} is refused: {error}", member.id);
                 break;
             }
             pause(if one_in(40) { 2000..=10_000 } else { 100..=600 }).await;
@@ -100,6 +101,15 @@ pub async fn take_part(run: &Run, protocol: Protocol, instance: Option<String>) 
         }
         pause(100..=3000).await;
     }
+}
+
+/// The errors that a member gets when it is too slow, or has a rival.
+fn ends_membership(error: ResponseError) -> bool {
+    use ResponseError::*;
+    matches!(
+        error,
+        UnknownMemberId | IllegalGeneration | FencedMemberEpoch | FencedInstanceId | UnreleasedInstanceId
+    )
 }
 
 impl Member<'_> {

@@ -8,6 +8,7 @@ mod operator;
 mod producer;
 mod recreator;
 mod route;
+mod set_aside;
 mod transactor;
 
 use std::rc::Rc;

@@ -65,7 +65,7 @@ pub async fn recreate(run: &Run) {
     for group in &old_groups {
         let answer = route.retry(8, &fetch_request([group]), |response| response.groups[0].error_code).await;
         ensure!(
-            has_offset(&answer.response.groups[0]) != Some(true),
+            has_offset(&answer.response.groups[0]) == Some(false),
             "deletions stay",
             "{group} has an offset of a deleted topic"
         );

@@ -48,7 +48,7 @@ pub async fn transact(run: &Run, number: usize) {
     let id = TransactionalId(text(&format!("transactor-{number}")));
     let mut last: Option<Transactor<'_>> = None;
     while !run.is_ending.get() {
-        let Some(mut transactor) = Transactor::begin(run, id.clone()).await else { continue };
+        let mut transactor = Transactor::begin(run, id.clone()).await;
         if let Some(mut zombie) = last.take().filter(|_| one_in(2)) {
             ensure!(zombie.write_late().await.is_err(), "fencing", "{id:?} has written with an old epoch");
         }
@@ -74,7 +74,7 @@ enum Stopped {
 }
 
 impl<'a> Transactor<'a> {
-    async fn begin(run: &'a Run, id: TransactionalId) -> Option<Transactor<'a>> {
+    async fn begin(run: &'a Run, id: TransactionalId) -> Transactor<'a> {
         let mut coordinator = Route::new(run);
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(id.clone()))
@@ -84,7 +84,8 @@ impl<'a> Transactor<'a> {
         let producer = Producer { id: response.producer_id.0, epoch: response.producer_epoch };
         let (is_new, others) = (one_in(2), Route::new(run));
         tracing::debug!("{producer:?}, new protocol: {is_new}");
-        error.is_none().then(|| Transactor {
+        ensure!(error.is_none(), "retries succeed", "{id:?} gets no epoch: {error:?}");
+        Transactor {
             run,
             id,
             is_new,
@@ -94,7 +95,7 @@ impl<'a> Transactor<'a> {
             others,
             needs_epoch: false,
             begun: (unanswered == 0).then(now),
-        })
+        }
     }
 
     fn check<T>(&mut self, answer: Answer<T>) -> Result<T, Stopped> {

@@ -20,7 +20,7 @@ pub enum Topic {
     Plain,
     /// Has the compaction, retention and deletions of the mix.
     Mixed,
-    /// May lose records by unclean elections. Its replicas must still become equal.
+    /// May lose records by unclean elections, which are then set aside. Its replicas must still become equal.
     Unclean,
 }
 
@@ -103,6 +103,8 @@ pub struct Records {
     records: Vec<Record>,
     logs: BTreeMap<Partition, Log>,
     transactions: Vec<Outcome>,
+    /// The acknowledged records of the unclean topic, whose offsets may be used again.
+    pub unclean: BTreeSet<RecordId>,
 }
 
 impl Records {
@@ -199,8 +201,9 @@ impl Records {
     }
 
     pub fn acknowledged(&mut self, partition: Partition, ids: &[RecordId], base_offset: i64) {
-        if partition.0 != Topic::Unclean {
-            ids.iter().zip(base_offset..).for_each(|(id, offset)| self.locate(partition, *id, offset));
+        match partition.0 {
+            Topic::Unclean => self.unclean.extend(ids),
+            _ => ids.iter().zip(base_offset..).for_each(|(id, offset)| self.locate(partition, *id, offset)),
         }
         let sent = self.records[ids[0]].sent;
         self.log(partition).written = self.logs[&partition].written.max(sent);

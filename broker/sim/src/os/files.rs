@@ -52,6 +52,14 @@ impl Disk {
         entries.into_iter().flat_map(of).collect()
     }
 
+    /// A whole file; `None` if it cannot be read.
+    pub fn content(&mut self, file: &Attr) -> Option<Vec<u8>> {
+        let handle = self.files.open(file.ino).ok()?;
+        let content = self.files.read(file.ino, handle, 0, file.size as usize);
+        self.files.release(file.ino, handle);
+        content.ok()
+    }
+
     fn check_writable(&self, dir: Ino) -> Result<(), Errno> {
         if self.unwritable == Some(dir) { Err(libc::EIO) } else { Ok(()) }
     }
