@@ -1,11 +1,13 @@
 //! The identity of data and WAL directories: written when they are formatted, and checked at every start.
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use chronik_core::ids::{BrokerId, DiskUuid, Uuid, kafka_text};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use thiserror::Error;
 
 use crate::durable;
@@ -13,6 +15,8 @@ use crate::durable;
 const FILE: &str = "chronik.identity.json";
 const LOCK: &str = "chronik.lock";
 const FORMAT: u32 = 1;
+/// The member with the checksum of all others. Earlier versions neither write nor read it.
+const CHECKSUM: &str = "crc32c";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirIdentity {
@@ -48,6 +52,8 @@ pub enum IdentityError {
     Locked(PathBuf),
     #[error("{}: not an identity file: {source}", path.display())]
     Malformed { path: PathBuf, source: serde_json::Error },
+    #[error("{}: the file is damaged or was edited. Restore it from a copy, or give the broker an empty disk", .0.display())]
+    Damaged(PathBuf),
     #[error("{}: written by a newer version (format {found})", path.display())]
     Newer { path: PathBuf, found: u32 },
     #[error("{}: belongs to cluster {found}, but this broker is configured for {wanted} (chronik.cluster.id)", path.display())]
@@ -123,8 +129,12 @@ pub fn check_not_kafkas(data_dir: &Path) -> Result<(), IdentityError> {
 pub fn load(dir: &Path) -> Result<Option<DirIdentity>, IdentityError> {
     let path = dir.join(FILE);
     let Some(bytes) = durable::read(dir, FILE).map_err(io_at(&path))? else { return Ok(None) };
-    let found: DirIdentity = serde_json::from_slice(&bytes)
-        .map_err(|source| IdentityError::Malformed { path: path.clone(), source })?;
+    let malformed = |source| IdentityError::Malformed { path: path.clone(), source };
+    let found: DirIdentity = serde_json::from_slice(&bytes).map_err(malformed)?;
+    let mut members: BTreeMap<String, Value> = serde_json::from_slice(&bytes).map_err(malformed)?;
+    if members.remove(CHECKSUM).is_some_and(|stored| stored != checksum(&members)) {
+        return Err(IdentityError::Damaged(path));
+    }
     if found.format > FORMAT {
         return Err(IdentityError::Newer { path, found: found.format });
     }
@@ -138,8 +148,16 @@ pub fn is_used(data_dir: &Path) -> Result<bool, IdentityError> {
 
 /// Writes an identity durably.
 pub fn store(dir: &Path, identity: &DirIdentity) -> Result<(), IdentityError> {
-    let bytes = serde_json::to_vec_pretty(identity).unwrap_or_default();
-    durable::replace(dir, FILE, &bytes).map_err(io_at(&dir.join(FILE)))
+    let write = || {
+        let mut members: BTreeMap<String, Value> = serde_json::from_value(serde_json::to_value(identity)?)?;
+        members.insert(CHECKSUM.to_string(), checksum(&members).into());
+        durable::replace(dir, FILE, &serde_json::to_vec_pretty(&members)?)
+    };
+    write().map_err(io_at(&dir.join(FILE)))
+}
+
+fn checksum(members: &BTreeMap<String, Value>) -> u32 {
+    crc32c::crc32c(&serde_json::to_vec(members).unwrap_or_default())
 }
 
 /// Reads the identities of a data directory and its WAL directory, or formats both if both are new.
@@ -247,6 +265,21 @@ mod tests {
         std::fs::create_dir(&empty).unwrap();
         assert!(err(open(&data, &empty, None, BrokerId(1))).contains("is missing"));
         assert!(err(open(&empty, &wal, None, BrokerId(1))).contains("belongs to data directory"));
+    }
+
+    #[test]
+    fn no_flipped_bit_gives_a_directory_another_identity() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (data, _) = open(tmp.path(), tmp.path(), None, BrokerId(1)).unwrap();
+        let identity = DirIdentity { generation: 3, bootstrapped: true, ..data };
+        store(tmp.path(), &identity).unwrap();
+        let stored = std::fs::read(tmp.path().join(FILE)).unwrap();
+        for bit in 0..stored.len() * 8 {
+            let mut bytes = stored.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            std::fs::write(tmp.path().join(FILE), bytes).unwrap();
+            assert!(load(tmp.path()).ok().is_none_or(|found| found.as_ref() == Some(&identity)), "bit {bit}");
+        }
     }
 
     #[test]
