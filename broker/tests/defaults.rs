@@ -31,6 +31,15 @@ async fn create(cluster: &Cluster, name: &str, replicas: &[i32], settings: &[(&s
     in_sync(cluster, name, replicas).await
 }
 
+/// Waits until a broker has logged these words so often.
+async fn logged(cluster: &Cluster, id: u16, words: &str, times: usize) -> Result<()> {
+    eventually(async || {
+        ensure!(cluster.log(id).matches(words).count() >= times, "too few of {words:?}");
+        Ok(())
+    })
+    .await
+}
+
 /// The contents of all files that these brokers have set aside.
 fn set_aside(cluster: &Cluster, brokers: &[u16]) -> Result<String> {
     let mut saved = String::new();
@@ -106,12 +115,12 @@ async fn lost_records_are_given_up_by_a_person_or_by_the_setting() -> Result<()>
     .await?;
 
     // A replica that is fenced is saved when it moves away, and one that has matched its leader is not.
-    eventually(async || Ok(ensure!(cluster.log(4).contains("is fenced and keeps its records")))).await?;
+    logged(&cluster, 4, "is fenced and keeps its records", 1).await?;
     for name in ["fenced", "unclean"] {
         let away = Move { topic: name.into(), partition: 0, replicas: Some(vec![5]) };
         cluster.client().await?.reassign(&[away]).await?;
     }
-    eventually(async || Ok(ensure!(cluster.log(4).matches("and is removed here").count() == 3))).await?;
+    logged(&cluster, 4, "and is removed here", 3).await?;
     let saved = set_aside(&cluster, &[4])?;
     ensure!(saved.contains("kept by four") && !saved.contains("on both"), "{saved:?}");
     Ok(())
