@@ -46,6 +46,19 @@ pub struct Load {
     pub keep_ledger: bool,
 }
 
+impl Load {
+    /// With a fixed rate: the time between two requests, in nanoseconds.
+    fn interval_ns(&self) -> Option<f64> {
+        self.rate.map(|rate| 1e9 * f64::from(self.records_per_batch) / rate.max(1) as f64)
+    }
+
+    /// With a fixed rate: when a producer's request is due, in nanoseconds after the start. The producers take turns.
+    pub(super) fn due_ns(&self, producer: u32, request: u32) -> Option<u64> {
+        let place = u64::from(request) * u64::from(self.producers) + u64::from(producer);
+        Some((place as f64 * self.interval_ns()?) as u64)
+    }
+}
+
 /// If a request has no response after this time, its connection is closed.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the last responses.
@@ -135,7 +148,7 @@ impl<'a> Engine<'a> {
             ledger: Ledger::new(if load.keep_ledger { load.producers as usize } else { 0 }),
             begun: Instant::now(),
             begun_wall_ms: now.as_millis() as i64,
-            interval_ns: load.rate.map(|rate| 1e9 * f64::from(load.records_per_batch) / rate.max(1) as f64),
+            interval_ns: load.interval_ns(),
             released: 0,
         };
         engine.producers = producer::create_all(plan, load);
@@ -145,6 +158,11 @@ impl<'a> Engine<'a> {
         }
         engine.begun = Instant::now();
         Ok(engine)
+    }
+
+    /// The start of the load.
+    pub(super) fn begun(&self) -> Instant {
+        self.begun
     }
 
     /// Runs the load, and calls `on_second` with the measurements of each second.
@@ -180,7 +198,11 @@ impl<'a> Engine<'a> {
             let now = self.now_ns();
             if now >= next_second {
                 let at = next_second / 1_000_000_000;
-                on_second(&self.stats.take_second(at, now < measured_from, self.load.records_per_batch));
+                let second = self.stats.take_second(at, now < measured_from, self.load.records_per_batch);
+                if next_second >= measured_from + 1_000_000_000 && next_second <= ends {
+                    self.stats.records_by_second.push(second.records);
+                }
+                on_second(&second);
                 next_second += 1_000_000_000;
             }
             if now >= next_connection_check {
@@ -321,15 +343,7 @@ impl<'a> Engine<'a> {
     fn send_next(&mut self, index: usize) -> io::Result<()> {
         let now = self.now_ns();
         let producer = &mut self.producers[index];
-        let since_ns = match self.interval_ns {
-            None => now,
-            // The producer's k-th request is the (k * producers + number)-th of the run.
-            Some(interval) => {
-                let place = u64::from(producer.requests) * u64::from(self.load.producers)
-                    + u64::from(producer.number);
-                (place as f64 * interval) as u64
-            }
-        };
+        let since_ns = self.load.due_ns(producer.number, producer.requests).unwrap_or(now);
         let target = producer.targets[producer.next_target];
         let sequence = producer.sequences.get_mut(producer.next_target).map_or(-1, |sequence| {
             let taken = *sequence;

@@ -3,6 +3,7 @@
 
 mod compare;
 mod connections;
+mod consumer;
 mod dial;
 mod endurance;
 mod engine;
@@ -27,6 +28,7 @@ use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, Client, NewTopic};
 use clap::{Args, Subcommand};
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 
 pub use dial::Dialer;
 pub use engine::{Engine, Load, Outcome};
@@ -74,6 +76,9 @@ pub struct BenchArgs {
     /// Read all records back afterwards and verify them
     #[arg(long)]
     verify: bool,
+    /// Consume the records meanwhile, and measure the latency until they arrive
+    #[arg(long, requires = "rate")]
+    end_to_end: bool,
     /// Keep the topic even if it was created for this run
     #[arg(long)]
     keep_topic: bool,
@@ -179,9 +184,9 @@ impl LoadArgs {
         })
     }
 
-    fn run(&self, plan: &Plan, load: &Load, dialer: Dialer<'_>) -> Result<Outcome> {
+    fn run(&self, engine: Engine<'_>) -> Result<Outcome> {
         let quiet = self.quiet;
-        Engine::new(plan, load, dialer)?.run(|second| {
+        engine.run(|second| {
             if !quiet {
                 note(report::progress(second));
             }
@@ -275,8 +280,9 @@ impl BenchArgs {
     ) -> Result<()> {
         let identities = self.idempotent.then_some(load.producers as usize);
         let plan = runtime.block_on(plan::prepare(client, topic, identities))?;
-        let outcome = self.load.run(&plan, load, Dialer::new(&self.server.config(), runtime)?)?;
+        let (outcome, end_to_end) = self.produce_and_consume(runtime, &plan, load)?;
         let mut report = Report::new("broker", &self.server.bootstrap, load, &outcome);
+        report.end_to_end = end_to_end;
         report.topic.clone_from(&plan.topic);
         report.produce_version = plan.version;
         report.partitions = plan.targets.len();
@@ -297,6 +303,28 @@ impl BenchArgs {
         ensure!(good, "acknowledged records are missing or wrong in topic {}", plan.topic);
         ensure!(acknowledged > 0, "nothing was acknowledged");
         published
+    }
+
+    fn produce_and_consume(
+        &self,
+        runtime: &Runtime,
+        plan: &Plan,
+        load: &Load,
+    ) -> Result<(Outcome, Option<Latency>)> {
+        let config = self.server.config();
+        let engine = Engine::new(plan, load, Dialer::new(&config, runtime)?)?;
+        if !self.end_to_end {
+            return Ok((self.load.run(engine)?, None));
+        }
+        let transport = config.transport(config.uses_tls).map_err(anyhow::Error::msg)?;
+        let (begun, (end, ended)) = (engine.begun(), watch::channel(false));
+        std::thread::scope(|scope| {
+            let consumers = scope.spawn(move || consumer::consume(plan, load, transport, begun, ended));
+            let outcome = self.load.run(engine);
+            end.send_replace(true);
+            let latency = consumers.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            Ok((outcome?, Some(Latency::of(&latency.context("the consumers")?))))
+        })
     }
 
     async fn verify(&self, outcome: Outcome, load: &Load, plan: &Plan) -> Result<Verification> {
@@ -340,7 +368,7 @@ fn run_floor(args: &FloorArgs) -> Result<()> {
         identities: Vec::new(),
         created: false,
     };
-    let outcome = args.load.run(&plan, &load, Dialer::Plaintext)?;
+    let outcome = args.load.run(Engine::new(&plan, &load, Dialer::Plaintext)?)?;
     let mut report = Report::new("floor", &floor.address, &load, &outcome);
     report.topic.clone_from(&plan.topic);
     report.produce_version = plan.version;

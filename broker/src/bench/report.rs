@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
+use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::engine::{Load, Outcome};
@@ -21,10 +22,45 @@ pub struct Latency {
     pub p99_us: f64,
     /// 99.9th percentile.
     pub p999_us: f64,
+    /// 99.99th percentile.
+    pub p9999_us: f64,
     /// The longest.
     pub max_us: f64,
     /// Arithmetic mean.
     pub mean_us: f64,
+    /// Pairs of a percentile and its latency, from the median to 99.99, evenly spaced on a logarithmic scale.
+    pub curve: Vec<(f64, f64)>,
+}
+
+impl Latency {
+    /// From nanoseconds.
+    pub(super) fn of(latency: &Histogram<u64>) -> Latency {
+        let micros = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
+        let quantiles = (3..=40).map(|tenths| 1.0 - 0.1_f64.powf(f64::from(tenths) / 10.0));
+        Latency {
+            p50_us: micros(0.5),
+            p90_us: micros(0.9),
+            p99_us: micros(0.99),
+            p999_us: micros(0.999),
+            p9999_us: micros(0.9999),
+            max_us: latency.max() as f64 / 1e3,
+            mean_us: latency.mean() / 1e3,
+            curve: quantiles.map(|quantile| (100.0 * quantile, micros(quantile))).collect(),
+        }
+    }
+}
+
+impl fmt::Display for Latency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let percentiles = [
+            ("p50", self.p50_us),
+            ("p90", self.p90_us),
+            ("p99", self.p99_us),
+            ("p99.9", self.p999_us),
+            ("max", self.max_us),
+        ];
+        f.write_str(&percentiles.map(|(name, us)| format!("{name} {}", duration(us))).join("   "))
+    }
 }
 
 /// The statistics of the floor's server.
@@ -81,6 +117,10 @@ pub struct Report {
     pub megabytes_per_second: f64,
     /// The latency from sending a request (with a fixed rate: from its scheduled time) until its response.
     pub latency: Latency,
+    /// With `--end-to-end`: the latency from the scheduled time of a request until a consumer has its records.
+    pub end_to_end: Option<Latency>,
+    /// The number of records acknowledged in each whole second.
+    pub records_by_second: Vec<u64>,
     /// The number of errors in the whole run, by name.
     pub errors: BTreeMap<String, u64>,
     /// The number of requests retried by idempotent producers.
@@ -99,7 +139,6 @@ impl Report {
     /// Creates the report of a run.
     pub fn new(target: &'static str, bootstrap: &str, load: &Load, outcome: &Outcome) -> Self {
         let stats = &outcome.stats;
-        let micros = |quantile| stats.latency.value_at_quantile(quantile) as f64 / 1e3;
         let seconds = outcome.elapsed.as_secs_f64();
         let records = stats.requests * u64::from(load.records_per_batch);
         Self {
@@ -121,14 +160,9 @@ impl Report {
             requests_all: stats.requests_all,
             records_per_second: records as f64 / seconds,
             megabytes_per_second: records as f64 * load.record_bytes as f64 / 1e6 / seconds,
-            latency: Latency {
-                p50_us: micros(0.5),
-                p90_us: micros(0.9),
-                p99_us: micros(0.99),
-                p999_us: micros(0.999),
-                max_us: stats.latency.max() as f64 / 1e3,
-                mean_us: stats.latency.mean() / 1e3,
-            },
+            records_by_second: stats.records_by_second.clone(),
+            latency: Latency::of(&stats.latency),
+            end_to_end: None,
             errors: stats.errors.clone(),
             resent: stats.resent,
             duplicates: stats.duplicates,
@@ -164,17 +198,11 @@ impl fmt::Display for Report {
             grouped(self.records),
             self.seconds
         )?;
-        let l = &self.latency;
-        let percentiles = [
-            ("p50", l.p50_us),
-            ("p90", l.p90_us),
-            ("p99", l.p99_us),
-            ("p99.9", l.p999_us),
-            ("max", l.max_us),
-        ];
-        let percentiles = percentiles.map(|(name, us)| format!("{name} {}", duration(us))).join("   ");
         if self.acks != "0" {
-            writeln!(f, "{:>13}  {percentiles}", "latency")?;
+            writeln!(f, "{:>13}  {}", "latency", self.latency)?;
+        }
+        if let Some(latency) = &self.end_to_end {
+            writeln!(f, "{:>13}  {latency}", "end to end")?;
         }
         if self.errors.is_empty() {
             writeln!(f, "{:>13}  none", "errors")?;

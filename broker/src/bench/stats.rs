@@ -49,6 +49,8 @@ pub struct Stats {
     pub duplicates: u64,
     /// The CPU time of the generator during the measurement.
     pub cpu: Duration,
+    /// The number of records acknowledged in each whole second of the measurement.
+    pub records_by_second: Vec<u64>,
     second: Histogram<u64>,
     second_requests: u64,
 }
@@ -64,6 +66,7 @@ impl Stats {
             resent: 0,
             duplicates: 0,
             cpu: Duration::ZERO,
+            records_by_second: Vec::new(),
             second: histogram(),
             second_requests: 0,
         }

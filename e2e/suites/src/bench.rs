@@ -7,6 +7,7 @@ mod cluster;
 pub mod coordinators;
 pub mod endurance;
 mod host;
+mod latency;
 mod life;
 mod load;
 pub mod partitions;
@@ -46,9 +47,9 @@ pub struct Args {
     /// One short round, to check that everything works. The results are not meaningful.
     #[arg(long)]
     quick: bool,
-    /// Measured duration of each run, in seconds.
-    #[arg(long, default_value_t = 8.0)]
-    duration: f64,
+    /// Measured duration of each run, in seconds [default: 8, with --latency 60].
+    #[arg(long)]
+    duration: Option<f64>,
     /// Warm-up before each run, in seconds.
     #[arg(long, default_value_t = 3.0)]
     warmup: f64,
@@ -63,6 +64,9 @@ pub struct Args {
     /// Benchmark producers over TLS, new connections with SCRAM, and the memory of idle connections; at most 7 minutes.
     #[arg(long, conflicts_with_all = ["cluster", "previous"])]
     security: bool,
+    /// Measure percentiles of the latency under even loads, and a saturated broker; about 10 minutes.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "rows", "rounds"])]
+    latency: bool,
     /// Do not benchmark Kafka.
     #[arg(long)]
     no_kafka: bool,
@@ -97,6 +101,13 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
     };
+    if args.latency {
+        println!("{}", machine(&disk));
+        let seconds = args.duration.unwrap_or(if args.quick { 3.0 } else { 60.0 });
+        let (previous, jars, settings) = (args.previous.as_deref(), jars.as_deref(), &args.place.set);
+        latency::Comparison { program: &program, previous, jars, settings, dir: &dir, seconds }.run(&out)?;
+        return Ok(fs::remove_dir_all(&dir)?);
+    }
 
     let mut results = Results::default();
     let measured = measure_all(args, &chosen, &program, jars.as_deref(), &dir, &disk, &mut results);
@@ -206,7 +217,7 @@ fn measure_all(
     results.wal =
         setup.chronik.iter().find_map(|broker| broker.metrics().ok()?.labels("chronik_wal_engine_info"));
     let limit = args.cluster.then_some(CLUSTER_LIMIT).or(args.security.then_some(SECURITY_LIMIT));
-    let size = Size { warmup: args.warmup, duration: args.duration, mib: 256 };
+    let size = Size { warmup: args.warmup, duration: args.duration.unwrap_or(8.0), mib: 256 };
     let (rounds, size) = match args.quick {
         true => (1, Size { warmup: 1.0, duration: 2.0, mib: 32 }),
         false => (args.rounds.unwrap_or(if limit.is_some() { 3 } else { 5 }).max(1), size),

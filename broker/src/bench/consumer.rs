@@ -1,0 +1,125 @@
+//! Consumers that follow a load with a fixed rate, one for each leader. They measure the end-to-end latency: from the time at which
+//! a record was due until it has arrived here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use chronik_client::{Connection, Transport, batches, error_name};
+use hdrhistogram::Histogram;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{FetchRequest, TopicName};
+use kafka_protocol::protocol::StrBytes;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::engine::Load;
+use super::payload::Mark;
+use super::plan::Plan;
+use super::stats::histogram;
+use crate::cli::runtime;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// As in Kafka's consumer.
+const WAIT_MS: i32 = 500;
+const PARTITION_BYTES: i32 = 1 << 20;
+
+struct Consumer {
+    connection: Connection,
+    topic: TopicName,
+    /// The next offset of each partition.
+    offsets: BTreeMap<i32, i64>,
+}
+
+/// Reads until the load, which has `begun`, has `ended`, and a fetch finds nothing more. Returns latencies in nanoseconds.
+///
+/// # Errors
+/// When a broker cannot be reached or returns an error, also because another one has become the leader.
+pub fn consume(
+    plan: &Plan,
+    load: &Load,
+    transport: Arc<dyn Transport>,
+    begun: Instant,
+    ended: watch::Receiver<bool>,
+) -> Result<Histogram<u64>> {
+    let mut by_leader = BTreeMap::<&str, BTreeMap<i32, i64>>::new();
+    for target in &plan.targets {
+        by_leader.entry(&target.address).or_default().insert(target.index, target.start_offset);
+    }
+    runtime()?.block_on(async {
+        let mut consumers = JoinSet::new();
+        for (address, offsets) in by_leader {
+            let connection = Connection::connect_with(address, TIMEOUT, &*transport).await?;
+            let topic = TopicName(StrBytes::from_string(plan.topic.clone()));
+            consumers.spawn(Consumer { connection, topic, offsets }.run(load.clone(), begun, ended.clone()));
+        }
+        let mut all = histogram();
+        for latency in consumers.join_all().await {
+            all.add(latency?)?;
+        }
+        Ok(all)
+    })
+}
+
+impl Consumer {
+    async fn run(
+        mut self,
+        load: Load,
+        begun: Instant,
+        ended: watch::Receiver<bool>,
+    ) -> Result<Histogram<u64>> {
+        let mut latency = histogram();
+        // In a fetch session, a request names only the partitions whose offset has changed.
+        let (mut session, mut epoch, mut changed) = (0, 0, self.offsets.clone());
+        loop {
+            let is_last = *ended.borrow();
+            let request = self.request(&changed).with_session_id(session).with_session_epoch(epoch);
+            let response = self.connection.call(&request).await?;
+            let now_ns = begun.elapsed().as_nanos() as u64;
+            ensure!(response.error_code == 0, "a fetch has failed: {}", error_name(response.error_code));
+            changed.clear();
+            for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
+                let (index, code) = (partition.partition_index, partition.error_code);
+                ensure!(code == 0, "a fetch from partition {index} has failed: {}", error_name(code));
+                for batch in batches(partition.records.unwrap_or_default()) {
+                    let batch = batch?;
+                    changed.insert(index, batch.next_offset);
+                    let first = batch.records()?.into_iter().next();
+                    let mark = first.and_then(|record| Mark::read(&record.value?));
+                    let Some(mark) = mark.filter(|mark| mark.seed == load.seed) else { continue };
+                    let due_ns = load.due_ns(mark.producer, mark.request).context("the load has no rate")?;
+                    if due_ns >= load.warmup.as_nanos() as u64 {
+                        latency.saturating_record(now_ns.saturating_sub(due_ns));
+                    }
+                }
+            }
+            if is_last && changed.is_empty() {
+                return Ok(latency);
+            }
+            self.offsets.extend(&changed);
+            match response.session_id {
+                0 => (session, epoch, changed) = (0, 0, self.offsets.clone()),
+                id => (session, epoch) = (id, epoch + 1),
+            }
+        }
+    }
+
+    fn request(&self, offsets: &BTreeMap<i32, i64>) -> FetchRequest {
+        let partition = |(index, offset): (&i32, &i64)| {
+            FetchPartition::default()
+                .with_partition(*index)
+                .with_fetch_offset(*offset)
+                .with_partition_max_bytes(PARTITION_BYTES)
+        };
+        let topic = FetchTopic::default()
+            .with_topic(self.topic.clone())
+            .with_partitions(offsets.iter().map(partition).collect());
+        let topics = Vec::from_iter((!offsets.is_empty()).then_some(topic));
+        FetchRequest::default()
+            .with_max_wait_ms(WAIT_MS)
+            .with_min_bytes(1)
+            .with_max_bytes(50 << 20)
+            .with_topics(topics)
+    }
+}
