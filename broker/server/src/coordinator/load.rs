@@ -77,7 +77,7 @@ pub async fn committed(
     }
     let notify = Arc::new(Notify::new());
     let listeners = reader.listeners();
-    listeners.add(notify.clone());
+    let listener = listeners.add(notify.clone());
     let waited = loop {
         // Check after adding the listener, so that no change is missed.
         if reader.offsets().high_watermark >= to {
@@ -92,7 +92,7 @@ pub async fn committed(
         }
         let _ = tokio::time::timeout(CHECK_EVERY, notify.notified()).await;
     };
-    listeners.remove(&notify);
+    listeners.remove(listener);
     waited
 }
 

@@ -1,11 +1,11 @@
 //! [`PartitionHandle`]: all that handlers and coordinators can do with a partition on this broker. [`led`] finds it.
 
 pub mod led;
+mod listeners;
 mod local;
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,8 +15,8 @@ use chronik_core::metadata::TopicConfig;
 use chronik_core::record_batch::{BatchSummary, Verified};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
-use tokio::sync::Notify;
 
+pub use self::listeners::{ListenerId, Listeners};
 use crate::clock::SystemClock;
 use crate::metrics::{ProfileMetrics, Traffic};
 use crate::partition::{Accepted, DeleteRefused, Refused};
@@ -248,49 +248,5 @@ pub trait PartitionHandle: Send + Sync {
     /// The counters of the partition's topic.
     fn traffic(&self) -> Option<&Traffic> {
         None
-    }
-}
-
-/// The tasks that wait for a partition's high watermark. Without any, [`Listeners::wake`] costs one atomic
-/// load.
-#[derive(Debug, Default)]
-pub struct Listeners {
-    count: AtomicUsize,
-    waiting: Mutex<Vec<Arc<Notify>>>,
-}
-
-impl Listeners {
-    /// Notifies `notify` of every advance, until [`Listeners::remove`].
-    pub fn add(&self, notify: Arc<Notify>) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.push(notify);
-        self.count.store(waiting.len(), Ordering::SeqCst);
-    }
-
-    pub fn remove(&self, notify: &Arc<Notify>) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(at) = waiting.iter().position(|w| Arc::ptr_eq(w, notify)) {
-            waiting.swap_remove(at);
-        }
-        self.count.store(waiting.len(), Ordering::SeqCst);
-    }
-
-    /// To be called after the high watermark has moved, or when the partition is closed. To miss no advance,
-    /// a task must read the offsets after it has called [`Listeners::add`].
-    pub fn wake(&self) {
-        std::sync::atomic::fence(Ordering::SeqCst);
-        if self.count.load(Ordering::SeqCst) > 0 {
-            for notify in self.waiting.lock().unwrap_or_else(PoisonError::into_inner).iter() {
-                notify.notify_one();
-            }
-        }
-    }
-
-    pub fn len(&self) -> usize {
-        self.count.load(Ordering::SeqCst)
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use chronik_core::metadata::MetadataImage;
-use chronik_storage::handle::PartitionHandle;
+use chronik_storage::handle::{ListenerId, PartitionHandle};
 use tokio::sync::Notify;
 
 use super::read::{Pass, Source};
@@ -16,22 +16,22 @@ const CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// Registers a request with its partitions, until dropped.
 struct Waiting {
     notify: Arc<Notify>,
-    partitions: Vec<Arc<dyn PartitionHandle>>,
+    partitions: Vec<(Arc<dyn PartitionHandle>, ListenerId)>,
 }
 
 impl Waiting {
     fn at(pass: &Pass) -> Waiting {
         let notify = Arc::new(Notify::new());
-        let partitions: Vec<_> =
-            pass.results.iter().filter_map(|r| Some(r.source.as_ref()?.log.clone())).collect();
-        partitions.iter().for_each(|p| p.listeners().add(notify.clone()));
+        let sources = pass.results.iter().filter_map(|r| r.source.as_ref());
+        let partitions =
+            sources.map(|source| (source.log.clone(), source.log.listeners().add(notify.clone()))).collect();
         Waiting { notify, partitions }
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.partitions.iter().for_each(|p| p.listeners().remove(&self.notify));
+        self.partitions.iter().for_each(|(log, id)| log.listeners().remove(*id));
     }
 }
 
