@@ -6,9 +6,10 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 50] = [
+pub const LIVE_SETTINGS: [&str; 51] = [
     "chronik.compaction.replica.wait.ms",
     "chronik.metrics.lag.series.max",
+    "chronik.partitions.per.broker.max",
     "chronik.reassignment.bytes.per.second",
     "chronik.scrub.bytes.per.second",
     "chronik.scrub.interval.ms",

@@ -5,6 +5,7 @@
 
 mod backoff;
 mod brokers;
+mod capacity;
 mod configs;
 mod elections;
 mod error;

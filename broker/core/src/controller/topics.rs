@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 
+use super::capacity::Capacity;
 use super::growth::wanted_at_creation;
 use super::internal::internal_topic;
 use super::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
@@ -136,7 +137,7 @@ pub fn create_topics_within(
     let asked = |t: &NewTopic| usize::try_from(t.num_partitions).unwrap_or(0).max(t.assignments.len());
     let total = topics.iter().map(asked).fold(0usize, usize::saturating_add);
     let repeated = repeated(topics.iter().map(|t| t.name.as_str()));
-    let before = image;
+    let (before, mut capacity) = (image, Capacity::of(image));
     let mut image = image.clone();
     let mut records = Vec::new();
     let mut answers = Vec::new();
@@ -147,8 +148,12 @@ pub fn create_topics_within(
             reject(ResponseError::PolicyViolation, "Excessively large number of partitions per request.")
         } else {
             create_topic(before, &image, topic, fresh_id).and_then(|(new, mut created)| {
+                // Groups and transactions must work in a full cluster, too.
+                let rest = capacity.with(&new).or_else(|e| {
+                    INTERNAL_TOPICS.contains(&topic.name.as_str()).then_some(capacity).ok_or(e)
+                })?;
                 admit(created.num_partitions.unsigned_abs() as usize)?;
-                image = after(&image, &new)?;
+                (image, capacity) = (after(&image, &new)?, rest);
                 created.configs = describe_topic(&image, &topic.name);
                 records.extend(new);
                 Ok(created)
@@ -418,6 +423,7 @@ pub fn create_partitions_within(
     admit: Admit<'_>,
 ) -> (Vec<MetadataRecord>, TopicResults<()>) {
     let repeated = repeated(topics.iter().map(|t| t.name.as_str()));
+    let mut capacity = Capacity::of(image);
     let mut records = Vec::new();
     let mut answers = Vec::new();
     for topic in topics {
@@ -429,7 +435,9 @@ pub fn create_partitions_within(
                     let message = "Excessively large number of partitions per request.";
                     return reject(ResponseError::PolicyViolation, message);
                 }
+                let rest = capacity.with(&new)?;
                 admit(new.len())?;
+                capacity = rest;
                 records.extend(new);
                 Ok(())
             })

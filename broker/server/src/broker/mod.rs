@@ -1,6 +1,7 @@
 //! The state that API handlers and the admin server share.
 
 mod connection;
+pub mod fetch_memory;
 pub mod fetch_sessions;
 pub(crate) mod recent;
 pub mod throttler;
@@ -21,6 +22,7 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::sync::{Mutex, Semaphore};
 
 pub use self::connection::ConnectionInfo;
+use self::fetch_memory::FetchMemory;
 use self::fetch_sessions::FetchSessions;
 use self::recent::Recent;
 use self::throttler::Throttler;
@@ -63,6 +65,7 @@ pub struct Broker {
     pub(crate) lags: Recent<Lags>,
     pub(crate) space: Recent<Space>,
     pub fetch_sessions: FetchSessions,
+    pub fetch_memory: FetchMemory,
     /// Limits the log lines about denials.
     pub denials: LineLimit,
     /// Turned off in a new broker.
@@ -101,6 +104,7 @@ impl Broker {
         let verifier = txn.clone();
         let throttler = Throttler::new(&config, metadata.clone());
         Broker {
+            fetch_memory: FetchMemory::new(config.fetch_memory_bytes),
             config,
             identity,
             metadata,

@@ -515,6 +515,12 @@ static OWN: &[Key] = &[
         "The memory that all requests in progress may use together, in bytes. When it is used up, the broker stops reading from its connections until some is free again.",
     ),
     key(
+        "chronik.fetch.memory.bytes",
+        "134217728",
+        int(MIB, 1024 * GIB, |c, n| c.fetch_memory_bytes = n as usize),
+        "The memory for the records in all Fetch responses that have not been sent yet, in bytes. A response gets at most half of what is free, but always 64 KiB or one batch.",
+    ),
+    key(
         "chronik.requests.max",
         "1000",
         int(1, 1_000_000, |c, n| c.requests_max = n as usize),

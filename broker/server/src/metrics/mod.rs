@@ -121,6 +121,8 @@ pub struct NetworkMetrics {
     pub requests_in_work: Gauge,
     /// The part of `chronik.request.memory.bytes` that is in use.
     pub request_memory_bytes: Gauge,
+    /// The same of `chronik.fetch.memory.bytes`.
+    pub fetch_memory_bytes: Gauge,
     /// How often reading from a connection was paused because of the limits for requests in progress.
     pub read_pauses: Counter,
 }
@@ -258,6 +260,11 @@ impl Metrics {
                 &net.requests_in_work,
             ),
             ("request_memory_bytes", "Memory used by requests in progress", &net.request_memory_bytes),
+            (
+                "fetch_memory_bytes",
+                "Memory used by Fetch responses that are not sent yet",
+                &net.fetch_memory_bytes,
+            ),
             ("fetch_sessions", "Incremental fetch sessions (KIP-227)", &self.fetch_sessions),
             ("topics", "Topics in the cluster", &self.topics),
             ("partitions", "Partitions in the cluster", &self.partitions),

@@ -132,6 +132,7 @@ impl Connections {
             let (requests, bytes) = self.budget.requests.held();
             self.broker.metrics.network.requests_in_work.set(requests as i64);
             self.broker.metrics.network.request_memory_bytes.set(bytes as i64);
+            self.broker.metrics.network.fetch_memory_bytes.set(self.broker.fetch_memory.used() as i64);
             for (activity, conn) in self.open().activities.values() {
                 let (time, partial) = activity.idle_time();
                 // A client is not to blame for the time that it was muted.

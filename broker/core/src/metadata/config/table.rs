@@ -507,7 +507,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 87] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -539,6 +539,14 @@ pub const BROKER_SETTINGS: [BrokerSetting; 87] = [
         update: Update::Dynamic,
         check: Check::Number { min: 0, max: 500_000 },
         doc: "The most series that a broker exports about the lag of the groups that it coordinates. Groups that do not fit are left out. 0 turns these metrics off.",
+    },
+    BrokerSetting {
+        name: "chronik.partitions.per.broker.max",
+        kind: ConfigKind::Int,
+        default: "100000",
+        update: Update::Dynamic,
+        check: Check::Number { min: 1, max: i32::MAX as i64 },
+        doc: "New topics and partitions are refused if the brokers would then have more replicas than this on average. Internal topics and partitions that exist are not affected. The value of the active controller counts.",
     },
     BrokerSetting {
         name: "chronik.reassignment.bytes.per.second",

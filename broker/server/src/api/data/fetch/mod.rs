@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use chronik_core::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
@@ -92,8 +93,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         reader.throttled = account.is_some_and(|account| account.withholds_records());
         let conn = request.conn.clone();
         let (responder, permit) = request.into_responder();
-        let response = fetch(&responder, &conn, permit, context, reader, min_bytes, deadline).await;
-        responder.finish(encode(response, &responder.head))
+        let (response, trailer) =
+            fetch(&responder, &conn, permit, context, reader, min_bytes, deadline).await;
+        let mut frame = responder.finish(encode(response, &responder.head))?;
+        frame.pieces.extend(trailer);
+        Ok(frame)
     })))
 }
 
@@ -118,6 +122,7 @@ fn invalid_request(body: &FetchRequest, version: i16, error: ResponseError) -> F
     FetchResponseBody { error_code: error.code(), session_id: body.session_id, topics, endpoints: Vec::new() }
 }
 
+/// Returns the response, and what holds its memory.
 async fn fetch(
     Responder { broker, head, .. }: &Responder,
     conn: &ConnectionInfo,
@@ -126,7 +131,7 @@ async fn fetch(
     mut reader: Reader,
     min_bytes: usize,
     deadline: Instant,
-) -> FetchResponseBody {
+) -> (FetchResponseBody, Option<Bytes>) {
     let none = Vec::new();
     let wanted = match &context {
         Context::Sessionless(wanted) | Context::Full { wanted, .. } | Context::Incremental { wanted, .. } => {
@@ -134,26 +139,39 @@ async fn fetch(
         }
         Context::Rejected(_) => &none,
     };
-    let (pass, image) = loop {
+    let asked = reader.max_bytes;
+    let most = asked.min(wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum());
+    let most = usize::try_from(most).unwrap_or(0);
+    let (pass, image, memory) = loop {
         let image = broker.metadata.image();
         // A right may have been revoked while the request waited.
         reader.access.renew(&image);
+        let memory = broker.fetch_memory.reserve(most);
+        // As with a quota, half of the memory that is granted is enough.
+        let (limit, useful) = if memory.bytes() < most {
+            (memory.bytes() as i64, memory.bytes() / 2)
+        } else {
+            (asked, usize::MAX)
+        };
+        reader.max_bytes = limit;
         let mut pass = read_all(broker, &image, wanted, &reader).await;
-        let enough = pass.bytes >= min_bytes || pass.urgent || reader.throttled || wanted.is_empty();
+        let enough =
+            pass.bytes >= min_bytes.min(useful) || pass.urgent || reader.throttled || wanted.is_empty();
         if enough || deadline <= Instant::now() {
-            break (pass, image);
+            break (pass, image, memory);
         }
         // While waiting, the request holds neither a permit nor records, which would keep their buffers in
         // memory.
-        drop(std::mem::take(&mut permit));
+        drop((std::mem::take(&mut permit), memory));
         pass.results.iter_mut().for_each(|r| r.response.records.clear());
-        wait::for_more(broker, &image, &pass, min_bytes, deadline).await;
+        wait::for_more(broker, &image, &pass, min_bytes.min(useful), deadline).await;
     };
     broker.metrics.fetched_bytes.inc_by(pass.bytes as u64);
     for result in &pass.results {
         result.count_traffic();
         broker.metrics.error(API.key as i16, result.response.error_code);
     }
+    let trailer = memory.into_trailer(pass.bytes);
     let mut response = compose(broker, conn.user(), context, pass);
     if head.version >= 16 {
         // Brokers do not need each other's addresses.
@@ -165,7 +183,7 @@ async fn fetch(
         // The leader's id has a field since version 12, but Kafka sends it only together with the address.
         response.topics.iter_mut().flat_map(|(_, p)| p).for_each(|p| p.current_leader = None);
     }
-    response
+    (response, trailer)
 }
 
 /// Omits partitions without news in an incremental response, and groups the rest by topic.

@@ -60,6 +60,26 @@ async fn one(fixture: &Fixture, version: i16, partition: FetchPartition) -> Part
 }
 
 #[tokio::test]
+async fn responses_that_are_not_sent_make_the_next_ones_smaller() {
+    let fixture = Fixture::with(&[("chronik.fetch.memory.bytes", "1048576")]).await;
+    fixture.create_topic("a", 1).await;
+    let log = fixture.log("a", 0);
+    (0..1000).for_each(|n| log.append(10, n));
+    log.commit(10_000);
+    // It would wait for ever for more than it can be given.
+    let request = ask(&fixture, 12, vec![part(0, 0)]).with_min_bytes(900_000).with_max_wait_ms(i32::MAX);
+    let mut unsent = Vec::new();
+    for _ in 0..6 {
+        unsent.push(settle(fixture.start(12, &request).await).await.unwrap());
+    }
+    let kilobytes: Vec<usize> = unsent.iter().map(|frame| frame.len() / 1000).collect();
+    assert_eq!(kilobytes, [524, 262, 131, 65, 65, 65]);
+    assert_eq!(fixture.broker.fetch_memory.used(), 917_000);
+    unsent.clear();
+    assert_eq!(fixture.broker.fetch_memory.used(), 0);
+}
+
+#[tokio::test]
 async fn records_in_every_version() {
     let fixture = filled(2).await;
     for version in 4..=18 {
