@@ -6,8 +6,7 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
+use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +20,7 @@ use chronik_core::ids::{Offset, ProducerId, TopicIdPartition, WalPosition};
 use chronik_core::planted::Bug;
 use chronik_core::record_batch::{BatchHeader, NO_TIMESTAMP};
 use chronik_core::store::checkpoint::SegmentState;
+use chronik_core::wal::pacing::Pressure;
 
 use crate::disk::Disk;
 use crate::logs::PartitionMap;
@@ -309,6 +309,7 @@ impl Cleaner {
         // The last closed batch is always kept, so that a reader can reach the end of the log.
         let log_end = partition.state().log.compactable_end();
         let file = File::options().write(true).create(true).truncate(true).open(path)?;
+        let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
         for segment in old {
             self.each_batch(partition, segment, &mut |cleaner, header, batch| {
                 let is_last =
@@ -338,7 +339,7 @@ impl Cleaner {
                     }
                 };
                 let written = BatchHeader::parse(&bytes).map_err(io::Error::other)?;
-                file.write_all_at(&bytes, new.bytes)?;
+                writer.write_all(&bytes)?;
                 new.bytes += bytes.len() as u64;
                 new.max_timestamp = new.max_timestamp.max(written.max_timestamp);
                 if new.first_timestamp == NO_TIMESTAMP {
@@ -348,7 +349,7 @@ impl Cleaner {
                 Ok(true)
             })?;
         }
-        Ok(file.sync_data()?)
+        Ok(writer.flush()?)
     }
 
     /// Reads a segment batch by batch, verifying every checksum, until `each` returns false. Limits the rate to

@@ -9,38 +9,33 @@ use chronik_core::log::{self, CopiedBatches};
 use crate::partition::Partition;
 use crate::segments::{Chunk, Limits};
 
-const CHUNK_BYTES: usize = 2 << 20;
-
 pub struct Copying<'a> {
     partition: &'a Arc<Partition>,
     limits: Limits,
-    chunk_bytes: usize,
     state: log::CopyProgress,
 }
 
 impl<'a> Copying<'a> {
     pub fn begin(partition: &'a Arc<Partition>) -> Copying<'a> {
         let limits = Limits::of(&partition.settings().topic);
-        let chunk_bytes = CHUNK_BYTES.min(usize::try_from(limits.bytes / 2).unwrap_or(CHUNK_BYTES)).max(1);
         let (producers, next) = partition.copied();
         let synced_end = partition.on_disk().segments.end();
-        Copying {
-            partition,
-            limits,
-            chunk_bytes,
-            state: log::CopyProgress::begin(producers, next, synced_end),
-        }
+        Copying { partition, limits, state: log::CopyProgress::begin(producers, next, synced_end) }
     }
 
-    /// Copies some runs. Returns false if there was nothing to copy. After an error, the caller must abandon the unsynced
-    /// part of the segments.
-    pub fn chunk(&mut self, now_ms: i64) -> io::Result<bool> {
-        let runs = self.partition.runs_from(self.state.next(), self.chunk_bytes);
-        if runs.is_empty() {
-            return Ok(false);
-        }
+    /// Whether there are runs to copy.
+    pub fn has_more(&self) -> bool {
+        self.partition.state().log.runs_from(self.state.next()).next().is_some()
+    }
+
+    /// Copies runs of about `max_bytes`, and returns their size: 0 if there was nothing to copy. After an error, the caller must
+    /// abandon the unsynced part of the segments.
+    pub fn chunk(&mut self, max_bytes: usize, now_ms: i64) -> io::Result<usize> {
+        let max_bytes = max_bytes.min(usize::try_from(self.limits.bytes / 2).unwrap_or(max_bytes)).max(1);
+        let runs = self.partition.runs_from(self.state.next(), max_bytes);
+        let run_bytes = runs.iter().map(|run| run.span.len as usize).sum();
         // One write for the whole chunk, since a run may be as small as a record.
-        let mut copied = CopiedBatches::with_capacity(self.chunk_bytes);
+        let mut copied = CopiedBatches::with_capacity(run_bytes);
         for run in runs {
             let bytes = match &run.bytes {
                 Some(bytes) => bytes.clone(),
@@ -60,7 +55,7 @@ impl<'a> Copying<'a> {
             let chunk = Chunk { bytes, first, next, first_timestamp, max_timestamp, now_ms };
             self.partition.on_disk().segments.append(&chunk, &self.limits)?;
         }
-        Ok(true)
+        Ok(run_bytes)
     }
 
     /// Syncs the segments. From then on, the copied batches are read from there.
@@ -124,10 +119,10 @@ mod tests {
                     }
                     let mut copying = Copying::begin(&partition);
                     for _ in 0..chunks {
-                        assert!(copying.chunk(0).unwrap(), "{case}");
+                        assert!(copying.chunk(1 << 20, 0).unwrap() > 0, "{case}");
                     }
                     storage.wait(partition.delete_before(up_to).unwrap().unwrap());
-                    while all && copying.chunk(0).unwrap() {}
+                    while all && copying.chunk(1 << 20, 0).unwrap() > 0 {}
                     let copied = partition.state().log.producers().clone();
                     assert_eq!(copied.len() as i64, PRODUCERS);
                     // A batch that is appended too late to be copied.

@@ -5,7 +5,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use chronik_core::wal::pacing::Pressure;
+
 use crate::filesystem::overwrite_in_place;
+use crate::wal::Pacer;
 use crate::wal::files::sync_dir;
 
 /// Creates a directory with its parents, unless it exists, and makes their names durable. Without that, a power failure may take
@@ -28,21 +31,35 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
 /// Replaces the contents of `dir/name` with `bytes`. After a crash at any moment, the file has either the old or the new
 /// contents.
 pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    replace_by(dir, name, &|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
+}
+
+/// `write` fills the new file, and flushes it.
+fn replace_by(dir: &Path, name: &str, write: &dyn Fn(&File) -> io::Result<()>) -> io::Result<()> {
     let tmp = dir.join(format!("{name}.tmp"));
-    let mut file = File::create(&tmp)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
+    write(&File::create(&tmp)?)?;
     std::fs::rename(&tmp, dir.join(name))?;
     sync_dir(dir)
 }
 
-/// Like [`replace`], but if the disk is full, uses the space that was [reserved](reserve_space). Deletions must be recorded
+/// Like [`replace`], but through the pacer, and if the disk is full, uses the space that was [reserved](reserve_space). Deletions must be recorded
 /// before files are removed, so without it a full disk could never be freed. Only as much as needed is released, since
 /// other writers would use up the rest, and none would be left for the next replacement.
-pub fn replace_on_full_disk(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_on_full_disk(
+    dir: &Path,
+    name: &str,
+    bytes: &[u8],
+    pacer: &Pacer,
+    pressure: Pressure,
+) -> io::Result<()> {
+    let pressure = || pressure;
+    let write = |file: &File| {
+        let mut writer = pacer.writer(file, &pressure);
+        writer.write_all(bytes).and_then(|()| writer.flush())
+    };
     let mut is_logged = false;
     loop {
-        match replace(dir, name, bytes) {
+        match replace_by(dir, name, &write) {
             Err(e) if e.kind() == io::ErrorKind::StorageFull => {
                 if !release_space(&spare(dir, name), bytes.len())? {
                     return Err(e);
@@ -112,7 +129,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         assert_eq!(read(dir, "f").unwrap(), None);
-        replace_on_full_disk(dir, "f", b"one").unwrap();
+        replace_on_full_disk(dir, "f", b"one", &Pacer::default(), Pressure::NONE).unwrap();
         assert_eq!(read(dir, "f").unwrap().as_deref(), Some(b"one".as_slice()));
         reserve_space(dir, "f", 10).unwrap();
         let len = || std::fs::metadata(spare(dir, "f")).unwrap().len();

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::ids::{Offset, TopicIdPartition};
 use chronik_core::scrub::{Plan, Policy, ScrubSegment, plan};
+use chronik_core::wal::pacing::Pressure;
 
 use crate::disk::Disk;
 use crate::logs::PartitionMap;
@@ -56,6 +57,8 @@ pub struct Scrub {
     /// Whether the warning that the scrub is too slow has been logged.
     warned_slow: bool,
     throttle: Throttle,
+    /// When it began to read after the last pause.
+    reading_since: Instant,
 }
 
 impl Scrub {
@@ -75,6 +78,7 @@ impl Scrub {
             failed: HashMap::new(),
             warned_slow: false,
             throttle: Throttle::new(),
+            reading_since: Instant::now(),
         };
         std::thread::Builder::new().name("scrub".to_string()).spawn(move || scrub.run())
     }
@@ -152,6 +156,7 @@ impl Scrub {
     fn verify(&mut self, (id, base): Key) -> Result<(), Ended> {
         let Some(partition) = self.partitions.load().get(&id).cloned() else { return Ok(()) };
         let metrics = self.metrics.clone();
+        self.reading_since = Instant::now();
         verify_segment(&partition, base, &metrics, &mut |bytes| self.throttle(bytes)).map(drop)
     }
 
@@ -165,7 +170,10 @@ impl Scrub {
             return Err(Ended::Off);
         }
         let rate = self.bytes_per_second.min(policy.bytes_per_second_max);
-        if self.throttle.wait(rate, &self.disk.scrub_stop) { Err(Ended::Stopped) } else { Ok(()) }
+        self.disk.wal.pacer().rest(self.reading_since, Pressure::NONE);
+        let must_stop = self.throttle.wait(rate, &self.disk.scrub_stop);
+        self.reading_since = Instant::now();
+        if must_stop { Err(Ended::Stopped) } else { Ok(()) }
     }
 }
 

@@ -1,17 +1,16 @@
 //! The segment writer: copies durable batches from the write-ahead log into segments, syncs them, writes a checkpoint, and
 //! only then lets WAL files be reused (invariant 11).
 //!
-//! Partitions that grow fast are copied continuously, a few megabytes at a time, while their newest records are still in
-//! memory. So nothing has to be read back from the log, and the log's small flushes do not have to wait for large ones. All
-//! other partitions are copied with the next checkpoint, in the order of their oldest entries. A checkpoint is due when half
-//! of the WAL files are in use, or when the log has grown by most of the memory for recent records. Unless space is short,
-//! the writer pauses as long as it works.
+//! Partitions that grow fast are copied continuously, a few megabytes at a time. All others are copied together, when the log has
+//! grown by most of the memory for recent records, so that nothing has to be read back from it. A checkpoint follows. It is also due
+//! when half of the WAL files are in use.
+
+mod turns;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use chronik_core::expired::Expired;
@@ -19,11 +18,10 @@ use chronik_core::ids::{TopicIdPartition, WalPosition};
 use chronik_core::log::retention::{Retention, deletable};
 use chronik_core::log::{Closed, PartitionLog};
 use chronik_core::metadata::TopicConfig;
-use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use chronik_core::planted::Bug;
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
+use chronik_core::wal::pacing::{Pressure, Rate, copy_lag};
 
-use crate::copying::Copying;
 use crate::disk::Disk;
 use crate::durable;
 use crate::logs::PartitionMap;
@@ -32,20 +30,17 @@ use crate::partition::Partition;
 pub const CHECKPOINT_FILE: &str = "checkpoint";
 /// A partition is copied without waiting for a checkpoint once it has this many bytes that are only in the WAL.
 const COPY_EARLY_BYTES: u64 = 4 << 20;
-/// Until they are synced, copied records count twice as used space: in the segment, and as still to be copied.
-const CHUNKS_PER_SYNC: usize = 32;
+/// With a smaller cache, records are read back from the log rather than producers slowed down.
+const WINDOW_BYTES_MIN: u64 = 64 << 20;
+/// Unless WAL files are needed, the log grows by this multiple of a checkpoint's size before the next one.
+const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
 const TICK: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// The first retention check happens at most this long after the start, so that it also happens if the broker is restarted
 /// often (Kafka's `log.initial.task.delay.ms`).
 const FIRST_RETENTION_CHECK: Duration = Duration::from_secs(30);
 /// The minimum interval of checkpoints that only release files.
 const RELEASE_EVERY: Duration = Duration::from_secs(1);
-/// At the end, many partitions are copied at the same time, because the file system can make their files durable together.
-const THREADS_TO_STOP: usize = 16;
 const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
-/// For this long, a partition's records may fail to reach its segments before something else is tried.
-const COPY_PATIENCE: Duration = Duration::from_secs(5);
 /// How often segments of compacted partitions are closed that are due before the next retention check.
 const CLOSE_EVERY: Duration = Duration::from_secs(1);
 
@@ -70,8 +65,12 @@ pub struct SegmentWriter {
     /// See [`SegmentWriter::closing_early`].
     closing_early: Option<Arc<[Arc<Partition>]>>,
     started: Instant,
-    /// The end of the log at the last checkpoint, or at startup.
-    checkpointed: WalPosition,
+    /// The end of the log when the writer last began to copy all partitions, or at startup.
+    copied_to: WalPosition,
+    /// From this end of the log on, copying all partitions is followed by a checkpoint.
+    next_checkpoint: WalPosition,
+    /// That of copying.
+    rate: Rate,
 }
 
 impl SegmentWriter {
@@ -81,7 +80,7 @@ impl SegmentWriter {
     }
 
     pub(super) fn new(disk: Arc<Disk>, partitions: Arc<PartitionMap>) -> SegmentWriter {
-        let checkpointed = disk.wal.delivered();
+        let delivered = disk.wal.delivered();
         SegmentWriter {
             disk,
             partitions,
@@ -96,13 +95,19 @@ impl SegmentWriter {
             closed_at: Instant::now(),
             closing_early: None,
             started: Instant::now(),
-            checkpointed,
+            copied_to: delivered,
+            next_checkpoint: delivered,
+            rate: Rate::default(),
         }
     }
 
     fn run(&mut self) {
+        let mut is_busy = false;
         loop {
-            self.disk.work.wait(TICK);
+            if !is_busy {
+                self.disk.wal.pacer().slow_log(Duration::ZERO);
+                self.disk.work.wait(TICK);
+            }
             self.disk.space.check_regularly();
             let (stop, urgent, truncates, removed) = {
                 let mut tasks = self.disk.work.lock();
@@ -113,14 +118,20 @@ impl SegmentWriter {
                 self.run_periodic_tasks();
             }
             remove(&removed);
-            if stop || urgent || self.is_due() {
-                let result = self.checkpoint(stop, true);
+            let (used, total) = self.disk.wal.fill();
+            let is_behind = self.is_behind();
+            if stop || urgent || used * 2 >= total || self.retention_checked {
+                let result = self.checkpoint(true);
+                self.handle_result(result, stop, urgent);
+            } else if is_behind && !truncates {
+                let is_worth_it = self.disk.wal.delivered() >= self.next_checkpoint;
+                let result = if is_worth_it { self.checkpoint(true) } else { self.copy_all() };
                 self.handle_result(result, stop, urgent);
             } else if truncates
                 || self.checkpoint_at.elapsed() >= RELEASE_EVERY
                     && std::mem::take(&mut self.disk.work.lock().checkpoint_soon)
             {
-                let result = self.checkpoint(false, false);
+                let result = self.checkpoint(false);
                 self.handle_result(result, stop, urgent);
             } else if let Err(e) = self.copy_early() {
                 self.handle_result(Err(e), stop, urgent);
@@ -128,14 +139,14 @@ impl SegmentWriter {
             if stop {
                 return;
             }
+            is_busy = self.is_behind();
         }
     }
 
-    /// Whether it is time to copy all partitions and write a checkpoint.
-    fn is_due(&self) -> bool {
-        let (used, total) = self.disk.wal.fill();
-        let since = self.disk.wal.delivered().0.saturating_sub(self.checkpointed.0);
-        used * 2 >= total || since >= self.disk.tail_bytes_max() as u64 / 4 * 3 || self.retention_checked
+    /// Whether it is time to copy all partitions.
+    fn is_behind(&self) -> bool {
+        let lag = self.disk.wal.delivered().0.saturating_sub(self.copied_to.0);
+        lag >= copy_lag(self.window().min(self.disk.tail_bytes_max() as u64))
     }
 
     /// Removes obsolete files, and every `log.retention.check.interval.ms` applies retention and makes a checkpoint due.
@@ -187,18 +198,17 @@ impl SegmentWriter {
 
     /// Removes obsolete files whose delay is over.
     pub(super) fn remove_obsolete(&mut self) {
-        self.obsolete.retain(|(path, due)| {
-            if *due > Instant::now() {
-                return true;
-            }
-            match std::fs::remove_file(path) {
+        let now = Instant::now();
+        for (path, _) in self.obsolete.extract_if(.., |(_, due)| *due <= now).collect::<Vec<_>>() {
+            let started = Instant::now();
+            match std::fs::remove_file(&path) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(file = %path.display(), "cannot remove the file of a deleted segment: {e}");
                 }
-                _ => {}
+                _ if self.is_behind() => {}
+                _ => self.disk.wal.pacer().rest(started, self.urgency()),
             }
-            false
-        });
+        }
     }
 
     /// Removes the obsolete files of truncated logs without their delay: new segments may get the same names.
@@ -257,6 +267,7 @@ impl SegmentWriter {
                     self.last_error = Some(text);
                 }
                 if !stop {
+                    self.disk.wal.pacer().slow_log(Duration::ZERO);
                     std::thread::sleep(RETRY_AFTER_ERROR);
                     self.disk.work.lock().urgent |= urgent;
                 }
@@ -279,16 +290,16 @@ impl SegmentWriter {
             0 => false,
             bytes => bytes >= COPY_EARLY_BYTES || is_awaited(partition),
         };
-        let copied = listed.iter().filter(is_due).map(|partition| self.copy(partition, false));
-        first_error(copied)
+        let due: Vec<Arc<Partition>> = listed.iter().filter(is_due).cloned().collect();
+        self.copy(&due, self.disk.wal.delivered())
     }
 
     /// Copies all data that is only in the WAL into segments, writes a checkpoint, and releases WAL files. Without `copy`,
     /// only the checkpoint is written, which releases files that are no longer needed.
-    pub(super) fn checkpoint(&mut self, stop: bool, copy: bool) -> io::Result<()> {
+    pub(super) fn checkpoint(&mut self, copy: bool) -> io::Result<()> {
         self.checkpoint_at = Instant::now();
-        let truncated = self.truncate(stop);
-        let copied = if copy { self.copy_all(stop) } else { Ok(()) };
+        let truncated = self.truncate();
+        let copied = if copy { self.copy_all() } else { Ok(()) };
         // Write the checkpoint even if copying fails: it releases files, which may free the space that is missing.
         let written = truncated.and(copied).and(self.write_checkpoint());
         if self.truncating {
@@ -300,7 +311,7 @@ impl SegmentWriter {
 
     /// Truncates the logs of followers. What is left of them is copied, since the next checkpoint says that everything of
     /// these partitions that is in the write-ahead log so far does not count.
-    fn truncate(&mut self, stop: bool) -> io::Result<()> {
+    fn truncate(&mut self) -> io::Result<()> {
         let truncations = std::mem::take(&mut self.disk.work.lock().truncations);
         self.truncating |= !truncations.is_empty();
         let mut truncated = std::mem::take(&mut self.truncated);
@@ -309,42 +320,22 @@ impl SegmentWriter {
                 .into_iter()
                 .filter_map(|(partition, run)| partition.truncate(run).then_some(partition)),
         );
-        let mut result = Ok(());
-        for partition in truncated {
-            if let Err(e) = self.copy(&partition, stop) {
-                result = result.and(Err(e));
-                self.truncated.push(partition);
-            }
+        // Nothing is appended to them meanwhile.
+        let copied = self.copy(&truncated, WalPosition(u64::MAX));
+        if copied.is_err() {
+            self.truncated = truncated;
         }
-        result
+        copied
     }
 
-    fn copy_all(&self, stop: bool) -> io::Result<()> {
+    fn copy_all(&mut self) -> io::Result<()> {
+        // Before the list is taken: whoever is added later has only later records.
+        self.copied_to = self.disk.wal.delivered();
         let mut listed = std::mem::take(&mut self.disk.work.lock().listed);
-        listed.sort_by_cached_key(|p| p.oldest_needed());
-        let next = AtomicUsize::new(0);
-        let copy = || {
-            let taken = std::iter::from_fn(|| listed.get(next.fetch_add(1, Ordering::Relaxed)));
-            first_error(taken.map(|partition| {
-                let copied = self.copy(partition, stop);
-                if copied.is_err() || !partition.is_deleted() && partition.unlist() {
-                    self.disk.work.lock().listed.push(partition.clone());
-                }
-                copied
-            }))
-        };
-        let threads = if stop { THREADS_TO_STOP.min(listed.len()) } else { 1 };
-        let result = std::thread::scope(|scope| {
-            let others: Vec<_> = (1..threads).map(|_| scope.spawn(copy)).collect();
-            let ended = others
-                .into_iter()
-                .map(|other| other.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked"))));
-            ended.fold(copy(), io::Result::and)
-        });
-        // On a full disk, the rest waits for the next attempt.
-        let rest = listed.get(next.into_inner()..).unwrap_or_default();
-        self.disk.work.lock().listed.extend(rest.iter().cloned());
-        result
+        let copied = self.copy(&listed, self.copied_to);
+        listed.retain(|partition| !partition.is_deleted() && partition.unlist());
+        self.disk.work.lock().listed.append(&mut listed);
+        copied
     }
 
     fn write_checkpoint(&mut self) -> io::Result<()> {
@@ -369,7 +360,14 @@ impl SegmentWriter {
         let partitions = all.values().map(|p| (p.id, state_of(p))).collect();
         let checkpoint = Checkpoint { position, partitions };
         let bytes = checkpoint.encode();
-        durable::replace_on_full_disk(&self.disk.data_dir, CHECKPOINT_FILE, &bytes)?;
+        let pressure = if self.is_behind() { Pressure::FULL } else { self.urgency() };
+        durable::replace_on_full_disk(
+            &self.disk.data_dir,
+            CHECKPOINT_FILE,
+            &bytes,
+            self.disk.wal.pacer(),
+            pressure,
+        )?;
         // Reserve space for the next checkpoint: without it, nothing could be deleted from a full disk.
         if let Err(e) = durable::reserve_space(&self.disk.data_dir, CHECKPOINT_FILE, bytes.len()) {
             tracing::debug!("cannot reserve space for the next checkpoint: {e}");
@@ -386,81 +384,22 @@ impl SegmentWriter {
         self.truncating = self.truncating && all.values().any(|p| p.state().log.is_truncating());
         self.retention_checked = false;
         self.disk.wal.recycle(position);
-        self.checkpointed = delivered;
+        self.next_checkpoint = WalPosition(delivered.0 + bytes.len() as u64 * BYTES_PER_CHECKPOINT_BYTE);
         completed
     }
 
-    /// Copies a partition's durable runs into its segments and syncs them. Records that cannot be copied keep the write-ahead log of
-    /// all partitions from being reused. So after a while it gets a new file, and more is done if the log runs short.
-    fn copy(&self, partition: &Arc<Partition>, stop: bool) -> io::Result<()> {
-        let copied = self.copy_runs(partition, stop);
-        let mut on_disk = partition.on_disk();
-        let Err(e) = copied else {
-            on_disk.failing_since = None;
-            return Ok(());
+    /// The part of the write-ahead log within which records are to be copied, in bytes: what is still in memory.
+    fn window(&self) -> u64 {
+        (self.disk.tail_bytes_max() as u64).max(WINDOW_BYTES_MIN).min(self.disk.wal.capacity() / 4)
+    }
+
+    /// Full pressure while others wait for the writer.
+    fn urgency(&self) -> Pressure {
+        let is_awaited = {
+            let tasks = self.disk.work.lock();
+            tasks.stop || tasks.urgent || !tasks.truncations.is_empty()
         };
-        on_disk.segments.abandon();
-        if is_full(&e) {
-            drop(on_disk);
-            // Otherwise producers would be admitted by the last estimate until after the retry.
-            self.disk.space.check_now();
-        } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
-            on_disk.segments.seal();
-            drop(on_disk);
-            if self.is_wal_short() && !Bug::CheckpointBlocked.is_planted() {
-                self.free_wal_of(partition, &e);
-            }
-        }
-        Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
-    }
-
-    /// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
-    /// if that does not help either, by copying the replica anew.
-    fn free_wal_of(&self, partition: &Partition, cause: &io::Error) {
-        if self.disk.live.load().feature_level >= INTEGRITY_LEVEL
-            && let Some(dir) = partition.on_disk().segments.use_fallback()
-        {
-            return tracing::error!(
-                partition = partition.name(),
-                "new segments are written to {}, since the partition cannot write to its directory: {cause}",
-                dir.display()
-            );
-        }
-        // Its records are intact, so it is served until the controller has another leader for it.
-        let is_pending = partition.state().log.is_incomplete();
-        if !is_pending && partition.copy_anew().is_ok() {
-            tracing::error!(
-                partition = partition.name(),
-                "this replica is copied anew, since it cannot write its segments: {cause}"
-            );
-        }
-    }
-
-    fn copy_runs(&self, partition: &Arc<Partition>, stop: bool) -> io::Result<()> {
-        if partition.is_deleted() {
-            return Ok(());
-        }
-        loop {
-            let mut copying = Copying::begin(partition);
-            for _ in 0..CHUNKS_PER_SYNC {
-                let started = Instant::now();
-                self.disk.space.check_regularly();
-                if !copying.chunk(self.disk.now_ms())? {
-                    return copying.finish();
-                }
-                if !stop {
-                    self.pause(started.elapsed());
-                }
-            }
-            copying.finish()?;
-        }
-    }
-
-    /// Pauses as long as the last step took, unless the WAL is nearly full.
-    fn pause(&self, worked: Duration) {
-        if !self.is_wal_short() {
-            std::thread::sleep(worked.min(MAX_PAUSE));
-        }
+        if is_awaited || self.truncating || self.is_wal_short() { Pressure::FULL } else { Pressure::NONE }
     }
 
     fn is_wal_short(&self) -> bool {
@@ -505,6 +444,7 @@ pub(super) fn remove(partitions: &[Arc<Partition>]) {
 }
 
 fn state_of(partition: &Partition) -> PartitionState {
+    partition.forget_expired_producers();
     let producers = partition.segment_producers();
     let end = producers.end_offset();
     // Without the lock, since there may be many.
@@ -528,8 +468,9 @@ fn state_of(partition: &Partition) -> PartitionState {
 
 #[cfg(test)]
 mod tests {
-    use chronik_client::{BatchBuilder, NewRecord};
+    use chronik_client::{BatchBuilder, NewRecord, Producer};
 
+    use super::turns::COPY_PATIENCE;
     use super::*;
     use crate::partition::Acknowledge;
     use crate::testing::{Debris, TestStorage};
@@ -575,6 +516,31 @@ mod tests {
         storage.delete_topic("broken");
         storage.restart();
         assert!(!fallback.exists());
+    }
+
+    #[test]
+    fn expired_producers_leave_the_checkpoint() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let append = |storage: &mut TestStorage, producer| {
+            let mut batch = BatchBuilder::new().producer(Producer { id: producer, epoch: 0 }, 0);
+            // By this timestamp, every producer would have expired.
+            batch.push(NewRecord { timestamp: 0, key: None, value: None, headers: &[] });
+            let is_new = storage.append(&storage.partition(id).unwrap(), &batch.build()).unwrap().1.queued;
+            storage.settle();
+            is_new
+        };
+        (0..100).for_each(|producer| assert!(append(&mut storage, producer)));
+        storage.pass_time(10_000);
+        append(&mut storage, 100);
+        storage.checkpoint(true).unwrap();
+        let partition = storage.partition(id).unwrap();
+        assert_eq!(partition.state().log.expire_producers(partition.disk.now(), 5_000), 100);
+        drop(partition);
+        storage.checkpoint(false).unwrap();
+        storage.restart();
+        assert_eq!(storage.partition(id).unwrap().segment_producers().len(), 1);
+        assert!(!append(&mut storage, 100), "a retry is still recognized");
     }
 
     #[test]

@@ -338,7 +338,7 @@ impl TestStorage {
             std::mem::take(&mut tasks.removed)
         };
         segment_writer::remove(&removed);
-        running.writer.checkpoint(true, copy)?;
+        running.writer.checkpoint(copy)?;
         running.writer.remove_obsolete();
         Ok(())
     }
@@ -409,7 +409,7 @@ impl TestStorage {
     pub fn restart(&mut self) {
         let mut running = self.running.take().unwrap();
         running.logs.stop();
-        running.writer.checkpoint(true, true).unwrap();
+        running.writer.checkpoint(true).unwrap();
         let dir = running.dir.clone();
         drop(running);
         self.open(dir);

@@ -346,9 +346,9 @@ impl PartitionLog {
 
     /// The producers' state at the end of the segments, and that end. `written` is the state up to which the segment
     /// writer has got. It lacks records that were deleted before they reached a segment.
-    pub fn copied_producers(&self, written: &ProducerStateMap) -> (ProducerStateMap, Offset) {
+    pub fn copied_producers(&self, written: ProducerStateMap) -> (ProducerStateMap, Offset) {
         let producers = match written.end_offset() >= self.segment_end {
-            true => written.clone(),
+            true => written,
             false => self.producers_at(self.segment_end),
         };
         (producers, self.segment_end)

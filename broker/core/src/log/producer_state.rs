@@ -402,6 +402,15 @@ impl ProducerStateMap {
         before - self.producers.len()
     }
 
+    /// Removes the producers that a `later` state of the same log has forgotten, except those in a transaction. That takes a search, so it
+    /// is done only when this state is the larger one.
+    pub fn forget_all_but(&mut self, later: &ProducerStateMap) {
+        if self.len() > later.len() {
+            self.producers
+                .retain(|id, producer| producer.ongoing.is_some() || later.producers.contains_key(id));
+        }
+    }
+
     /// Removes an eighth more than necessary, so that not every new producer needs a search. The order follows
     /// offsets, since clocks may go backwards.
     fn remove_least_recent(&mut self) {

@@ -2,6 +2,7 @@
 
 pub mod commit;
 pub mod format;
+pub mod pacing;
 pub mod policy;
 pub mod pool;
 pub mod profile;

@@ -446,8 +446,16 @@ impl Partition {
     /// The state of the producers at the end of the segments, and that end. Both are read under one lock, since a deletion
     /// moves the end.
     pub(super) fn copied(&self) -> (ProducerStateMap, Offset) {
-        let on_disk = self.on_disk();
-        self.state().log.copied_producers(&on_disk.producers)
+        // Producers must not wait for the clone. Only the segment writer, which calls this, changes the original.
+        let written = self.on_disk().producers.clone();
+        self.state().log.copied_producers(written)
+    }
+
+    /// Removes the producers that have expired from the state at the end of the segments, which has only the timestamps of records
+    /// to go by.
+    pub(super) fn forget_expired_producers(&self) {
+        let mut on_disk = self.on_disk();
+        on_disk.producers.forget_all_but(self.state().log.producers());
     }
 
     /// The state of the producers at `offset`, including records that were deleted since.

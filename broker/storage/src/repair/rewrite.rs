@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -16,6 +16,7 @@ use chronik_core::ids::{BrokerId, Offset, WalPosition};
 use chronik_core::record_batch::{BatchHeader, Batches, Crc};
 use chronik_core::scrub::Patch;
 use chronik_core::store::checkpoint::SegmentState;
+use chronik_core::wal::pacing::Pressure;
 
 use super::{RepairRequest, Replicas, check_running};
 use crate::cleaner::random_id;
@@ -25,8 +26,8 @@ use crate::partition::Partition;
 use crate::segments::{Cursor, Damaged, Reading, files_of, index, walk_from};
 use crate::wal::files::sync_dir;
 
-/// A new file is flushed in steps, so that the write-ahead log never waits for a large flush.
-const SYNC_EVERY_BYTES: u64 = 4 << 20;
+/// How often a repair checks whether it is still needed.
+const CHECK_EVERY_BYTES: u64 = 4 << 20;
 
 type EachBatch<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
 
@@ -253,7 +254,7 @@ impl<'a> Rewrite<'a> {
         };
         self.created.push(path.clone());
         let mut next = old.base_offset;
-        let (mut out, mut synced) = (BufWriter::with_capacity(256 << 10, &file), 0);
+        let (mut out, mut checked) = (disk.wal.pacer().writer(&file, &|| Pressure::NONE), 0);
         fill(self, &mut |header, batch| {
             if !disk.space.admits(batch.len() as u64) {
                 return Err(io::Error::other(free_space::REFUSED));
@@ -262,15 +263,13 @@ impl<'a> Rewrite<'a> {
             new.is_dense &= std::mem::replace(&mut next, header.next_offset()) == header.base_offset;
             new.bytes += batch.len() as u64;
             new.max_timestamp = new.max_timestamp.max(header.max_timestamp);
-            if new.bytes >= synced + SYNC_EVERY_BYTES {
-                synced = new.bytes;
+            if new.bytes >= checked + CHECK_EVERY_BYTES {
+                checked = new.bytes;
                 check_running(self.partition)?;
-                file.sync_data()?;
             }
             Ok(())
         })?;
         out.flush()?;
-        file.sync_data()?;
         path.parent().map_or(Ok(()), sync_dir)?;
         index::rebuild(&path, new.bytes)?;
         Ok(new)

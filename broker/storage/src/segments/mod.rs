@@ -461,7 +461,8 @@ impl Segments {
             let path = self.path_of(state);
             // Unsynced bytes left by an earlier attempt are overwritten.
             let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
-            self.dir_dirty = true;
+            // The name of a file that has been synced is durable.
+            self.dir_dirty |= !self.segments.contains_key(&base);
             self.active = Some((base, file));
         }
         match &self.active {
@@ -470,14 +471,18 @@ impl Segments {
         }
     }
 
+    /// Flushes the appended batches, which still do not count.
+    pub fn flush(&self) -> io::Result<()> {
+        match &self.active {
+            Some((_, file)) if !Bug::RecycleBeforeSync.is_planted() => file.sync_data(),
+            _ => Ok(()),
+        }
+    }
+
     /// Makes the appended batches durable. From then on, they count.
     pub fn sync(&mut self) -> io::Result<()> {
         let Some(unsynced) = &self.unsynced else { return Ok(()) };
-        if let Some((_, file)) = &self.active
-            && !Bug::RecycleBeforeSync.is_planted()
-        {
-            file.sync_data()?;
-        }
+        self.flush()?;
         if self.dir_dirty {
             sync_dir(self.dir_of(&unsynced.state))?;
             self.dir_dirty = false;

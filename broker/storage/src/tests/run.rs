@@ -343,11 +343,11 @@ impl ModelRun {
         let mut copying = Copying::begin(partition);
         if let Some((chunks, up_to)) = meanwhile {
             for _ in 0..chunks {
-                copying.chunk(self.storage.now_ms())?;
+                copying.chunk(2 << 20, self.storage.now_ms())?;
             }
             self.delete_records(topic, up_to);
         }
-        while copying.chunk(self.storage.now_ms())? {}
+        while copying.chunk(2 << 20, self.storage.now_ms())? > 0 {}
         copying.finish()
     }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use chronik_core::ids::WalPosition;
 use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
 use chronik_core::wal::format::FileHeader;
+use chronik_core::wal::pacing::Pressure;
 use chronik_core::wal::tuning::Tuner;
 use tokio::task::JoinSet;
 
@@ -72,7 +73,8 @@ fn first_free_slot(options: &WalOptions, shared: &Shared) -> io::Result<u32> {
     match (free, add) {
         (Some(slot), _) => Ok(slot),
         (None, Some(slot)) => {
-            files::create_zeroed(&options.dir, &files::file_name(slot), options.file_bytes)?;
+            let name = files::file_name(slot);
+            files::create_zeroed(&options.dir, &name, options.file_bytes, &shared.pacer, &|| Pressure::FULL)?;
             shared.pool().add_free(slot);
             Ok(slot)
         }
@@ -130,6 +132,8 @@ struct Committer {
     preparing: Cell<bool>,
     /// After a failure, no file is created or extended before this time, in microseconds.
     prepare_after_us: u64,
+    /// While the segment writer is behind, no group is written before this time, in microseconds.
+    write_after_us: u64,
     /// Whether the observer has been notified that all files are full.
     reported_full: bool,
     stopping: bool,
@@ -155,6 +159,7 @@ impl Committer {
             sent_at: VecDeque::new(),
             preparing: Cell::new(false),
             prepare_after_us: 0,
+            write_after_us: 0,
             reported_full: false,
             stopping: false,
             options,
@@ -234,10 +239,14 @@ impl Committer {
         loop {
             let now_us = self.now_us();
             match self.commit.poll(now_us, self.stopping) {
+                Step::Write if now_us < self.write_after_us && !self.stopping => {
+                    return (sent, Some(self.write_after_us));
+                }
                 Step::Write => {
                     let cached = &self.shared.cached;
                     let s = self.commit.take(now_us, |len| AlignedBuf::new(len, Some(cached.clone())));
                     let (file, group) = (self.file.1.clone(), s.buf.into_bytes());
+                    self.write_after_us = now_us + self.shared.pacer.group_interval_us(group.len());
                     for run in self.commit.newest_runs() {
                         run.client.sealed(logged(run, &group));
                     }
@@ -249,7 +258,9 @@ impl Committer {
                     sent = true;
                 }
                 Step::Roll { base, min_file_bytes } => {
-                    if !self.roll(base, min_file_bytes) {
+                    let has_rolled = self.roll(base, min_file_bytes);
+                    self.shared.awaits_file.store(!has_rolled, Ordering::Relaxed);
+                    if !has_rolled {
                         return (sent, Some(self.prepare_after_us).filter(|at| *at > now_us));
                     }
                 }
@@ -314,9 +325,15 @@ impl Committer {
         };
         let Some(slot) = add.filter(|_| needed) else { return };
         let (dir, file_bytes) = (self.options.dir.clone(), self.options.file_bytes);
-        let shared = self.shared.clone();
+        let (shared, base) = (self.shared.clone(), self.commit.file().base);
         self.prepare_file(move || {
-            files::create_zeroed(&dir, &files::file_name(slot), file_bytes)?;
+            // It must be ready before the current file is full.
+            let used = || shared.delivered.load(Ordering::Acquire).saturating_sub(base.0);
+            let pressure = || match shared.awaits_file.load(Ordering::Relaxed) {
+                true => Pressure::FULL,
+                false => Pressure(2.0 * used() as f64 / file_bytes as f64),
+            };
+            files::create_zeroed(&dir, &files::file_name(slot), file_bytes, &shared.pacer, &pressure)?;
             shared.pool().add_free(slot);
             Ok(())
         });
@@ -331,7 +348,8 @@ impl Committer {
         if std::fs::metadata(&path).is_ok_and(|file| file.len() >= file_bytes) {
             return true;
         }
-        self.prepare_file(move || files::extend(&path, file_bytes));
+        let shared = self.shared.clone();
+        self.prepare_file(move || files::extend(&path, file_bytes, &shared.pacer));
         false
     }
 
@@ -391,6 +409,7 @@ impl Committer {
                 run.client.durable(logged);
             }
             self.shared.delivered.store(group.end.0, Ordering::Release);
+            self.shared.pacer.flushed(group.flush_us);
             self.observer.group(&GroupFacts {
                 end: group.end,
                 bytes: len,

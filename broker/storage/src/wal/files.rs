@@ -1,18 +1,17 @@
 //! The files of the WAL directory: names, creation, headers, reading.
 
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use chronik_core::wal::format::{BLOCK, FileHeader};
+use chronik_core::wal::pacing::Pressure;
 use chronik_core::wal::recovery::{Media, Unreadable};
 
-use super::FlushMode;
 use super::buffer::AlignedBuf;
+use super::{FlushMode, Pacer};
 use crate::filesystem::overwrite_in_place;
-
-const ZERO_CHUNK: usize = 1 << 20;
 
 pub fn file_name(slot: u32) -> String {
     format!("{slot:05}.wal")
@@ -74,10 +73,16 @@ pub fn open_for_reading(dir: &Path, slot: u32) -> io::Result<File> {
 
 /// Creates a file filled with zeros, durably. Since its blocks are allocated and initialized, later writes change no file
 /// system metadata, which makes their flushes fast. After an error, the file is removed.
-pub fn create_zeroed(dir: &Path, name: &str, file_bytes: u64) -> io::Result<()> {
+pub fn create_zeroed(
+    dir: &Path,
+    name: &str,
+    file_bytes: u64,
+    pacer: &Pacer,
+    pressure: &dyn Fn() -> Pressure,
+) -> io::Result<()> {
     let path = dir.join(name);
     let file = OpenOptions::new().write(true).create_new(true).open(&path)?;
-    let filled = overwrite_in_place(&file).and_then(|()| fill_with_zeros(&file, 0, file_bytes));
+    let filled = overwrite_in_place(&file).and_then(|()| fill_with_zeros(&file, file_bytes, pacer, pressure));
     let result = filled.and_then(|()| sync_dir(dir));
     if result.is_err() {
         let _ = std::fs::remove_file(&path);
@@ -86,25 +91,27 @@ pub fn create_zeroed(dir: &Path, name: &str, file_bytes: u64) -> io::Result<()> 
 }
 
 /// Makes a file longer, durably, with zeros. After an error, it has its former length.
-pub fn extend(path: &Path, file_bytes: u64) -> io::Result<()> {
+pub fn extend(path: &Path, file_bytes: u64, pacer: &Pacer) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let len = file.metadata()?.len();
-    let result = fill_with_zeros(&file, len, file_bytes);
+    // The log waits for it.
+    let result = fill_with_zeros(&file, file_bytes, pacer, &|| Pressure::FULL);
     if result.is_err() {
         let _ = file.set_len(len);
     }
     result
 }
 
-fn fill_with_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
-    let zeros = vec![0; ZERO_CHUNK];
-    let mut at = from;
-    while at < to {
-        let len = (to - at).min(ZERO_CHUNK as u64) as usize;
-        file.write_all_at(&zeros[..len], at)?;
-        at += len as u64;
-    }
-    file.sync_all()
+fn fill_with_zeros(
+    mut file: &File,
+    to: u64,
+    pacer: &Pacer,
+    pressure: &dyn Fn() -> Pressure,
+) -> io::Result<()> {
+    let from = file.seek(SeekFrom::End(0))?;
+    let mut writer = pacer.writer(file, pressure);
+    io::copy(&mut io::repeat(0).take(to.saturating_sub(from)), &mut writer)?;
+    writer.flush()
 }
 
 /// Writes both copies of a file's header and makes them durable.

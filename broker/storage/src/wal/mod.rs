@@ -8,6 +8,7 @@ pub mod committer;
 pub mod engine;
 pub mod files;
 pub mod inbox;
+pub mod pacer;
 pub mod probe;
 pub mod progress;
 pub mod reader;
@@ -33,6 +34,7 @@ use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryE
 
 pub use engine::{Engine, EngineChoice};
 pub use inbox::Inbox;
+pub use pacer::Pacer;
 
 pub type Entry = format::Entry<Arc<dyn WalClient>>;
 
@@ -221,6 +223,8 @@ impl Recovering {
             cached: Arc::new(AtomicUsize::new(0)),
             failed: AtomicBool::new(false),
             progress: Default::default(),
+            pacer: Pacer::default(),
+            awaits_file: AtomicBool::new(false),
             open_for_reading: Mutex::default(),
         });
         let inbox = Arc::new(Inbox::default());
@@ -240,6 +244,9 @@ pub struct Shared {
     pub cached: Arc<AtomicUsize>,
     failed: AtomicBool,
     progress: progress::Progress,
+    pacer: Pacer,
+    /// Whether the log cannot continue before another file is ready.
+    awaits_file: AtomicBool,
     /// The files that are open for reading, by slot. A slot keeps the same file as long as the log runs.
     open_for_reading: Mutex<BTreeMap<u32, Arc<File>>>,
 }
@@ -309,6 +316,15 @@ impl Wal {
     pub fn is_in_last_quarter(&self) -> bool {
         let pool = self.shared.pool();
         pool.free() == 0 && pool.locate(self.delivered()).is_none_or(|(_, at)| at >= self.file_bytes / 4 * 3)
+    }
+
+    /// The size of all files that it may have.
+    pub fn capacity(&self) -> u64 {
+        self.fill().1 as u64 * self.file_bytes
+    }
+
+    pub fn pacer(&self) -> &Pacer {
+        &self.shared.pacer
     }
 
     /// The total size of the group buffers that readers and caches still use.

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use chronik_core::wal::format::BLOCK;
+use chronik_core::wal::pacing::Pressure;
 
+use super::Pacer;
 use super::buffer::AlignedBuf;
 use super::engine::{Engine, GroupFile, block_on};
 use super::{FlushMode, files};
@@ -53,7 +55,9 @@ fn scratch(dir: &Path, flush: FlushMode) -> io::Result<File> {
     const NAME: &str = "probe.tmp";
     let path = dir.join(NAME);
     let _ = std::fs::remove_file(&path);
-    files::create_zeroed(dir, NAME, (64 * GROUP_BLOCKS * BLOCK) as u64)?;
+    files::create_zeroed(dir, NAME, (64 * GROUP_BLOCKS * BLOCK) as u64, &Pacer::default(), &|| {
+        Pressure::FULL
+    })?;
     let file = files::open_for_groups(&path, flush);
     std::fs::remove_file(&path)?;
     file

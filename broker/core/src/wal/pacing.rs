@@ -1,0 +1,154 @@
+//! How background work shares a disk with the write-ahead log.
+//!
+//! A flush of the log waits for all that the device has accepted before. So background work is written in flushed *pieces* that
+//! take a few times as long as a flush of the log, with pauses between them. The further the work is behind, the less it
+//! yields, until the log itself has to wait for it: see [`Pressure`].
+
+use std::time::Duration;
+
+/// With smaller pieces, their flushes cost more than their bytes.
+pub const PIECE_BYTES_MIN: usize = 256 << 10;
+pub const PIECE_BYTES_MAX: usize = 4 << 20;
+/// A piece may take as long as this many flushes of the log.
+const FLUSHES_PER_PIECE: u32 = 4;
+/// Without pressure, background work takes a quarter of the time.
+const PAUSE_FACTOR: f64 = 3.0;
+/// A slow piece says little about the next.
+pub const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Bounds of the delay that the log gets for each byte, for when the measured rate says nothing about the disk.
+const RATE_MIN: f64 = 8e6;
+const SLOWDOWN_MAX: f64 = 8.0;
+
+/// How far background work is behind.
+///
+/// | pressure | effect |
+/// |---|---|
+/// | 0 to 0.5 | the pauses shrink to nothing |
+/// | 0.5 to 1 | the pieces grow to [`PIECE_BYTES_MAX`] |
+/// | from 0.5 | the log is slowed down, at 1 to the rate of the work |
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+pub struct Pressure(pub f64);
+
+impl Pressure {
+    pub const NONE: Pressure = Pressure(0.0);
+    pub const FULL: Pressure = Pressure(1.0);
+
+    /// For records that are `lag` bytes behind the end of the log, and are to be copied while they are in its last `window` bytes.
+    pub fn of_lag(lag: u64, window: u64) -> Pressure {
+        Pressure(lag.saturating_sub(copy_lag(window)) as f64 / (window / 4).max(1) as f64)
+    }
+
+    pub fn max(self, other: Pressure) -> Pressure {
+        Pressure(self.0.max(other.0))
+    }
+
+    /// Whether the work gets no pauses.
+    pub fn is_high(self) -> bool {
+        self.0 >= 0.5
+    }
+
+    fn excess(self) -> f64 {
+        (2.0 * self.0 - 1.0).max(0.0)
+    }
+
+    /// The pause after a piece that has taken this long.
+    pub fn pause(self, worked: Duration) -> Duration {
+        worked.mul_f64(PAUSE_FACTOR * (1.0 - 2.0 * self.0).max(0.0)).min(PAUSE_MAX)
+    }
+
+    /// The size of the next piece.
+    pub fn piece_bytes(self, rate: &Rate, flush_time: Duration) -> usize {
+        let usual = rate.bytes_per_second() * (flush_time * FLUSHES_PER_PIECE).as_secs_f64();
+        let usual = (usual as usize).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
+        usual + ((PIECE_BYTES_MAX - usual) as f64 * self.excess().min(1.0).powi(2)) as usize
+    }
+
+    /// How long the log has to take for each MiB at least, if its records are copied at this rate.
+    pub fn time_per_mib(self, rate: &Rate) -> Duration {
+        let seconds = f64::from(1 << 20) / rate.bytes_per_second().max(RATE_MIN);
+        Duration::from_secs_f64(seconds * self.excess().min(SLOWDOWN_MAX))
+    }
+}
+
+/// The lag at which copying begins.
+pub fn copy_lag(window: u64) -> u64 {
+    window / 8 * 5
+}
+
+/// The rate of the last dozen pieces or so, without their pauses.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rate {
+    bytes: f64,
+    seconds: f64,
+}
+
+impl Rate {
+    pub fn add(&mut self, bytes: u64, took: Duration) {
+        const KEPT: f64 = 0.9;
+        self.bytes = self.bytes * KEPT + bytes as f64;
+        self.seconds = self.seconds * KEPT + took.as_secs_f64();
+    }
+
+    fn bytes_per_second(&self) -> f64 {
+        if self.seconds > 0.0 { self.bytes / self.seconds } else { 0.0 }
+    }
+}
+
+/// Moves an estimate towards the time within which a quarter of all flushes end. A mean would grow with the flushes that pieces
+/// delay, and the pieces with it.
+pub fn usual_flush_us(estimate_us: u64, flush_us: u64) -> u64 {
+    let step = (estimate_us / 64).max(1);
+    match estimate_us {
+        0 => flush_us,
+        _ if flush_us > estimate_us => estimate_us + step,
+        _ => estimate_us.saturating_sub(3 * step).max(1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const MS: Duration = Duration::from_millis(1);
+
+    fn rate(mib_per_second: u64) -> Rate {
+        let mut rate = Rate::default();
+        rate.add(mib_per_second * MIB, Duration::from_secs(1));
+        rate
+    }
+
+    #[test]
+    fn pieces_take_a_few_flushes_until_the_work_is_behind() {
+        let piece =
+            |pressure, mib_per_second, flush| Pressure(pressure).piece_bytes(&rate(mib_per_second), flush);
+        assert_eq!(piece(0.0, 1000, MS / 4), MIB as usize);
+        assert_eq!(piece(0.5, 100, MS / 4), PIECE_BYTES_MIN);
+        assert_eq!(piece(0.0, 1000, 20 * MS), PIECE_BYTES_MAX);
+        assert_eq!(piece(3.0, 100, MS / 4), PIECE_BYTES_MAX);
+        assert_eq!(
+            [0.0, 0.25, 0.5].map(|pressure| Pressure(pressure).pause(2 * MS)),
+            [6 * MS, 3 * MS, Duration::ZERO]
+        );
+    }
+
+    #[test]
+    fn flushes_that_pieces_delay_do_not_count_as_usual() {
+        let flushes = [200, 5_000, 210, 90_000].into_iter().cycle().take(1_000);
+        let usual = flushes.fold(90_000, usual_flush_us);
+        assert!((170..=240).contains(&usual), "{usual}");
+    }
+
+    /// Producers offer ten times what can be copied, in steps of 10 ms.
+    #[test]
+    fn a_saturated_log_settles_at_the_rate_of_copying_within_its_window() {
+        let (window, copying, mut lag) = (128 * MIB, rate(200), 0);
+        for step in 0..500 {
+            let time_per_mib = Pressure::of_lag(lag, window).time_per_mib(&copying);
+            let written = ((10 * MS).div_duration_f64(time_per_mib).min(20.0) * MIB as f64) as u64;
+            lag = (lag + written).saturating_sub(2 * MIB);
+            assert!(lag <= window && written >= MIB, "step {step}: {lag} behind, {written} written");
+            assert!(step < 100 || written.abs_diff(2 * MIB) < MIB / 10, "step {step}: {written} written");
+        }
+    }
+}

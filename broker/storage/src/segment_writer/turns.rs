@@ -1,0 +1,158 @@
+//! Copies partitions in turns of a few megabytes, always those with the oldest records first. The age of these records says
+//! how far the writer is behind, and so how much it yields to the write-ahead log (`core/wal/pacing`).
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_core::ids::WalPosition;
+use chronik_core::metadata::record::INTEGRITY_LEVEL;
+use chronik_core::planted::Bug;
+use chronik_core::wal::pacing::Pressure;
+
+use super::{SegmentWriter, is_full};
+use crate::copying::Copying;
+use crate::partition::Partition;
+
+/// What the partitions copy together in one turn. Until its end, their records count twice as used space.
+const TURN_BYTES: usize = 8 << 20;
+/// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
+const THREADS: usize = 16;
+/// For this long, a partition's records may fail to reach its segments before something else is tried.
+pub(super) const COPY_PATIENCE: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy)]
+struct Turn {
+    bytes: usize,
+    piece_bytes: usize,
+    pressure: Pressure,
+}
+
+#[derive(Default)]
+struct Copied {
+    bytes: usize,
+    /// Without the pauses.
+    worked: Duration,
+}
+
+impl SegmentWriter {
+    /// Gives each partition turns until its records before `end` are in segments. Returns the first error. An error of one partition must not hold up the
+    /// others, but a full disk concerns them all.
+    pub(super) fn copy(&mut self, partitions: &[Arc<Partition>], end: WalPosition) -> io::Result<()> {
+        let waiting = |index: usize| Some(Reverse((partitions[index].oldest_needed()?, index)));
+        let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
+        let mut first_error = None;
+        while let Some(&Reverse((oldest, _))) = queue.peek() {
+            let lag = Pressure::of_lag(self.disk.wal.delivered().0.saturating_sub(oldest.0), self.window());
+            let pressure = lag.max(self.urgency());
+            let count = if pressure.is_high() { THREADS } else { 1 };
+            let next: Vec<usize> =
+                (0..count).map_while(|_| queue.pop()).map(|Reverse((_, index))| index).collect();
+            let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
+            self.disk.wal.pacer().slow_log(lag.time_per_mib(&self.rate));
+            for (index, result) in next.into_iter().zip(results) {
+                match result {
+                    Ok(Copied { bytes: 0, .. }) => {}
+                    Ok(_) => queue.extend(waiting(index).filter(|Reverse((oldest, _))| *oldest < end)),
+                    Err(e) if is_full(&e) => return Err(first_error.unwrap_or(e)),
+                    Err(e) => _ = first_error.get_or_insert(e),
+                }
+            }
+        }
+        first_error.map_or(Ok(()), Err)
+    }
+
+    /// Copies a part of each of these partitions at the same time.
+    fn take_turns(
+        &mut self,
+        partitions: Vec<&Arc<Partition>>,
+        pressure: Pressure,
+    ) -> Vec<io::Result<Copied>> {
+        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.rate, pressure);
+        // A turn without pressure has pauses, in which the pressure may rise.
+        let bytes =
+            if pressure.is_high() { TURN_BYTES / partitions.len() } else { TURN_BYTES.min(8 * piece_bytes) };
+        let turn = Turn { bytes, piece_bytes: piece_bytes.min(bytes), pressure };
+        let this = &*self;
+        let results: Vec<io::Result<Copied>> = std::thread::scope(|scope| {
+            let Some((first, others)) = partitions.split_first() else { return Vec::new() };
+            let others: Vec<_> =
+                others.iter().map(|other| scope.spawn(move || this.take_turn(other, turn))).collect();
+            let ended = |other: std::thread::ScopedJoinHandle<'_, _>| {
+                other.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
+            };
+            std::iter::once(this.take_turn(first, turn)).chain(others.into_iter().map(ended)).collect()
+        });
+        let copied = || results.iter().flatten();
+        let worked = copied().map(|copied| copied.worked).max().unwrap_or_default();
+        self.rate.add(copied().map(|copied| copied.bytes as u64).sum(), worked);
+        results
+    }
+
+    /// Takes a partition's turn. Records that cannot be copied keep the write-ahead log of all partitions from being reused. So
+    /// after a while it gets a new file, and more is done if the log runs short.
+    fn take_turn(&self, partition: &Arc<Partition>, turn: Turn) -> io::Result<Copied> {
+        let copied = self.copy_pieces(partition, turn);
+        let mut on_disk = partition.on_disk();
+        let Err(e) = copied else {
+            on_disk.failing_since = None;
+            return copied;
+        };
+        on_disk.segments.abandon();
+        if is_full(&e) {
+            drop(on_disk);
+            // Otherwise producers would be admitted by the last estimate until after the retry.
+            self.disk.space.check_now();
+        } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
+            on_disk.segments.seal();
+            drop(on_disk);
+            if self.is_wal_short() && !Bug::CheckpointBlocked.is_planted() {
+                self.free_wal_of(partition, &e);
+            }
+        }
+        Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
+    }
+
+    /// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
+    /// if that does not help either, by copying the replica anew.
+    fn free_wal_of(&self, partition: &Partition, cause: &io::Error) {
+        if self.disk.live.load().feature_level >= INTEGRITY_LEVEL
+            && let Some(dir) = partition.on_disk().segments.use_fallback()
+        {
+            return tracing::error!(
+                partition = partition.name(),
+                "new segments are written to {}, since the partition cannot write to its directory: {cause}",
+                dir.display()
+            );
+        }
+        // Its records are intact, so it is served until the controller has another leader for it.
+        let is_pending = partition.state().log.is_incomplete();
+        if !is_pending && partition.copy_anew().is_ok() {
+            tracing::error!(
+                partition = partition.name(),
+                "this replica is copied anew, since it cannot write its segments: {cause}"
+            );
+        }
+    }
+
+    fn copy_pieces(&self, partition: &Arc<Partition>, turn: Turn) -> io::Result<Copied> {
+        let mut copied = Copied::default();
+        let mut copying = (!partition.is_deleted()).then(|| Copying::begin(partition));
+        while let Some(mut unfinished) = copying.take() {
+            let started = Instant::now();
+            self.disk.space.check_regularly();
+            copied.bytes += unfinished.chunk(turn.piece_bytes, self.disk.now_ms())?;
+            if copied.bytes < turn.bytes && unfinished.has_more() {
+                partition.on_disk().segments.flush()?;
+                copying = Some(unfinished);
+            } else {
+                unfinished.finish()?;
+            }
+            copied.worked += started.elapsed();
+            self.disk.wal.pacer().rest(started, turn.pressure);
+        }
+        Ok(copied)
+    }
+}

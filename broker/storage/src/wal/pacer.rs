@@ -1,0 +1,151 @@
+//! The pacer of all background I/O beside one write-ahead log, by the rules of `core/wal/pacing`.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use chronik_core::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
+
+/// A log that has written nothing for this long needs no pauses.
+const IDLE_AFTER_US: u64 = 1_000_000;
+
+pub struct Pacer {
+    origin: Instant,
+    flush_us: AtomicU64,
+    /// When the log counts as idle, in microseconds after `origin`.
+    idle_at_us: AtomicU64,
+    /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that one whose disk
+    /// hangs, or which has a low priority, holds up no other.
+    rested_at: Mutex<Instant>,
+    log_ns_per_mib: AtomicU64,
+}
+
+impl Default for Pacer {
+    fn default() -> Pacer {
+        let origin = Instant::now();
+        let [flush_us, idle_at_us, log_ns_per_mib] = [0; 3].map(AtomicU64::new);
+        Pacer { origin, flush_us, idle_at_us, rested_at: Mutex::new(origin), log_ns_per_mib }
+    }
+}
+
+impl Pacer {
+    fn now_us(&self) -> u64 {
+        self.origin.elapsed().as_micros() as u64
+    }
+
+    /// The log has flushed a group in this time. Called by its thread only.
+    pub(super) fn flushed(&self, flush_us: u64) {
+        self.flush_us
+            .store(usual_flush_us(self.flush_us.load(Ordering::Relaxed), flush_us), Ordering::Relaxed);
+        self.idle_at_us.store(self.now_us() + IDLE_AFTER_US, Ordering::Relaxed);
+    }
+
+    /// The size of the next piece of work that has this rate.
+    pub fn piece_bytes(&self, rate: &Rate, pressure: Pressure) -> usize {
+        pressure.piece_bytes(rate, Duration::from_micros(self.flush_us.load(Ordering::Relaxed)))
+    }
+
+    /// Pauses after a piece of work that began at `started`.
+    pub fn rest(&self, started: Instant, pressure: Pressure) {
+        if pressure.is_high() || self.now_us() >= self.idle_at_us.load(Ordering::Relaxed) {
+            return;
+        }
+        let (now, worked) = (Instant::now(), started.elapsed());
+        let until = {
+            let mut rested_at = self.rested_at.lock().unwrap_or_else(PoisonError::into_inner);
+            *rested_at = (started.max(*rested_at) + worked + pressure.pause(worked)).min(now + PAUSE_MAX);
+            *rested_at
+        };
+        std::thread::sleep(until.saturating_duration_since(now));
+    }
+
+    /// Makes the log take at least this long for each MiB, until the next call.
+    pub fn slow_log(&self, time_per_mib: Duration) {
+        self.log_ns_per_mib.store(time_per_mib.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    /// How long after the start of a group of this size the next one may start, in microseconds.
+    pub(super) fn group_interval_us(&self, bytes: usize) -> u64 {
+        (self.log_ns_per_mib.load(Ordering::Relaxed).saturating_mul(bytes as u64) >> 20) / 1000
+    }
+
+    /// Writes to `file` from its current position on. `pressure` is asked for each piece.
+    pub fn writer<'a>(&'a self, file: &'a File, pressure: &'a dyn Fn() -> Pressure) -> PacedWriter<'a> {
+        let rate = Rate::default();
+        PacedWriter {
+            pacer: self,
+            file,
+            pressure,
+            piece_bytes: self.piece_bytes(&rate, pressure()),
+            rate,
+            piece: Vec::new(),
+        }
+    }
+}
+
+/// A buffered writer that makes each piece durable. [`Write::flush`] does so with the last one, and must be called.
+pub struct PacedWriter<'a> {
+    pacer: &'a Pacer,
+    file: &'a File,
+    pressure: &'a dyn Fn() -> Pressure,
+    rate: Rate,
+    piece: Vec<u8>,
+    piece_bytes: usize,
+}
+
+impl Write for PacedWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.piece.len() == self.piece_bytes {
+            let started = Instant::now();
+            self.flush()?;
+            self.rate.add(self.piece_bytes as u64, started.elapsed());
+            let pressure = (self.pressure)();
+            self.pacer.rest(started, pressure);
+            // Whole pages, so that none is written twice.
+            self.piece_bytes = self.pacer.piece_bytes(&self.rate, pressure).next_multiple_of(4096);
+        }
+        let taken = bytes.len().min(self.piece_bytes - self.piece.len());
+        self.piece.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.write_all(&self.piece)?;
+        self.piece.clear();
+        self.file.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::wal::pacing::PIECE_BYTES_MIN;
+
+    use super::*;
+
+    #[test]
+    fn a_file_grows_by_pieces_and_is_whole_after_the_flush() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let bytes: Vec<u8> = (0..PIECE_BYTES_MIN * 5 / 2).map(|at| (at % 251) as u8).collect();
+        let pacer = Pacer::default();
+        let mut writer = pacer.writer(file.as_file(), &|| Pressure::NONE);
+        bytes.chunks(1000).for_each(|chunk| writer.write_all(chunk).unwrap());
+        assert_eq!(std::fs::read(file.path()).unwrap().len(), 2 * PIECE_BYTES_MIN);
+        writer.flush().unwrap();
+        assert!(std::fs::read(file.path()).unwrap() == bytes);
+    }
+
+    #[test]
+    fn only_a_log_in_use_gets_pauses() {
+        let pacer = Pacer::default();
+        let rests = |pressure| {
+            pacer.rest(Instant::now(), pressure);
+            *pacer.rested_at.lock().unwrap() > pacer.origin
+        };
+        assert!(!rests(Pressure::NONE));
+        pacer.idle_at_us.store(u64::MAX, Ordering::Relaxed);
+        assert!(!rests(Pressure::FULL));
+        assert!(rests(Pressure::NONE));
+    }
+}
