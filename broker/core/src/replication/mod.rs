@@ -12,10 +12,12 @@ pub mod leader;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod window;
 
 pub use follower::{FollowError, Follower, Step};
 pub use leader::{IsrProposal, Leader};
 pub use throttle::{Throttle, Throttles};
+pub use window::Window;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 //! answer delays no other.
 //!
 //! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. For all others,
-//! this broker works half of the time at most, and keeps to its [`Throttle`]s. Of several partitions,
+//! this broker works half of the time at most, not counting round trips, and keeps to its [`Throttle`]s. Of several partitions,
 //! the leader completes those first that lack the least.
 
 use std::collections::HashSet;
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerId, TopicIdPartition};
-use chronik_core::replication::{Answer, Fetch, Throttle};
+use chronik_core::replication::{Answer, Fetch, Throttle, Window};
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::replica::Appended;
@@ -33,17 +33,27 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How often a throttle that is used up is checked.
 const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
 
+/// How much to ask of one leader at once.
+struct Limits {
+    partitions: usize,
+    window: Window,
+    /// As last measured for the window.
+    round_trip: Duration,
+}
+
 /// Runs until it is aborted.
 pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
     let behind = replication.logs.links.behind(leader);
-    let mut partitions_max = PARTITIONS_MIN;
+    let mut limits =
+        Limits { partitions: PARTITIONS_MIN, window: Window::default(), round_trip: Duration::ZERO };
     loop {
         behind.any().await;
         let started = Instant::now();
         let leaders = replication.catching_up.fetch_add(1, Ordering::Relaxed) + 1;
-        if !replication.fetch_behind(leader, &behind, &mut partitions_max).await {
+        if !replication.fetch_behind(leader, &behind, &mut limits).await {
             // The tasks of all leaders share that half of the time.
-            sleep((started.elapsed() * (2 * leaders - 1)).min(PAUSE_MAX)).await;
+            let worked = started.elapsed().saturating_sub(limits.round_trip);
+            sleep((worked * (2 * leaders - 1)).min(PAUSE_MAX)).await;
         }
         replication.catching_up.fetch_sub(1, Ordering::Relaxed);
     }
@@ -55,7 +65,7 @@ impl Replication {
         &self,
         leader: BrokerId,
         behind: &Arc<ChangedPartitions>,
-        partitions_max: &mut usize,
+        limits: &mut Limits,
     ) -> bool {
         let image = self.metadata.image();
         let throttles = {
@@ -80,7 +90,7 @@ impl Replication {
         }
         let (mut fetches, mut asked) = (Vec::new(), HashSet::new());
         for (rank, id) in waiting {
-            if rank != first_rank || fetches.len() == *partitions_max {
+            if rank != first_rank || fetches.len() == limits.partitions {
                 behind.add(id);
             } else if let Some(fetch) =
                 self.logs.get(id).and_then(|partition| partition.next_fetch(leader, true))
@@ -92,7 +102,7 @@ impl Replication {
         if fetches.is_empty() {
             return true;
         }
-        let answers = self.ask_behind(leader, fetches).await.unwrap_or_else(|why| {
+        let answers = self.ask_behind(leader, fetches, limits).await.unwrap_or_else(|why| {
             // A lost connection is in the log already.
             tracing::debug!("replicas cannot catch up with broker {leader}: {why}");
             Vec::new()
@@ -111,8 +121,8 @@ impl Replication {
                 }
             }
         }
-        *partitions_max = match asked.is_empty() {
-            true => (*partitions_max * 2).min(PARTITIONS_MAX),
+        limits.partitions = match asked.is_empty() {
+            true => (limits.partitions * 2).min(PARTITIONS_MAX),
             false => PARTITIONS_MIN,
         };
         // There was no room for them in the answer. Or nobody can answer at the moment.
@@ -126,11 +136,22 @@ impl Replication {
         &self,
         leader: BrokerId,
         fetches: Vec<(TopicIdPartition, Fetch)>,
+        limits: &mut Limits,
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
-        let request = PeerRequest::CatchUp(CatchUpRequest { broker_epoch: self.own_epoch()?, fetches });
-        match self.peers.call(leader, request).await? {
-            PeerResponse::Replicated(answers) => Ok(answers.answers),
-            _ => Err(PeerError::UnexpectedAnswer.into()),
-        }
+        let request =
+            CatchUpRequest { broker_epoch: self.own_epoch()?, fetches, bytes_max: limits.window.asked() };
+        // After a failure, perhaps because the link has become too slow for it, the window begins anew.
+        let (mut window, asked) = (std::mem::take(&mut limits.window), Instant::now());
+        let PeerResponse::Replicated(answers) =
+            self.peers.call(leader, PeerRequest::CatchUp(request)).await?
+        else {
+            return Err(PeerError::UnexpectedAnswer.into());
+        };
+        window.answered(answers.record_bytes(), asked.elapsed(), || {
+            limits.round_trip = self.round_trips.to(leader, &self.peers);
+            limits.round_trip
+        });
+        limits.window = window;
+        Ok(answers.answers)
     }
 }

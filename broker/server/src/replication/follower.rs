@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition, Uuid};
+use chronik_core::replication::Window;
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::handle::BoxFuture;
 use chronik_storage::replica::Appended;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Replication;
 use super::error::ReplicationError;
-use super::leader::ANSWER_BYTES;
 use crate::peer::message::replication::{ReplicateRequest, ReplicateResponse};
 use crate::peer::{PeerError, PeerRequest, PeerResponse};
 
@@ -28,13 +28,17 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// The most requests under way. More than the leader keeps waiting, so that a flush can be reported at once.
 const REQUESTS_MAX: usize = 4;
 
+/// With the time since its request.
+type TimedResponse = (ReplicateResponse, Duration);
+
 #[derive(Default)]
 struct Session {
     id: Uuid,
     /// The number of the next request.
     next: u64,
     streams: HashMap<TopicIdPartition, Stream>,
-    answers: FuturesOrdered<BoxFuture<'static, Result<ReplicateResponse, ReplicationError>>>,
+    answers: FuturesOrdered<BoxFuture<'static, Result<TimedResponse, ReplicationError>>>,
+    window: Window,
     /// The records that are being flushed: size, partition, end.
     unflushed: VecDeque<(usize, TopicIdPartition, Offset)>,
 }
@@ -89,7 +93,12 @@ impl Replication {
                 }
             }
             tokio::select! {
-                Some(answers) = session.answers.next() => self.append(answers?, changed, session),
+                Some(answered) = session.answers.next() => {
+                    let (answers, took) = answered?;
+                    let round_trip = || self.round_trips.to(leader, &self.peers);
+                    session.window.answered(answers.record_bytes(), took, round_trip);
+                    self.append(answers, changed, session);
+                }
                 () = changed.any(), if session.may_ask() => {}
             }
         }
@@ -101,7 +110,7 @@ impl Replication {
             self.logs.get(*id).is_none_or(|partition| partition.has_flushed(*end))
         };
         while session.unflushed.pop_front_if(is_flushed).is_some() {}
-        session.unflushed.iter().map(|(bytes, ..)| bytes).sum::<usize>() < ANSWER_BYTES
+        session.unflushed.iter().map(|(bytes, ..)| bytes).sum::<usize>() < session.window.bytes()
     }
 
     fn request(
@@ -139,6 +148,7 @@ impl Replication {
             flushed,
             dropped,
             has_room,
+            bytes_max: session.window.asked(),
         })
     }
 
@@ -146,11 +156,12 @@ impl Replication {
         &self,
         leader: BrokerId,
         request: ReplicateRequest,
-    ) -> BoxFuture<'static, Result<ReplicateResponse, ReplicationError>> {
+    ) -> BoxFuture<'static, Result<TimedResponse, ReplicationError>> {
         let (peers, limit) = (self.peers.clone(), self.poll + ANSWER_LIMIT);
         Box::pin(async move {
+            let asked = Instant::now();
             match peers.call_within(limit, leader, PeerRequest::Replicate(request)).await {
-                Ok(PeerResponse::Replicated(answers)) => Ok(answers),
+                Ok(PeerResponse::Replicated(answers)) => Ok((answers, asked.elapsed())),
                 Ok(_) => Err(PeerError::UnexpectedAnswer.into()),
                 Err(e) => Err(e.into()),
             }

@@ -1,4 +1,4 @@
-//! ReplicateResponse the followers of partitions that this broker leads.
+//! Answers the followers of partitions that this broker leads.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerEpoch, BrokerId, Offset, TopicIdPartition, Uuid};
-use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle};
+use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle, Window};
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::{PartitionHandle, ReadError};
@@ -20,8 +20,6 @@ use crate::peer::message::replication::{CatchUpRequest, ReplicateRequest, Replic
 const WAITING_MAX: u64 = 2;
 /// How long high watermarks wait for records to be sent with.
 const BOUNDS_DELAY: Duration = Duration::from_millis(5);
-/// The records in one answer. A larger batch comes alone.
-pub const ANSWER_BYTES: usize = 1 << 20;
 /// What a partition may have of an answer at least. Otherwise, they share it.
 const SHARE_BYTES_MIN: usize = 64 << 10;
 
@@ -36,6 +34,8 @@ pub struct Session {
     moved: HashSet<TopicIdPartition>,
     /// When it was last heard of.
     last_ms: i64,
+    /// The records in one answer, by its last request. A larger batch comes alone.
+    answer_bytes: usize,
 }
 
 /// The requests of a session, which are answered in order.
@@ -117,7 +117,7 @@ impl Replication {
         let changed = self.logs.links.follower(follower);
         let turns = self.turns(follower, &request)?;
         changed.until(|_| turns.may_arrive(number)).await;
-        self.record_question(follower, request, &changed)?;
+        self.record_request(follower, request, &changed)?;
         let mut until = Instant::now() + self.poll;
         loop {
             changed.until(|_| turns.is_next(number)).await;
@@ -156,17 +156,25 @@ impl Replication {
     }
 
     /// Notes what a follower wants, and what it has flushed.
-    fn record_question(
+    fn record_request(
         &self,
         follower: BrokerId,
         request: ReplicateRequest,
         changed: &ChangedPartitions,
     ) -> Result<(), ReplicationError> {
-        let ReplicateRequest { session: id, number, broker_epoch, fetches, flushed, dropped, has_room } =
-            request;
+        let ReplicateRequest {
+            session: id,
+            number,
+            broker_epoch,
+            fetches,
+            flushed,
+            dropped,
+            has_room,
+            bytes_max,
+        } = request;
         let now_ms = steady_ms();
         self.in_session(follower, id, |session| {
-            session.last_ms = now_ms;
+            (session.last_ms, session.answer_bytes) = (now_ms, Window::granted(bytes_max));
             for partition in dropped {
                 session.streams.remove(&partition);
             }
@@ -215,9 +223,10 @@ impl Replication {
         id: Uuid,
         changed: &Arc<ChangedPartitions>,
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
-        let (mut answers, mut left) = (Vec::new(), ANSWER_BYTES);
+        let mut answers = Vec::new();
         // Taken within the session, so that the next one finds its own changes.
-        let taken = self.in_session(follower, id, |_| changed.take())?;
+        let (taken, mut left) =
+            self.in_session(follower, id, |session| (changed.take(), session.answer_bytes))?;
         let count = taken.len();
         for (index, partition) in taken.into_iter().enumerate() {
             if left == 0 {
@@ -333,7 +342,7 @@ impl Replication {
     pub async fn answer_behind(
         &self,
         follower: BrokerId,
-        CatchUpRequest { broker_epoch, mut fetches }: CatchUpRequest,
+        CatchUpRequest { broker_epoch, mut fetches, bytes_max }: CatchUpRequest,
     ) -> ReplicateResponse {
         let lacks = |(partition, to): &(TopicIdPartition, Fetch)| {
             self.logs.get(*partition).map(|log| log.offsets().log_end - to.from)
@@ -341,7 +350,7 @@ impl Replication {
         fetches.sort_by_cached_key(lacks);
         let image = self.metadata.image();
         lock(&self.throttles).refill(&image, steady_ms());
-        let (mut answers, mut left) = (Vec::new(), ANSWER_BYTES);
+        let (mut answers, mut left) = (Vec::new(), Window::granted(bytes_max));
         for (partition, to) in fetches {
             if left == 0 {
                 break;

@@ -22,6 +22,7 @@ mod follower;
 mod isr;
 mod leader;
 mod repair;
+mod round_trip;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ use crate::peer::{Part, Peers};
 use crate::quorum::MetadataStore;
 use error::ReplicationError;
 use leader::Session;
+use round_trip::RoundTrips;
 
 /// The longest time for which a leader lets a follower wait for records.
 const POLL_MAX_MS: i64 = 2_500;
@@ -60,6 +62,7 @@ pub struct Replication {
     /// Replicas that were fenced may be in sync from now on.
     brokers_changed: Notify,
     throttles: Mutex<Throttles>,
+    round_trips: RoundTrips,
     /// From how many leaders replicas are catching up.
     catching_up: AtomicU32,
     tasks: Mutex<Tasks>,
@@ -110,6 +113,7 @@ impl Replication {
             sessions: Mutex::default(),
             brokers_changed: Notify::new(),
             throttles: Mutex::default(),
+            round_trips: RoundTrips::default(),
             catching_up: AtomicU32::new(0),
             tasks: Mutex::default(),
         });

@@ -277,7 +277,16 @@ async fn a_partition_with_many_records_does_not_hold_back_others() {
     let answers = async |session, number, fetches, has_room| {
         let broker_epoch = image.broker(BrokerId(1)).unwrap().broker_epoch;
         let (flushed, dropped) = (Vec::new(), Vec::new());
-        let request = ReplicateRequest { session, number, broker_epoch, fetches, flushed, dropped, has_room };
+        let request = ReplicateRequest {
+            session,
+            number,
+            broker_epoch,
+            bytes_max: None,
+            fetches,
+            flushed,
+            dropped,
+            has_room,
+        };
         leader.replication.answer(BrokerId(1), request).await.unwrap().answers.len()
     };
     // In any order.

@@ -24,6 +24,9 @@ pub struct ReplicateRequest {
     pub dropped: Vec<TopicIdPartition>,
     /// Whether the leader may send records now. Otherwise, too many are being flushed.
     pub has_room: bool,
+    /// The follower's window, if it is not the smallest one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_max: Option<usize>,
 }
 
 impl ReplicateRequest {
@@ -39,6 +42,9 @@ pub struct CatchUpRequest {
     /// The follower's incarnation.
     pub broker_epoch: BrokerEpoch,
     pub fetches: Vec<(TopicIdPartition, Fetch)>,
+    /// The follower's window, if it is not the smallest one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_max: Option<usize>,
 }
 
 /// What the leader sends.
@@ -54,6 +60,11 @@ impl ReplicateResponse {
     pub fn new(answers: Vec<(TopicIdPartition, u64, Answer)>) -> ReplicateResponse {
         let sizes = answers.iter().map(|(_, _, answer)| answer.record_bytes()).collect();
         ReplicateResponse { answers, sizes }
+    }
+
+    /// The size of the records of all answers.
+    pub fn record_bytes(&self) -> usize {
+        self.sizes.iter().sum()
     }
 
     /// The records of all answers.
