@@ -13,6 +13,7 @@ mod file;
 mod kafka;
 mod keys;
 mod listeners;
+mod memory;
 mod tls;
 mod values;
 
@@ -153,6 +154,8 @@ pub enum Source {
     Default,
     /// Not set, and raised because this key needs more than the default.
     Raised(&'static str),
+    /// Lowered to fit into the memory limit of the container.
+    MemoryLimit,
     /// Taken from the running broker, when a configuration is only checked ([`Config::check`]).
     RunningBroker,
     File(PathBuf),
@@ -166,6 +169,7 @@ impl fmt::Display for Source {
         match self {
             Source::Default => f.write_str("the default"),
             Source::Raised(key) => write!(f, "raised for {key}"),
+            Source::MemoryLimit => f.write_str("lowered for the memory limit"),
             Source::RunningBroker => f.write_str("the running broker"),
             Source::File(path) => write!(f, "file {}", path.display()),
             Source::Environment(name) => write!(f, "environment variable {name}"),
@@ -220,6 +224,8 @@ pub struct ProcessContext {
     pub is_root: bool,
     /// The name that clients may know the machine by.
     pub host_name: Option<String>,
+    /// That of its container, in bytes.
+    pub memory_limit: Option<u64>,
 }
 
 impl ProcessContext {
@@ -238,6 +244,7 @@ impl ProcessContext {
             environment: BTreeMap::new(),
             is_root: rustix::process::geteuid().is_root(),
             host_name: optional(host_name.trim()),
+            memory_limit: memory::limit(Path::new("/")),
         }
     }
 }
@@ -355,6 +362,9 @@ impl Config {
             values.without_effect.insert(keys::SEEDS.to_string(), seeds);
         }
         config.raise(&mut values);
+        if let Some(limit) = process.memory_limit {
+            memory::fit(config, &mut values, limit);
+        }
         config.resolve(&values, process, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
         config.warnings.extend(tls::open_peer_port(config));
