@@ -1,4 +1,5 @@
-//! The log cleaner: compacts closed segments (`cleanup.policy=compact`), one partition at a time, the dirtiest first.
+//! The log cleaner: compacts closed segments (`cleanup.policy=compact`), one partition at a time, the dirtiest first. A broker
+//! has one for the topics of clients, and one for internal topics, whose coordinators take longer to load the more is left.
 //!
 //! It writes new files next to the old ones, syncs them and their directory, and only then replaces the old segments by
 //! the new ones. The old files are kept until the next checkpoint, since the current one still refers to them. So after a
@@ -51,6 +52,8 @@ pub struct Cleaner {
     disk: Arc<Disk>,
     partitions: Arc<PartitionMap>,
     metrics: CleanerMetrics,
+    /// Whether it compacts the topic of this name.
+    takes: fn(&str) -> bool,
     /// Partitions that could not be compacted, and when to try again.
     failed: HashMap<TopicIdPartition, Instant>,
     throttle: Throttle,
@@ -71,16 +74,19 @@ impl Cleaner {
         disk: Arc<Disk>,
         partitions: Arc<PartitionMap>,
         metrics: CleanerMetrics,
+        takes: fn(&str) -> bool,
     ) -> io::Result<std::thread::JoinHandle<()>> {
-        let mut cleaner = Cleaner::new(disk, partitions, metrics);
+        let mut cleaner = Cleaner { takes, ..Cleaner::new(disk, partitions, metrics) };
         std::thread::Builder::new().name("cleaner".to_string()).spawn(move || cleaner.run())
     }
 
+    /// For all topics.
     pub(super) fn new(disk: Arc<Disk>, partitions: Arc<PartitionMap>, metrics: CleanerMetrics) -> Cleaner {
         Cleaner {
             disk,
             partitions,
             metrics,
+            takes: |_| true,
             failed: HashMap::new(),
             throttle: Throttle::new(),
             seed: random_id(),
@@ -140,7 +146,9 @@ impl Cleaner {
         self.failed.retain(|_, until| *until > Instant::now());
         let now_ms = self.disk.now_ms();
         let partitions = self.partitions.load();
-        let compacted = partitions.values().filter(|p| p.settings().topic.cleanup.compact && p.is_open());
+        let compacted = partitions
+            .values()
+            .filter(|p| (self.takes)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open());
         let due = compacted.filter(|p| !self.failed.contains_key(&p.id)).filter_map(|partition| {
             let (closed, cleaned_to, truncated_at) = {
                 let on_disk = partition.on_disk();

@@ -15,6 +15,7 @@ use chronik_core::ids::{
     BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, TopicId, TopicIdPartition, WalPosition,
 };
 use chronik_core::log::{Closed, LogError, PartitionLog, ProducerStateMap};
+use chronik_core::metadata::image::INTERNAL_TOPICS;
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_core::store::checkpoint::{Checkpoint, CheckpointError};
 use chronik_core::store::replay::{Replay, Replayed};
@@ -140,8 +141,8 @@ pub struct LogManager {
     pub(super) partitions: Arc<PartitionMap>,
     pub(super) scrub_metrics: ScrubMetrics,
     writer: Mutex<Option<std::thread::JoinHandle<()>>>,
-    cleaner: Mutex<Option<std::thread::JoinHandle<()>>>,
-    scrub: Mutex<Option<std::thread::JoinHandle<()>>>,
+    /// The threads of the cleaners and the scrub.
+    upkeep: Mutex<Vec<std::thread::JoinHandle<()>>>,
 }
 
 impl LogManager {
@@ -154,12 +155,15 @@ impl LogManager {
     ) -> Result<Arc<LogManager>, OpenError> {
         let manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
         let metrics = &disk.profiles.metrics;
-        let cleaner = Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone());
-        *manager.cleaner.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(cleaner.map_err(OpenError::Thread)?);
-        let scrub = Scrub::start(disk.clone(), manager.partitions.clone(), metrics.scrub.clone());
-        *manager.scrub.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(scrub.map_err(OpenError::Thread)?);
+        let cleaner =
+            |takes| Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone(), takes);
+        let upkeep = [
+            cleaner(|topic| !INTERNAL_TOPICS.contains(&topic)),
+            cleaner(|topic| INTERNAL_TOPICS.contains(&topic)),
+            Scrub::start(disk.clone(), manager.partitions.clone(), metrics.scrub.clone()),
+        ];
+        *manager.upkeep.lock().unwrap_or_else(PoisonError::into_inner) =
+            upkeep.into_iter().collect::<io::Result<_>>().map_err(OpenError::Thread)?;
         let writer = SegmentWriter::start(disk, manager.partitions.clone());
         *manager.writer.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(writer.map_err(OpenError::Thread)?);
@@ -183,8 +187,7 @@ impl LogManager {
             disk,
             partitions: Arc::new(ArcSwap::default()),
             writer: Mutex::new(None),
-            cleaner: Mutex::new(None),
-            scrub: Mutex::new(None),
+            upkeep: Mutex::default(),
         };
         manager.update_settings(image);
         let mut partitions = HashMap::new();
@@ -467,11 +470,8 @@ impl LogManager {
     pub fn stop(&self) {
         self.disk.cleaner_stop.stop();
         self.disk.scrub_stop.stop();
-        for thread in [&self.cleaner, &self.scrub] {
-            let thread = thread.lock().unwrap_or_else(PoisonError::into_inner).take();
-            if let Some(thread) = thread {
-                let _ = thread.join();
-            }
+        for thread in std::mem::take(&mut *self.upkeep.lock().unwrap_or_else(PoisonError::into_inner)) {
+            let _ = thread.join();
         }
         self.disk.wal.stop();
         self.disk.work.request(|tasks| tasks.stop = true);

@@ -802,7 +802,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
         default: "134217728",
         update: Update::Dynamic,
         check: Check::Number { min: 1 << 20, max: 1 << 40 },
-        doc: "The memory the cleaner may use for record keys in one pass, in bytes. Records whose keys do not fit are compacted by the next pass.",
+        doc: "The memory each of the two cleaners may use for record keys in one pass, in bytes. Records whose keys do not fit are compacted by the next pass.",
     },
     BrokerSetting {
         name: "log.cleaner.delete.retention.ms",
@@ -818,7 +818,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
         default: "104857600",
         update: Update::Dynamic,
         check: Check::Number { min: 1 << 20, max: i64::MAX },
-        doc: "The maximum rate of the cleaner, in bytes read and written per second.",
+        doc: "The maximum rate of each of the two cleaners, in bytes read and written per second.",
     },
     BrokerSetting {
         name: "log.cleaner.max.compaction.lag.ms",
