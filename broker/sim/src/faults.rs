@@ -29,7 +29,10 @@ pub async fn inject(run: &Run) {
             let fault = pick(&run.mix.faults).copied().unwrap_or(Fault::Kill);
             let brokers =
                 run.cluster.brokers().filter(|id| !fault.destroys_data() || *id == run.cluster.victim);
-            if let Some(id) = pick(brokers.filter(|id| !run.cluster.broker(*id).is_busy.get())) {
+            if matches!(fault, Fault::FlippedBit | Fault::UnreadableBlock) {
+                // Also while the broker has another fault.
+                damage(run, fault);
+            } else if let Some(id) = pick(brokers.filter(|id| !run.cluster.broker(*id).is_busy.get())) {
                 suffer(run, id, fault, pause(duration_ms(fault))).await;
             }
         }
@@ -160,10 +163,7 @@ async fn suffer(run: &Run, id: HostId, fault: Fault, meanwhile: impl Future<Outp
             meanwhile.await;
             with_disks(id, |disk| disk.make_unwritable(None));
         }
-        Fault::FlippedBit | Fault::UnreadableBlock => {
-            damage(id, disk, fault);
-            meanwhile.await;
-        }
+        Fault::FlippedBit | Fault::UnreadableBlock => unreachable!("damage does not end"),
         Fault::OldDisk => restore_backup(run, id, meanwhile).await,
     }
     tracing::info!("broker {id}: end of {fault:?}");
@@ -211,8 +211,10 @@ fn files_of(id: HostId, disk: usize, dir: &str) -> Vec<(PathBuf, Attr)> {
     world(|world| world.hosts[id].disks[disk].walk(Path::new(dir)))
 }
 
-/// Damages a byte of a file, mostly of a segment.
-fn damage(id: HostId, disk: usize, fault: Fault) {
+/// Damages a byte of one of the victim's files, mostly of a segment.
+fn damage(run: &Run, fault: Fault) {
+    let (id, disk) = (run.cluster.victim, usize::from(run.cluster.has_wal_disk && one_in(2)));
+    count_fault(fault);
     let only_segments = disk == 0 && !one_in(3);
     let is_chosen = |(path, attr): &(PathBuf, Attr)| {
         attr.size > 0 && (!only_segments || path.extension().is_some_and(|it| it == "log"))
@@ -225,7 +227,7 @@ fn damage(id: HostId, disk: usize, fault: Fault) {
     }
     let Some((path, attr)) = pick(files) else { return };
     let at = number(0..=attr.size.min(if one_in(3) { 60 } else { attr.size }) - 1);
-    tracing::info!("byte {at} of {}", path.display());
+    tracing::info!("broker {id}: {fault:?} at byte {at} of {}", path.display());
     world(|world| match (fault, &mut world.hosts[id].disks[disk].files) {
         (Fault::FlippedBit, files) => _ = files.flip(&path, at),
         (_, files) => files.faults_mut().unreadable = Some((attr.ino, at)),
