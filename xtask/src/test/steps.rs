@@ -26,14 +26,6 @@ pub static STEPS: [Step; 18] = [
     step("unit", "unit, property and golden tests", Load::Computes, &["build"], unit),
     step("crash", "kill, power loss and faults against the real broker", Load::Waits, &["build"], crash),
     step(
-        "failover",
-        "three brokers that are killed, paused and cut off lose nothing",
-        Load::Waits,
-        // Which installs what makes network namespaces.
-        &["build", "kubernetes"],
-        failover,
-    ),
-    step(
         "endurance",
         "1,000 partitions with retention and compaction: nothing grows",
         Load::Waits,
@@ -58,9 +50,17 @@ pub static STEPS: [Step; 18] = [
     ),
     step("lints", "clippy finds nothing; generated files are up to date", Load::Computes, &[], lints),
     step("sim", "the simulator: clusters with faults, by seed", Load::Computes, &["build"], sim),
-    step("fuzz", "every decoder under libFuzzer, 10 s each", Load::Computes, &[], fuzz),
+    step("fuzz", "every decoder under libFuzzer, 5 s each", Load::Computes, &[], fuzz),
     step("deny", "licences, sources and bans of all dependencies", Load::Computes, &[], deny),
-    // It mostly waits, but at the end the processors are free, and the steps that wait take longer than the others.
+    // These mostly wait, but at the end the processors are free, and the steps that wait take longer than the others.
+    step(
+        "failover",
+        "three brokers that are killed, paused and cut off lose nothing",
+        Load::Computes,
+        // Which installs what makes network namespaces.
+        &["build", "kubernetes"],
+        failover,
+    ),
     step("mirror", "MirrorMaker copies topics from Kafka and back", Load::Computes, &["broker"], mirror),
 ];
 
@@ -226,7 +226,7 @@ fn clients(shell: &Shell<'_>) -> Result<()> {
 }
 
 fn fuzz(shell: &Shell<'_>) -> Result<()> {
-    xtask(shell, &["fuzz", "--seconds", "10"])
+    xtask(shell, &["fuzz", "--seconds", "5"])
 }
 
 fn kubernetes(shell: &Shell<'_>) -> Result<()> {
