@@ -12,10 +12,11 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
+use tokio::sync::watch;
 
 use super::resignation::Resignation;
 use crate::peer::message::quorum::{QuorumRequest, QuorumResponse};
-use crate::peer::message::raft::{LogId, NodeId, TypeConfig, Voter, broker_id};
+use crate::peer::message::raft::{LogId, NodeId, Raft, TypeConfig, Vote, Voter, broker_id};
 use crate::peer::{PeerError, PeerRequest, PeerResponse, Peers};
 
 /// The pause after a failed message to a member. [`Peers`] has its own for connecting.
@@ -26,6 +27,8 @@ pub struct Network {
     /// `None`: this broker has no peer listener, and therefore no peers.
     pub peers: Option<Arc<Peers>>,
     pub resignation: Arc<Resignation>,
+    /// For [`follow_newer_leaders`].
+    pub newer_leader: watch::Sender<Vote>,
 }
 
 /// Another member of the quorum.
@@ -33,6 +36,7 @@ pub struct Remote {
     id: NodeId,
     peers: Option<Arc<Peers>>,
     resignation: Arc<Resignation>,
+    newer_leader: watch::Sender<Vote>,
     /// The end of the last message with entries, until it is answered.
     unanswered: Option<LogId>,
 }
@@ -45,7 +49,23 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             id: target,
             peers: self.peers.clone(),
             resignation: self.resignation.clone(),
+            newer_leader: self.newer_leader.clone(),
             unanswered: None,
+        }
+    }
+}
+
+/// Tells a deposed leader of its successor as that one's heartbeat would. Runs until the quorum stops.
+///
+/// If openraft learns it from the answer of a member, it first ends its task for that member. Should it want to send a snapshot
+/// there before it has stepped down, it stops with a storage error, and the broker with it.
+pub async fn follow_newer_leaders(raft: Raft, mut votes: watch::Receiver<Vote>) {
+    while votes.changed().await.is_ok() {
+        let vote = *votes.borrow_and_update();
+        let heartbeat =
+            AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        if raft.append_entries(heartbeat).await.is_err() {
+            return;
         }
     }
 }
@@ -100,11 +120,20 @@ impl Remote {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
-        self.send(option, QuorumRequest::Append(rpc), |response| match response {
+        let me = rpc.vote.leader_id.node_id;
+        let response = self.send(option, QuorumRequest::Append(rpc), |response| match response {
             QuorumResponse::Append(response) => Some(response),
             _ => None,
-        })
-        .await
+        });
+        match response.await? {
+            AppendEntriesResponse::HigherVote(vote)
+                if vote.is_committed() && vote.leader_id.node_id != me =>
+            {
+                self.newer_leader.send_replace(vote);
+                Err(Unreachable::new(&io::Error::other("it follows a newer controller")).into())
+            }
+            response => Ok(response),
+        }
     }
 }
 

@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 use super::joining::{JoinError, check_seeds};
 use super::log::{LogError, LogStore};
 use super::machine::{Machine, Publisher, Shared};
-use super::network::Network;
+use super::network::{Network, follow_newer_leaders};
 use super::resignation::Resignation;
 use super::snapshot::{SnapshotDir, SnapshotError};
 use super::state::QuorumState;
@@ -297,7 +297,9 @@ impl MetadataStore {
         };
         let config = Arc::new(config.validate().map_err(failed)?);
         let resignation = Arc::new(Resignation::default());
-        let network = Network { peers: options.peers.clone(), resignation: resignation.clone() };
+        let (newer_leader, newer_leaders) = tokio::sync::watch::channel(Vote::default());
+        let network =
+            Network { peers: options.peers.clone(), resignation: resignation.clone(), newer_leader };
         let control = options.peers.as_ref().map_or_else(Handle::current, |peers| peers.control().clone());
         // All of its tasks run where this one does.
         let raft = control.spawn(Raft::new(me, config, network, log.clone(), machine));
@@ -320,6 +322,7 @@ impl MetadataStore {
             in_doubt: OnceLock::new(),
         });
         if let Some(peers) = &options.peers {
+            store.spawn(follow_newer_leaders(store.raft.clone(), newer_leaders));
             // From here on the other members are answered, so that they can elect a leader.
             peers.services().register(Part::Metadata, &store);
         }
@@ -431,13 +434,17 @@ impl MetadataStore {
             // Each start uses a new file, so wait until files are released: a broker that is restarted again and again
             // must not fill its disk.
             let upto = self.applied_offset();
-            self.raft.trigger().snapshot().await.map_err(failed)?;
-            let wait = || self.raft.wait(Some(LEAD_TIMEOUT));
-            let taken = |m: &RaftMetrics<NodeId, Voter>| m.snapshot.is_some_and(|id| id.index >= upto);
-            wait().metrics(taken, "a snapshot is taken").await.map_err(failed)?;
-            self.raft.trigger().purge_log(upto).await.map_err(failed)?;
-            let purged = |m: &RaftMetrics<NodeId, Voter>| m.purged.is_some_and(|id| id.index >= upto);
-            wait().metrics(purged, "the log is released").await.map_err(failed)?;
+            let is_released = || self.raft.metrics().borrow().purged.is_some_and(|id| id.index >= upto);
+            // Repeated, because openraft forgets a purge that it has postponed as a leader when it is deposed.
+            let released = async {
+                while self.wal.is_crowded() && !is_released() {
+                    self.maybe_snapshot().await;
+                    sleep(RETRY).await;
+                }
+            };
+            timeout(LEAD_TIMEOUT, released)
+                .await
+                .map_err(|_| failed("no file of its log could be released"))?;
         }
         self.spawn(members::run(Arc::downgrade(self)));
         Ok(())
