@@ -68,6 +68,12 @@ impl FreeSpace {
         }
     }
 
+    /// Whether a file of this size would leave some room. Unlike a producer's refusal, `false` does not mean that the disk is full.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        self.check_after(CHECK_AGAIN_AFTER);
+        u64::try_from(self.room.load(Ordering::Relaxed)).is_ok_and(|room| room / 5 * 4 >= bytes)
+    }
+
     /// Whether a replica that others depend on may write this much, from the reserve.
     pub fn admits_from_reserve(&self, bytes: u64) -> bool {
         let usable = self.reserve_bytes - LAST_BYTES.min(self.reserve_bytes / 2);

@@ -320,7 +320,11 @@ impl SegmentWriter {
                 .into_iter()
                 .filter_map(|(partition, run)| partition.truncate(run).then_some(partition)),
         );
-        // Nothing is appended to them meanwhile.
+        // Two threads must not copy the same partition.
+        truncated.sort_by_key(|partition| partition.id);
+        truncated.dedup_by_key(|partition| partition.id);
+        // Nothing is appended to a log while it is being truncated.
+        truncated.retain(|partition| partition.state().log.is_truncating());
         let copied = self.copy(&truncated, WalPosition(u64::MAX));
         if copied.is_err() {
             self.truncated = truncated;
@@ -393,12 +397,13 @@ impl SegmentWriter {
         (self.disk.tail_bytes_max() as u64).max(WINDOW_BYTES_MIN).min(self.disk.wal.capacity() / 4)
     }
 
-    /// Full pressure while others wait for the writer.
+    /// Full pressure while others wait for the writer, or for the space that it frees.
     fn urgency(&self) -> Pressure {
         let is_awaited = {
             let tasks = self.disk.work.lock();
-            tasks.stop || tasks.urgent || !tasks.truncations.is_empty()
+            tasks.stop || tasks.urgent || !tasks.truncations.is_empty() || !tasks.removed.is_empty()
         };
+        let is_awaited = is_awaited || self.disk.space.refuses_produce().is_some();
         if is_awaited || self.truncating || self.is_wal_short() { Pressure::FULL } else { Pressure::NONE }
     }
 

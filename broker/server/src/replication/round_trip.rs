@@ -14,21 +14,28 @@ const MEASURE_EVERY: Duration = Duration::from_secs(2);
 /// The fastest one counts: the others have waited for a processor, or opened the connection.
 const PINGS: usize = 3;
 
-/// By leader: when the last measurement began, and the last result.
 #[derive(Default)]
-pub struct RoundTrips(Arc<Mutex<BTreeMap<BrokerId, (Option<Instant>, Duration)>>>);
+struct Measurement {
+    /// When the newest one began.
+    begun: Option<Instant>,
+    /// The last result.
+    round_trip: Duration,
+}
+
+#[derive(Default)]
+pub struct RoundTrips(Arc<Mutex<BTreeMap<BrokerId, Measurement>>>);
 
 impl RoundTrips {
     /// The last result, or zero. If that is old, another measurement begins.
     pub fn to(&self, leader: BrokerId, peers: &Arc<Peers>) -> Duration {
         let mut all = lock(&self.0);
-        let (begun, round_trip) = all.entry(leader).or_default();
+        let Measurement { begun, round_trip } = all.entry(leader).or_default();
         if begun.is_none_or(|at| at.elapsed() >= MEASURE_EVERY) {
             *begun = Some(Instant::now());
             let (all, peers) = (self.0.clone(), peers.clone());
             peers.clone().control().spawn(async move {
                 if let Some(measured) = measure(leader, &peers).await {
-                    lock(&all).entry(leader).or_default().1 = measured;
+                    lock(&all).entry(leader).or_default().round_trip = measured;
                 }
             });
         }

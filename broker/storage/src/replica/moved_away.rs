@@ -34,16 +34,26 @@ impl Partition {
 
     /// Saves all records of a replica that has moved away, and then removes it.
     pub(super) async fn set_aside_moved(self: &Arc<Self>, image: &PartitionImage) {
+        let content = || {
+            let log = &self.state().log;
+            (log.log_end(), log.last_epoch(), log.truncated_at())
+        };
+        let (before, unclean_epoch) = (content(), image.unclean_epoch);
         let saved = match self.may_have_lost_records(image) {
             // The partition epoch keeps a later move from overwriting the file.
             true => Some(self.save_whole(&format!("moved-{}", image.partition_epoch)).await),
             false => None,
         };
         let mut assignment = self.assignment();
-        // After another change, the replica may have been back, and have other records.
-        let Some(Assignment { links, .. }) = assignment.as_ref().filter(|now| now.image == *image) else {
+        // Meanwhile the replica may have been back. Then its log was compared with a leader's, or is saved again.
+        let is_unchanged =
+            |now: &&Assignment| !now.image.replicas.contains(&now.links.me) && content() == before;
+        let Some(Assignment { links, image, .. }) = assignment.as_ref().filter(is_unchanged) else { return };
+        let epoch = image.leader_epoch;
+        // An unclean election meanwhile has put the partition into the queue again.
+        if saved.is_none() && image.unclean_epoch != unclean_epoch {
             return;
-        };
+        }
         match saved {
             Some(Err(e)) => {
                 tracing::error!(
@@ -59,7 +69,7 @@ impl Partition {
             ),
             None => {}
         }
-        self.discard(&mut assignment, image.leader_epoch);
+        self.discard(&mut assignment, epoch);
     }
 
     fn discard(self: &Arc<Self>, assignment: &mut Option<Assignment>, epoch: LeaderEpoch) {

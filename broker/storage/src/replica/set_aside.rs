@@ -6,10 +6,11 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_core::ids::{LeaderEpoch, Offset};
 use chronik_core::record_batch::{Batches, Crc};
+use chronik_core::wal::pacing::Pressure;
 use tokio::task::spawn_blocking;
 
 use super::{Links, Role};
@@ -131,7 +132,8 @@ impl Partition {
     pub(super) async fn save_whole(self: &Arc<Self>, label: &str) -> io::Result<PathBuf> {
         let end = self.flushed_end().await;
         let from = self.state().log.log_start();
-        self.store(from..end, self.survey(from, end).await?.bytes, label).await
+        let this = self.clone();
+        self.store(from..end, spawn_blocking(move || this.size_bytes()).await?, label).await
     }
 
     async fn flushed_end(&self) -> Offset {
@@ -146,8 +148,8 @@ impl Partition {
     async fn store(self: &Arc<Self>, offsets: Range<Offset>, bytes: u64, label: &str) -> io::Result<PathBuf> {
         let Range { start: from, end } = offsets;
         // Filling the disk in each attempt would stop the producers of other topics.
-        if !self.disk.space.admits(bytes) {
-            return Err(io::Error::other(free_space::REFUSED));
+        if !self.disk.space.has_room_for(bytes) {
+            return Err(io::Error::other(format!("the disk has too little room for their {bytes} bytes")));
         }
         let name = self.name();
         let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
@@ -192,9 +194,14 @@ impl Partition {
         .await??;
         while let Some(batches) = self.read_next(&mut next, end).await? {
             let this = self.clone();
-            file = spawn_blocking(move || match this.disk.space.admits(batches.len() as u64) {
-                true => file.write_all(&batches).map(|()| file),
-                false => Err(io::Error::other(free_space::REFUSED)),
+            file = spawn_blocking(move || {
+                if !this.disk.space.admits(batches.len() as u64) {
+                    return Err(io::Error::other(free_space::REFUSED));
+                }
+                let started = Instant::now();
+                file.write_all(&batches).and_then(|()| file.sync_data())?;
+                this.disk.wal.pacer().rest(started, Pressure::NONE);
+                Ok(file)
             })
             .await??;
         }

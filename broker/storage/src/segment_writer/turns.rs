@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io;
 use std::sync::Arc;
+use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::WalPosition;
@@ -18,6 +19,8 @@ use crate::partition::Partition;
 
 /// What the partitions copy together in one turn. Until its end, their records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
+/// Each turn clones the state of its partition's producers, so it is longer where there are many.
+const TURN_BYTES_PER_PRODUCER: usize = 256;
 /// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
 const THREADS: usize = 16;
 /// For this long, a partition's records may fail to reach its segments before something else is tried.
@@ -78,12 +81,15 @@ impl SegmentWriter {
         let this = &*self;
         let results: Vec<io::Result<Copied>> = std::thread::scope(|scope| {
             let Some((first, others)) = partitions.split_first() else { return Vec::new() };
-            let others: Vec<_> =
-                others.iter().map(|other| scope.spawn(move || this.take_turn(other, turn))).collect();
-            let ended = |other: std::thread::ScopedJoinHandle<'_, _>| {
-                other.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
-            };
-            std::iter::once(this.take_turn(first, turn)).chain(others.into_iter().map(ended)).collect()
+            let spawn = |other| Builder::new().spawn_scoped(scope, move || this.take_turn(other, turn));
+            let threads: Vec<_> = others.iter().map(|other| (*other, spawn(*other))).collect();
+            let mut results = vec![this.take_turn(first, turn)];
+            results.extend(threads.into_iter().map(|(other, thread)| match thread {
+                Ok(thread) => thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked"))),
+                // The process may have no more threads.
+                Err(_) => this.take_turn(other, turn),
+            }));
+            results
         });
         let copied = || results.iter().flatten();
         let worked = copied().map(|copied| copied.worked).max().unwrap_or_default();
@@ -138,13 +144,13 @@ impl SegmentWriter {
     }
 
     fn copy_pieces(&self, partition: &Arc<Partition>, turn: Turn) -> io::Result<Copied> {
-        let mut copied = Copied::default();
+        let (mut copied, mut started) = (Copied::default(), Instant::now());
+        let turn_bytes = turn.bytes.max(partition.on_disk().producers.len() * TURN_BYTES_PER_PRODUCER);
         let mut copying = (!partition.is_deleted()).then(|| Copying::begin(partition));
         while let Some(mut unfinished) = copying.take() {
-            let started = Instant::now();
             self.disk.space.check_regularly();
             copied.bytes += unfinished.chunk(turn.piece_bytes, self.disk.now_ms())?;
-            if copied.bytes < turn.bytes && unfinished.has_more() {
+            if copied.bytes < turn_bytes && unfinished.has_more() {
                 partition.on_disk().segments.flush()?;
                 copying = Some(unfinished);
             } else {
@@ -152,6 +158,7 @@ impl SegmentWriter {
             }
             copied.worked += started.elapsed();
             self.disk.wal.pacer().rest(started, turn.pressure);
+            started = Instant::now();
         }
         Ok(copied)
     }

@@ -33,6 +33,9 @@ type Commit = GroupCommit<Arc<dyn WalClient>, Bytes>;
 /// The time between attempts to create or extend a file on a disk that is full or fails.
 const PREPARE_AGAIN_AFTER_US: u64 = 500_000;
 
+/// How soon a delayed group notices that the segment writer has caught up.
+const CHECK_DELAY_AFTER_US: u64 = 20_000;
+
 /// Opens the first file of this run, after `end`, and starts the thread.
 pub fn start(
     options: WalOptions,
@@ -132,8 +135,8 @@ struct Committer {
     preparing: Cell<bool>,
     /// After a failure, no file is created or extended before this time, in microseconds.
     prepare_after_us: u64,
-    /// While the segment writer is behind, no group is written before this time, in microseconds.
-    write_after_us: u64,
+    /// When the last group was sent, in microseconds, and its size.
+    last_group: (u64, usize),
     /// Whether the observer has been notified that all files are full.
     reported_full: bool,
     stopping: bool,
@@ -159,7 +162,7 @@ impl Committer {
             sent_at: VecDeque::new(),
             preparing: Cell::new(false),
             prepare_after_us: 0,
-            write_after_us: 0,
+            last_group: (0, 0),
             reported_full: false,
             stopping: false,
             options,
@@ -239,14 +242,14 @@ impl Committer {
         loop {
             let now_us = self.now_us();
             match self.commit.poll(now_us, self.stopping) {
-                Step::Write if now_us < self.write_after_us && !self.stopping => {
-                    return (sent, Some(self.write_after_us));
+                Step::Write if now_us < self.write_after_us() && !self.stopping => {
+                    return (sent, Some(self.write_after_us().min(now_us + CHECK_DELAY_AFTER_US)));
                 }
                 Step::Write => {
                     let cached = &self.shared.cached;
                     let s = self.commit.take(now_us, |len| AlignedBuf::new(len, Some(cached.clone())));
                     let (file, group) = (self.file.1.clone(), s.buf.into_bytes());
-                    self.write_after_us = now_us + self.shared.pacer.group_interval_us(group.len());
+                    self.last_group = (now_us, group.len());
                     for run in self.commit.newest_runs() {
                         run.client.sealed(logged(run, &group));
                     }
@@ -267,6 +270,12 @@ impl Committer {
                 Step::Wait { until_us } => return (sent, until_us),
             }
         }
+    }
+
+    /// While the segment writer is behind, no group is written before this time.
+    fn write_after_us(&self) -> u64 {
+        let (sent_us, bytes) = self.last_group;
+        sent_us + self.shared.pacer.group_interval_us(bytes)
     }
 
     /// Writes the next groups in this mode.

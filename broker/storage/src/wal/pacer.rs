@@ -10,6 +10,8 @@ use chronik_core::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
 
 /// A log that has written nothing for this long needs no pauses.
 const IDLE_AFTER_US: u64 = 1_000_000;
+/// Commits of offsets and reports of followers wait for the log, too.
+const GROUP_INTERVAL_MAX_US: u64 = 500_000;
 
 pub struct Pacer {
     origin: Instant,
@@ -68,7 +70,8 @@ impl Pacer {
 
     /// How long after the start of a group of this size the next one may start, in microseconds.
     pub(super) fn group_interval_us(&self, bytes: usize) -> u64 {
-        (self.log_ns_per_mib.load(Ordering::Relaxed).saturating_mul(bytes as u64) >> 20) / 1000
+        let ns = self.log_ns_per_mib.load(Ordering::Relaxed).saturating_mul(bytes as u64) >> 20;
+        (ns / 1000).min(GROUP_INTERVAL_MAX_US)
     }
 
     /// Writes to `file` from its current position on. `pressure` is asked for each piece.
