@@ -357,10 +357,22 @@ def transform(args):
     reader.close()
 
 
+def committed_offsets(reader: Consumer) -> list[TopicPartition]:
+    """Those of the assigned partitions. librdkafka gives up when the coordinator moves, and does not call the error retriable."""
+    moving = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.COORDINATOR_LOAD_IN_PROGRESS)
+    while assigned := reader.assignment():
+        try:
+            return reader.committed(assigned, TIMEOUT_S)
+        except KafkaException as error:
+            if error.args[0].code() not in moving:
+                raise
+            time.sleep(0.1)
+    return []
+
+
 def start_over(reader):
     """Continues at the committed offsets after an aborted transaction, whoever aborted it."""
-    committed = reader.committed(reader.assignment(), TIMEOUT_S) if reader.assignment() else []
-    for at in committed:
+    for at in committed_offsets(reader):
         at.offset = max(at.offset, 0)
         try:
             reader.seek(at)
