@@ -1,4 +1,5 @@
-//! Runs steps at the same time: one that keeps the processors busy, beside one that mostly waits.
+//! Runs steps at the same time: one that keeps the processors busy, beside one that mostly waits. When none of the
+//! latter is left, two of the former run, since most keep only one processor busy.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -99,8 +100,11 @@ enum Next {
 /// The first step that can start now, or never will.
 fn next(steps: &[&'static Step], states: &[State]) -> Option<(usize, Next)> {
     let state_of = |name: &str| Some(states[steps.iter().position(|step| step.name == name)?]);
-    let busy =
-        |load: Load| steps.iter().zip(states).any(|(s, state)| s.load == load && *state == State::Running);
+    let count = |load: Load, state: State| {
+        steps.iter().zip(states).filter(|(s, now)| s.load == load && **now == state).count()
+    };
+    let has_waits = count(Load::Waits, State::Pending) + count(Load::Waits, State::Running) > 0;
+    let busy = |load: Load| count(load, State::Running) >= if has_waits { 1 } else { 2 };
     let pending = steps.iter().enumerate().filter(|(at, _)| states[*at] == State::Pending);
     let mut could = pending.filter_map(|(at, step)| {
         if let Some(failed) = step.after.iter().find(|name| state_of(name) == Some(State::Failed)) {
@@ -137,6 +141,14 @@ mod tests {
         assert_eq!(next([Passed, Running, Running, Pending]), None);
         assert_eq!(next([Passed, Running, Failed, Pending]), Some((3, Next::Start)));
         assert_eq!(next([Failed, Pending, Passed, Passed]), Some((1, Next::Skip("build"))));
+    }
+
+    #[test]
+    fn two_steps_compute_when_none_is_left_that_waits() {
+        let next = |states: [State; 4]| next(&[&CRASH, &UNIT, &UNIT, &UNIT], &states);
+        assert_eq!(next([Running, Running, Pending, Pending]), None);
+        assert_eq!(next([Passed, Running, Pending, Pending]), Some((2, Next::Start)));
+        assert_eq!(next([Passed, Running, Running, Pending]), None);
     }
 
     #[test]
