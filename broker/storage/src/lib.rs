@@ -25,6 +25,7 @@ pub mod read;
 mod readers;
 pub mod repair;
 pub mod replica;
+mod salvage;
 mod scrub;
 mod segment_writer;
 pub mod segments;

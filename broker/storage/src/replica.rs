@@ -29,14 +29,14 @@ use chronik_core::replication::{
 };
 use chronik_core::wal::format::EntryKind;
 
-use self::set_aside::Divergence;
+use self::set_aside::{Divergence, may_have_lost_records};
 use crate::changed::ChangedPartitions;
 use crate::clock::{now_ms, steady_ms};
 use crate::free_space;
 use crate::partition::{Partition, State};
 use crate::waiting::{Unconfirmed, Waiter};
 use crate::wal::Entry;
-pub use withdrawal::CopyRefused;
+pub use withdrawal::{CopyRefused, OwnRecords};
 
 /// Whom the replicated partitions of this broker have something to tell.
 #[derive(Debug, Default)]
@@ -115,7 +115,7 @@ pub(super) struct Assignment {
     successor: Option<(BrokerId, BrokerEpoch)>,
     /// In this epoch, the leader lacks the records from this offset on, which are being saved. Meanwhile, this replica asks nothing.
     to_set_aside: Option<Divergence>,
-    /// The last epoch in which this replica has led, or has found that the leader has all its records.
+    /// The last epoch in which this replica has led, or has found that the leader has all its records, or they were saved or given up.
     matched_in: Option<LeaderEpoch>,
     /// The queues of the brokers that are notified when records become durable.
     subscribers: Vec<Arc<ChangedPartitions>>,
@@ -383,6 +383,15 @@ impl Partition {
         };
         let Role::Follower { follower, is_behind } = role else { return Ok(Appended::Mismatch) };
         let mut state = self.state();
+        if state.log.is_incomplete()
+            && may_have_lost_records(&state.log, *matched_in, image)
+        {
+            let end = state.log.log_start();
+            (*role, *to_set_aside) =
+                (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end: end }));
+            links.set_aside.add(self.id);
+            return Ok(Appended::Mismatch);
+        }
         match follower.answered(&answer, &mut state.log, now_ms()) {
             Ok(Step::Ignore) => Ok(Appended::Mismatch),
             Ok(Step::Truncate(end)) => {

@@ -185,13 +185,7 @@ pub(super) fn verify_segment<E: From<io::Error>>(
     throttle: &mut dyn FnMut(u64) -> Result<(), E>,
 ) -> Result<Change, E> {
     let Some((state, path)) = partition.on_disk().segments.closed_at(base) else { return Ok(Change::Gone) };
-    let extent = Extent {
-        base_offset: state.base_offset,
-        bytes: state.bytes,
-        end_offset: state.end_offset,
-        is_dense: state.is_dense,
-    };
-    let found = verify_file(&path, &extent, &mut |_, batch| {
+    let found = verify_file(&path, &Extent::of(&state), &mut |_, batch| {
         metrics.bytes.inc_by(batch.len() as u64);
         throttle(batch.len() as u64)
     })?;

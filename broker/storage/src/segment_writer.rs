@@ -31,7 +31,7 @@ pub const CHECKPOINT_FILE: &str = "checkpoint";
 /// A partition is copied without waiting for a checkpoint once it has this many bytes that are only in the WAL.
 const COPY_EARLY_BYTES: u64 = 4 << 20;
 /// With a smaller cache, records are read back from the log rather than producers slowed down.
-const WINDOW_BYTES_MIN: u64 = 64 << 20;
+const COPY_RANGE_BYTES_MIN: u64 = 64 << 20;
 /// Unless WAL files are needed, the log grows by this multiple of a checkpoint's size before the next one.
 const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
 const TICK: Duration = Duration::from_millis(100);
@@ -69,8 +69,7 @@ pub struct SegmentWriter {
     copied_to: WalPosition,
     /// From this end of the log on, copying all partitions is followed by a checkpoint.
     next_checkpoint: WalPosition,
-    /// That of copying.
-    rate: Rate,
+    copy_rate: Rate,
 }
 
 impl SegmentWriter {
@@ -97,7 +96,7 @@ impl SegmentWriter {
             started: Instant::now(),
             copied_to: delivered,
             next_checkpoint: delivered,
-            rate: Rate::default(),
+            copy_rate: Rate::default(),
         }
     }
 
@@ -124,8 +123,8 @@ impl SegmentWriter {
                 let result = self.checkpoint(true);
                 self.handle_result(result, stop, urgent);
             } else if is_behind && !truncates {
-                let is_worth_it = self.disk.wal.delivered() >= self.next_checkpoint;
-                let result = if is_worth_it { self.checkpoint(true) } else { self.copy_all() };
+                let is_checkpoint_due = self.disk.wal.delivered() >= self.next_checkpoint;
+                let result = if is_checkpoint_due { self.checkpoint(true) } else { self.copy_all() };
                 self.handle_result(result, stop, urgent);
             } else if truncates
                 || self.checkpoint_at.elapsed() >= RELEASE_EVERY
@@ -146,7 +145,7 @@ impl SegmentWriter {
     /// Whether it is time to copy all partitions.
     fn is_behind(&self) -> bool {
         let lag = self.disk.wal.delivered().0.saturating_sub(self.copied_to.0);
-        lag >= copy_lag(self.window().min(self.disk.tail_bytes_max() as u64))
+        lag >= copy_lag(self.copy_range_bytes().min(self.disk.tail_bytes_max() as u64))
     }
 
     /// Removes obsolete files, and every `log.retention.check.interval.ms` applies retention and makes a checkpoint due.
@@ -205,8 +204,7 @@ impl SegmentWriter {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(file = %path.display(), "cannot remove the file of a deleted segment: {e}");
                 }
-                _ if self.is_behind() => {}
-                _ => self.disk.wal.pacer().rest(started, self.urgency()),
+                _ => self.disk.wal.pacer().rest(started, self.upkeep_pressure()),
             }
         }
     }
@@ -364,13 +362,12 @@ impl SegmentWriter {
         let partitions = all.values().map(|p| (p.id, state_of(p))).collect();
         let checkpoint = Checkpoint { position, partitions };
         let bytes = checkpoint.encode();
-        let pressure = if self.is_behind() { Pressure::FULL } else { self.urgency() };
         durable::replace_on_full_disk(
             &self.disk.data_dir,
             CHECKPOINT_FILE,
             &bytes,
             self.disk.wal.pacer(),
-            pressure,
+            self.upkeep_pressure(),
         )?;
         // Reserve space for the next checkpoint: without it, nothing could be deleted from a full disk.
         if let Err(e) = durable::reserve_space(&self.disk.data_dir, CHECKPOINT_FILE, bytes.len()) {
@@ -393,8 +390,8 @@ impl SegmentWriter {
     }
 
     /// The part of the write-ahead log within which records are to be copied, in bytes: what is still in memory.
-    fn window(&self) -> u64 {
-        (self.disk.tail_bytes_max() as u64).max(WINDOW_BYTES_MIN).min(self.disk.wal.capacity() / 4)
+    fn copy_range_bytes(&self) -> u64 {
+        (self.disk.tail_bytes_max() as u64).max(COPY_RANGE_BYTES_MIN).min(self.disk.wal.capacity() / 4)
     }
 
     /// Full pressure while others wait for the writer, or for the space that it frees.
@@ -405,6 +402,11 @@ impl SegmentWriter {
         };
         let is_awaited = is_awaited || self.disk.space.refuses_produce().is_some();
         if is_awaited || self.truncating || self.is_wal_short() { Pressure::FULL } else { Pressure::NONE }
+    }
+
+    /// The pressure on work that keeps the writer from copying.
+    fn upkeep_pressure(&self) -> Pressure {
+        if self.is_behind() { Pressure::FULL } else { self.urgency() }
     }
 
     fn is_wal_short(&self) -> bool {

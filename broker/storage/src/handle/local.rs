@@ -16,7 +16,7 @@ use super::{
 };
 use crate::metrics::Traffic;
 use crate::partition::{DeleteRefused, Partition, Refused, check_own};
-use crate::replica::CopyRefused;
+use crate::replica::{CopyRefused, OwnRecords};
 use crate::waiting::Confirmation;
 
 async fn produce(
@@ -91,7 +91,7 @@ impl PartitionHandle for Partition {
     }
 
     fn copy_anew(&self) -> Result<(), CopyRefused> {
-        Partition::copy_anew(self)
+        Partition::copy_anew(self, OwnRecords::GivenUp)
     }
 
     fn config(&self) -> Arc<TopicConfig> {

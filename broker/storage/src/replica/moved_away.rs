@@ -10,6 +10,7 @@ use chronik_core::metadata::PartitionImage;
 use chronik_core::planted::Bug;
 use chronik_core::wal::format::EntryKind;
 
+use super::set_aside::may_have_lost_records;
 use super::{Assignment, Links, not_leader};
 use crate::partition::Partition;
 
@@ -24,12 +25,9 @@ impl Partition {
         }
     }
 
-    /// Whether this log was not compared with a leader's since the last unclean election.
     fn may_have_lost_records(&self, image: &PartitionImage) -> bool {
         let matched_in = self.assignment().as_ref().and_then(|assignment| assignment.matched_in);
-        let log = &self.state().log;
-        let has_records = log.log_start() < log.log_end() && !log.is_incomplete();
-        has_records && matched_in.max(log.last_epoch()) < image.unclean_epoch
+        may_have_lost_records(&self.state().log, matched_in, image)
     }
 
     /// Saves all records of a replica that has moved away, and then removes it.

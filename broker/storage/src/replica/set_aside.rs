@@ -1,15 +1,17 @@
 //! With `unclean.leader.election.enable`, a replica that has records which its new leader lacks saves them in a file, and
-//! removes them without an administrator. Nothing reads or removes these files.
+//! removes them without an administrator. One that is to be replaced because it is incomplete cannot tell which these are, and saves
+//! all that is intact, after any unclean election. Nothing reads or removes these files.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use chronik_core::ids::{LeaderEpoch, Offset};
-use chronik_core::record_batch::{Batches, Crc};
+use chronik_core::log::PartitionLog;
+use chronik_core::metadata::PartitionImage;
 use chronik_core::wal::pacing::Pressure;
 use tokio::task::spawn_blocking;
 
@@ -21,7 +23,6 @@ use crate::partition::Partition;
 const DIRECTORY: &str = "set-aside";
 /// With partition, topic id and label, this fits into the name of a directory.
 const TOPIC_CHARS_MAX: usize = 180;
-const READ_BYTES: usize = 1 << 20;
 const FLUSH_POLL: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(30);
 
@@ -49,6 +50,17 @@ struct Saved {
 struct Survey {
     bytes: u64,
     has_markers: bool,
+    is_damaged: bool,
+}
+
+/// Whether this log has records, and was not compared with a leader's since the last unclean election.
+pub(super) fn may_have_lost_records(
+    log: &PartitionLog,
+    matched_in: Option<LeaderEpoch>,
+    image: &PartitionImage,
+) -> bool {
+    let has_records = log.log_start() < log.log_end() && !log.awaits_replacement();
+    has_records && matched_in.max(log.last_epoch()) < image.unclean_epoch
 }
 
 impl Partition {
@@ -96,11 +108,15 @@ impl Partition {
         };
         assignment.to_set_aside = None;
         if !is_cut {
-            self.state().log.withdraw();
+            assignment.matched_in = Some(found.epoch);
+            let log = &mut self.state().log;
+            if !log.is_incomplete() {
+                log.withdraw();
+            }
         }
         tracing::warn!(
             partition = self.name(),
-            "after an unclean election, the leader lacks records. Those from offset {from} on are saved in {}, and {}{}",
+            "after an unclean election, the leader may lack records. Those from offset {from} on are saved in {}, and {}{}",
             path.display(),
             if is_cut { "removed from the log" } else { "this replica is copied anew" },
             if has_markers {
@@ -120,7 +136,7 @@ impl Partition {
         let end = self.flushed_end().await;
         let mut survey = self.survey(found.end, end).await?;
         let this = self.clone();
-        let is_cut = !survey.has_markers && spawn_blocking(move || this.prepare_cut(found)).await?;
+        let is_cut = !survey.has_markers && !survey.is_damaged && spawn_blocking(move || this.prepare_cut(found)).await?;
         let from = if is_cut { found.end } else { found.common_end };
         if from < found.end {
             survey = self.survey(from, end).await?;
@@ -131,7 +147,7 @@ impl Partition {
 
     pub(super) async fn save_whole(self: &Arc<Self>, label: &str) -> io::Result<PathBuf> {
         let end = self.flushed_end().await;
-        let from = self.state().log.log_start();
+        let from = self.log_start();
         let this = self.clone();
         self.store(from..end, spawn_blocking(move || this.size_bytes()).await?, label).await
     }
@@ -156,11 +172,15 @@ impl Partition {
         // The id tells topics of the same name apart.
         let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", self.id.topic_id);
         let path = self.disk.data_dir.join(DIRECTORY).join(name).join(format!("{from:020}.log"));
-        if let Err(e) = self.write(from, end, &path).await {
-            let _ = spawn_blocking(move || fs::remove_file(path)).await;
-            return Err(e);
-        }
-        Ok(path)
+        let this = self.clone();
+        spawn_blocking(move || match this.write(from..end, &path) {
+            Ok(()) => Ok(path),
+            Err(e) => {
+                let _ = fs::remove_file(path);
+                Err(e)
+            }
+        })
+        .await?
     }
 
     /// Lets the log be cut, unless compaction may have removed earlier values in favour of the records that go.
@@ -171,58 +191,36 @@ impl Partition {
         let is_closed = on_disk.segments.cleanable().iter().any(|segment| segment.end_offset > found.end);
         let may_be_cleaned = (is_compacted && is_closed) || on_disk.cleaned_to > found.end;
         let log = &mut self.state().log;
-        !may_be_cleaned && log.epoch() == found.epoch && log.uncommit_from(found.end)
+        !may_be_cleaned && !log.is_incomplete() && log.epoch() == found.epoch && log.uncommit_from(found.end)
     }
 
-    async fn survey(self: &Arc<Self>, mut next: Offset, end: Offset) -> io::Result<Survey> {
-        let mut survey = Survey::default();
-        while let Some(batches) = self.read_next(&mut next, end).await? {
-            survey.bytes += batches.len() as u64;
-            survey.has_markers |= Batches::new(&batches, Crc::Skip)
-                .map_while(Result::ok)
-                .any(|(header, _)| header.is_control());
-        }
-        Ok(survey)
-    }
-
-    async fn write(self: &Arc<Self>, mut next: Offset, end: Offset, path: &Path) -> io::Result<()> {
-        let (created, path) = (path.to_owned(), path.to_owned());
-        let mut file = spawn_blocking(move || {
-            created.parent().map(fs::create_dir_all).transpose()?;
-            File::create(created)
-        })
-        .await??;
-        while let Some(batches) = self.read_next(&mut next, end).await? {
-            let this = self.clone();
-            file = spawn_blocking(move || {
-                if !this.disk.space.admits(batches.len() as u64) {
-                    return Err(io::Error::other(free_space::REFUSED));
-                }
-                let started = Instant::now();
-                file.write_all(&batches).and_then(|()| file.sync_data())?;
-                this.disk.wal.pacer().rest(started, Pressure::NONE);
-                Ok(file)
-            })
-            .await??;
-        }
+    async fn survey(self: &Arc<Self>, from: Offset, end: Offset) -> io::Result<Survey> {
+        let this = self.clone();
         spawn_blocking(move || {
-            file.sync_all()?;
-            path.ancestors().skip(1).take(3).try_for_each(|dir| File::open(dir)?.sync_all())
+            let mut survey = Survey::default();
+            survey.is_damaged = this.salvage(from..end, &mut |header, batch| {
+                survey.bytes += batch.len() as u64;
+                survey.has_markers |= header.is_control();
+                Ok(())
+            })?;
+            Ok(survey)
         })
         .await?
     }
 
-    /// Some batches from `next` on, which is moved behind them. `None` at the end.
-    async fn read_next(self: &Arc<Self>, next: &mut Offset, end: Offset) -> io::Result<Option<Vec<u8>>> {
-        let from = (*next).max(self.state().log.log_start());
-        if from >= end {
-            return Ok(None);
+    /// Blocks.
+    fn write(self: &Arc<Self>, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
+        path.parent().map(fs::create_dir_all).transpose()?;
+        let file = File::create(path)?;
+        let mut writer = self.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
+        let is_damaged = self.salvage(offsets, &mut |_, batch| match self.disk.space.admits(batch.len() as u64) {
+            true => writer.write_all(batch),
+            false => Err(io::Error::other(free_space::REFUSED)),
+        })?;
+        if is_damaged {
+            tracing::warn!(partition = self.name(), "damaged records are left out of {}", path.display());
         }
-        let read = self.clone().read_even_if_fenced(from, end, READ_BYTES).await.map_err(io::Error::other)?;
-        let batches = read.pieces.concat();
-        // Without a batch, compaction has removed the rest.
-        let last = Batches::new(&batches, Crc::Skip).map_while(Result::ok).last();
-        *next = last.map_or(end, |(header, _)| header.next_offset());
-        Ok(Some(batches))
+        writer.flush()?;
+        path.ancestors().skip(1).take(3).try_for_each(|dir| File::open(dir)?.sync_all())
     }
 }

@@ -205,6 +205,73 @@ fn a_damaged_replica_is_replaced_by_its_leaders_records() {
     }
 }
 
+/// The values in all files that were set aside.
+fn set_aside_values(partition: &Partition) -> Vec<String> {
+    let dirs = std::fs::read_dir(partition.disk.data_dir.join("set-aside")).into_iter().flatten();
+    let files = dirs.flat_map(|dir| std::fs::read_dir(dir.unwrap().path()).unwrap());
+    let batches = files.flat_map(|file| chronik_client::batches(std::fs::read(file.unwrap().path()).unwrap().into()));
+    let records = batches.flat_map(|batch| batch.unwrap().records().unwrap());
+    records.map(|record| String::from_utf8(record.value.unwrap().to_vec()).unwrap()).collect()
+}
+
+/// An incomplete replica with a to d in a segment, where b is damaged, and e in the WAL. Another one was elected uncleanly.
+fn damaged_after_unclean_election() -> (TestStorage, Arc<Partition>, PartitionImage) {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    storage.set_commit_limit(id, 5);
+    let partition = storage.partition(id).unwrap();
+    for value in ["a", "b", "c", "d", "e"] {
+        storage.append(&partition, &batch(0, LeaderEpoch(0), value)).unwrap();
+        storage.settle();
+        if value == "d" {
+            storage.checkpoint(true).unwrap();
+        }
+    }
+    partition.state().log.evict(usize::MAX);
+    overwrite(storage.files().iter().find(|path| path.extension().is_some_and(|e| e == "log")).unwrap(), 1, 30, 9);
+    partition.give_up("damaged".to_string());
+    let image = follow(&partition);
+    (storage, partition, PartitionImage { unclean_epoch: Some(image.leader_epoch), ..image })
+}
+
+#[test]
+fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leader() {
+    for (own_records, saved) in [(OwnRecords::SetAside, "acde"), (OwnRecords::GivenUp, "")] {
+        let (mut storage, partition, mut image) = damaged_after_unclean_election();
+        let links = Arc::new(Links::new(BrokerId(1)));
+        links.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
+        partition.decided(&links, &image, 1);
+        partition.copy_anew(own_records).unwrap();
+        image.leader_epoch.0 += 1;
+        partition.decided(&links, &image, 1);
+        while partition.state().log.log_end() > 0 {
+            let to = partition.next_fetch(LEADER, true).unwrap();
+            let found = FetchResult::Deleted { begins: 0, restart: None };
+            partition.fetch_answered(Answer { to, found }).unwrap();
+            storage.runtime.block_on(partition.set_aside());
+            storage.settle();
+            storage.checkpoint(false).unwrap();
+        }
+        assert_eq!(set_aside_values(&partition).concat(), saved);
+    }
+}
+
+#[test]
+fn a_damaged_replica_that_moves_away_is_kept_until_its_intact_records_are_saved() {
+    let (mut storage, partition, image) = damaged_after_unclean_election();
+    let image = PartitionImage { replicas: vec![LEADER], ..image };
+    for (is_full, log_end, saved) in [(true, 5, ""), (false, 0, "acde")] {
+        partition.disk.fill(is_full);
+        partition.disk.space.check_now();
+        partition.moved_away(&Arc::new(Links::new(BrokerId(1))), &image);
+        storage.runtime.block_on(partition.set_aside());
+        storage.settle();
+        storage.checkpoint(false).unwrap();
+        assert_eq!(partition.state().log.log_end(), log_end);
+        assert_eq!(set_aside_values(&partition).concat(), saved);
+    }
+}
+
 /// The records that it lacks may be in the middle of a segment, or fill whole ones, whose names are used again.
 #[test]
 fn a_follower_replaces_what_its_leader_does_not_have() {

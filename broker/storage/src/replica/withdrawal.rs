@@ -22,6 +22,14 @@ pub enum CopyRefused {
     FeatureLevel,
 }
 
+/// What becomes of records that the leader may lack after an unclean election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnRecords {
+    SetAside,
+    /// By an administrator.
+    GivenUp,
+}
+
 /// Whether the controller has to act before this replica is out of the way.
 pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
     let is_unfit = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
@@ -36,7 +44,7 @@ impl Partition {
     ///
     /// # Errors
     /// See [`CopyRefused`]; nothing has changed then.
-    pub fn copy_anew(&self) -> Result<(), CopyRefused> {
+    pub fn copy_anew(&self, own_records: OwnRecords) -> Result<(), CopyRefused> {
         let mut assignment = self.assignment();
         let assignment = assignment.as_mut().ok_or(CopyRefused::NoOtherInSync)?;
         let Assignment { links, image, .. } = &*assignment;
@@ -45,6 +53,9 @@ impl Partition {
         }
         if image.isr.iter().all(|id| *id == links.me) {
             return Err(CopyRefused::NoOtherInSync);
+        }
+        if own_records == OwnRecords::GivenUp {
+            (assignment.matched_in, assignment.to_set_aside) = (Some(image.leader_epoch), None);
         }
         self.state().log.withdraw();
         self.take_role(assignment);

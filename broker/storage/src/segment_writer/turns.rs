@@ -16,6 +16,7 @@ use chronik_core::wal::pacing::Pressure;
 use super::{SegmentWriter, is_full};
 use crate::copying::Copying;
 use crate::partition::Partition;
+use crate::replica::OwnRecords;
 
 /// What the partitions copy together in one turn. Until its end, their records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
@@ -48,13 +49,13 @@ impl SegmentWriter {
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
         let mut first_error = None;
         while let Some(&Reverse((oldest, _))) = queue.peek() {
-            let lag = Pressure::of_lag(self.disk.wal.delivered().0.saturating_sub(oldest.0), self.window());
+            let lag = Pressure::of_lag(self.disk.wal.delivered().0.saturating_sub(oldest.0), self.copy_range_bytes());
             let pressure = lag.max(self.urgency());
             let count = if pressure.is_high() { THREADS } else { 1 };
             let next: Vec<usize> =
                 (0..count).map_while(|_| queue.pop()).map(|Reverse((_, index))| index).collect();
             let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
-            self.disk.wal.pacer().slow_log(lag.time_per_mib(&self.rate));
+            self.disk.wal.pacer().slow_log(lag.time_per_mib(&self.copy_rate));
             for (index, result) in next.into_iter().zip(results) {
                 match result {
                     Ok(Copied { bytes: 0, .. }) => {}
@@ -73,7 +74,7 @@ impl SegmentWriter {
         partitions: Vec<&Arc<Partition>>,
         pressure: Pressure,
     ) -> Vec<io::Result<Copied>> {
-        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.rate, pressure);
+        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.copy_rate, pressure);
         // A turn without pressure has pauses, in which the pressure may rise.
         let bytes =
             if pressure.is_high() { TURN_BYTES / partitions.len() } else { TURN_BYTES.min(8 * piece_bytes) };
@@ -93,7 +94,7 @@ impl SegmentWriter {
         });
         let copied = || results.iter().flatten();
         let worked = copied().map(|copied| copied.worked).max().unwrap_or_default();
-        self.rate.add(copied().map(|copied| copied.bytes as u64).sum(), worked);
+        self.copy_rate.add(copied().map(|copied| copied.bytes as u64).sum(), worked);
         results
     }
 
@@ -135,7 +136,7 @@ impl SegmentWriter {
         }
         // Its records are intact, so it is served until the controller has another leader for it.
         let is_pending = partition.state().log.is_incomplete();
-        if !is_pending && partition.copy_anew().is_ok() {
+        if !is_pending && partition.copy_anew(OwnRecords::SetAside).is_ok() {
             tracing::error!(
                 partition = partition.name(),
                 "this replica is copied anew, since it cannot write its segments: {cause}"

@@ -10,6 +10,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use chronik_core::ids::Offset;
 use chronik_core::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN};
+use chronik_core::store::checkpoint::SegmentState;
 
 use super::index::{self, Entry, Indexed};
 use super::named;
@@ -54,6 +55,13 @@ pub struct Extent {
     pub end_offset: Offset,
     /// Whether it is known to have no gaps between its offsets.
     pub is_dense: bool,
+}
+
+impl Extent {
+    pub fn of(state: &SegmentState) -> Extent {
+        let SegmentState { base_offset, bytes, end_offset, is_dense, .. } = *state;
+        Extent { base_offset, bytes, end_offset, is_dense }
+    }
 }
 
 /// The result of a verification.
