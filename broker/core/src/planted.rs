@@ -108,6 +108,14 @@ bugs! {
     CheckpointBlocked,
     /// A replica that moves away after an unclean election is removed without being set aside.
     MoveDeletesLostRecords,
+    /// A replica that has lost its memory leads without a comparison, although records were acknowledged early.
+    CrashedReplicaLeads,
+    /// A comparison of logs waits for only one.
+    FirstLogLeads,
+    /// With `ack: quorum`, the flush of one replica is enough.
+    QuorumOfOne,
+    /// With `ack: replicated`, the leader does not wait until the followers have the records.
+    AckBeforeReceipt,
 }
 
 impl Bug {

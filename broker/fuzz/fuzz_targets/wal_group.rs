@@ -63,7 +63,7 @@ fn run(data: &[u8]) {
     let _ = decode_group(data);
     let _ = decode_end_directory(data);
     let _ = FileHeader::decode(data);
-    let _ = Checkpoint::decode(data);
+    let _ = Checkpoint::decode(data, &mut |_| None);
     let mut groups = data.to_vec();
     groups.resize(data.len().div_ceil(BLOCK) * BLOCK, 0);
     let file_bytes = (2 * BLOCK + groups.len()) as u64;
@@ -73,7 +73,7 @@ fn run(data: &[u8]) {
         FileHeader { wal, generation: GENERATION, base, durable, file_bytes, previous: None }.encode();
     let mut file = [header.as_slice(), header.as_slice(), &groups].concat();
     file.truncate(file_bytes as usize);
-    let mut replay = Replay::new(Checkpoint::default(), 100).expect("an empty checkpoint");
+    let mut replay = Replay::new(Checkpoint::default(), 100);
     let recovered =
         recover(&mut Memory(file), wal, Some(WalPosition(0)), PlantedBugs::default(), &mut |e| match e {
             Event::Group(group) => replay.group(&group, &mut |_| None),

@@ -182,6 +182,7 @@ async fn serve(
         listeners,
         placement_watcher,
         recovered_bytes,
+        incarnation,
     } = opened;
     let _ = admin.broker.set(broker.clone());
     let probes = disk_probe::DiskProbe::start_all(&broker.config)?;
@@ -248,10 +249,13 @@ async fn serve(
         replication.stop();
     }
     let closing = tokio::task::spawn_blocking({
-        let (logs, data_dir) = (logs.clone(), broker.config.data_dir.clone());
+        let (logs, broker) = (logs.clone(), broker.clone());
         move || {
-            logs.clock().store(&data_dir);
+            logs.clock().store(&broker.config.data_dir);
             logs.stop();
+            if logs.close() {
+                restored::record_clean_stop(&broker.config, incarnation);
+            }
         }
     });
     if tokio::time::timeout(limit, closing).await.is_err() {

@@ -36,6 +36,10 @@ listed! {
         /// Two operators drain and restart brokers under the disruption lease.
         Drains,
         UncleanElections,
+        /// The plain and the mixed topic change between `ack: quorum` and `durable`.
+        QuorumAcks,
+        /// A topic changes between `ack: replicated` and the others.
+        ReplicatedAcks,
         /// Write-ahead logs and caches of a few groups, and frequent snapshots of the metadata.
         TinyLogs,
         /// One broker instead of a cluster.
@@ -76,7 +80,14 @@ impl Feature {
     }
 
     fn needs_replicas(self) -> bool {
-        matches!(self, Feature::Moves | Feature::Drains | Feature::UncleanElections)
+        matches!(
+            self,
+            Feature::Moves
+                | Feature::Drains
+                | Feature::UncleanElections
+                | Feature::QuorumAcks
+                | Feature::ReplicatedAcks
+        )
     }
 }
 

@@ -67,6 +67,10 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::FullDiskIgnored => (&[], &[FullDisk]),
         Bug::HungDiskIgnored => (&[], &[HungDisk]),
         Bug::MoveDeletesLostRecords => (&[UncleanElections, Moves], &[CutLinks, LongAbsence, Kill]),
+        Bug::CrashedReplicaLeads | Bug::FirstLogLeads | Bug::QuorumOfOne => {
+            (&[QuorumAcks], &[Blackout, HungDisk])
+        }
+        Bug::AckBeforeReceipt => (&[ReplicatedAcks], &[CutLinks]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
     Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }

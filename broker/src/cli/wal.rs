@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use chronik_core::ids::{DiskUuid, WalPosition};
-use chronik_core::store::checkpoint::Checkpoint;
 use chronik_core::wal::format::{BLOCK, FileHeader, Item};
 use chronik_core::wal::recovery::{Event, PlantedBugs, Recovered, recover};
-use chronik_storage::logs::CHECKPOINT_FILE;
+use chronik_storage::checkpoints::{self, CHECKPOINT_FILE};
 use chronik_storage::wal::engine::{self, EngineChoice};
 use chronik_storage::wal::{files, probe};
 use chronik_storage::{durable, identity};
@@ -194,10 +193,9 @@ fn fenced(data_dir: &Path, accept_loss: &[String], json: bool, out: &mut impl Wr
         bail!("{}: no such directory", data_dir.display());
     }
     let _lock = identity::lock(data_dir)?;
-    let Some(bytes) = durable::read(data_dir, CHECKPOINT_FILE)? else {
+    let Some(mut checkpoint) = checkpoints::read(data_dir)? else {
         bail!("{}: there is no checkpoint; start and stop the broker once to write one", data_dir.display());
     };
-    let mut checkpoint = Checkpoint::decode(&bytes)?;
     let mut fenced = Vec::new();
     for (id, state) in &mut checkpoint.partitions {
         let Some(why) = state.fenced.clone() else { continue };
@@ -238,10 +236,8 @@ fn line(item: &Item) -> String {
 
 fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<()> {
     let data_dir = data_dir.or_else(|| dir.parent());
-    let checkpoint = match data_dir.map(|dir| durable::read(dir, CHECKPOINT_FILE)).transpose()?.flatten() {
-        Some(bytes) => Some(Checkpoint::decode(&bytes).context("the checkpoint")?.position),
-        None => None,
-    };
+    let checkpoint =
+        data_dir.map(checkpoints::read).transpose()?.flatten().map(|checkpoint| checkpoint.position);
     let recovered = walk(dir, checkpoint, &mut |_| {})?;
     let mut rows: BTreeMap<String, u64> = BTreeMap::new();
     for (row, _) in &recovered.rows {

@@ -36,7 +36,7 @@ pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 
 /// `write` fills the new file, and flushes it.
 fn replace_by(dir: &Path, name: &str, write: &dyn Fn(&File) -> io::Result<()>) -> io::Result<()> {
-    let tmp = dir.join(format!("{name}.tmp"));
+    let tmp = temporary(dir, name);
     write(&File::create(&tmp)?)?;
     std::fs::rename(&tmp, dir.join(name))?;
     sync_dir(dir)
@@ -105,6 +105,11 @@ pub fn reserve_space(dir: &Path, name: &str, bytes: usize) -> io::Result<()> {
         file.write_all(&zeros)?;
     }
     Ok(())
+}
+
+/// Where the new contents of `dir/name` are written first.
+pub(crate) fn temporary(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{name}.tmp"))
 }
 
 fn spare(dir: &Path, name: &str) -> PathBuf {

@@ -7,6 +7,7 @@
 pub mod admission;
 mod blob;
 pub mod changed;
+pub mod checkpoints;
 mod cleaner;
 pub mod clock;
 mod copying;

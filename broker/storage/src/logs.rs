@@ -17,23 +17,21 @@ use chronik_core::ids::{
 use chronik_core::log::{Closed, LogError, PartitionLog, ProducerStateMap};
 use chronik_core::metadata::image::INTERNAL_TOPICS;
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
-use chronik_core::store::checkpoint::{Checkpoint, CheckpointError};
 use chronik_core::store::replay::{Replay, Replayed};
 use chronik_core::wal::format::EntryKind;
 use chronik_core::wal::recovery::{Event, Recovered};
 use thiserror::Error;
 
+use crate::checkpoints::{self, CHECKPOINT_FILE, ReadCheckpointError};
 use crate::cleaner::Cleaner;
 use crate::clock::{SystemClock, now_ms};
 pub use crate::disk::Disk;
 use crate::disk::LiveSettings;
-use crate::durable;
 use crate::handle::{Logs, PartitionHandle};
 use crate::metrics::ScrubMetrics;
 use crate::partition::{OnDisk, Partition, Settings};
 use crate::replica::Links;
 use crate::scrub::Scrub;
-pub use crate::segment_writer::CHECKPOINT_FILE;
 use crate::segment_writer::SegmentWriter;
 use crate::segments::{Chunk, Limits, ROOTS, Segments};
 use crate::wal::{self, Entry, LoggedRun, Recovering, WalClient, WalError, WalOptions};
@@ -49,8 +47,8 @@ pub enum OpenError {
     Wal(#[from] WalError),
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{}: {source}", path.display())]
-    Checkpoint { path: PathBuf, source: CheckpointError },
+    #[error(transparent)]
+    Checkpoint(#[from] ReadCheckpointError),
     #[error(
         "{}: the checkpoint is missing, but the write-ahead log begins at position {begins}: earlier records cannot be found without it. Restore this file",
         path.display()
@@ -102,15 +100,11 @@ fn replay<T>(
     recovered: fn(&T) -> &Recovered,
 ) -> Result<(T, RecoveredPartitions), OpenError> {
     let path = data_dir.join(CHECKPOINT_FILE);
-    let bytes = durable::read(data_dir, CHECKPOINT_FILE);
-    let bytes = bytes.map_err(|source| OpenError::Io { path: path.clone(), source })?;
-    let decoded = bytes.as_deref().map(Checkpoint::decode).transpose();
-    let checkpoint = decoded.map_err(|source| OpenError::Checkpoint { path: path.clone(), source })?;
+    let checkpoint = checkpoints::read(data_dir)?;
     let known = checkpoint.is_some();
     let checkpoint = checkpoint.unwrap_or_default();
     let position = checkpoint.position;
-    let replay = Replay::new(checkpoint, PRODUCERS_MAX);
-    let mut replay = replay.map_err(|source| OpenError::Checkpoint { path: path.clone(), source })?;
+    let mut replay = Replay::new(checkpoint, PRODUCERS_MAX);
     let result = read(position, &mut |event| match event {
         Event::Group(group) => replay.group(&group, &mut |_: &[u8]| -> Option<Bytes> { None }),
         Event::Hole(hole) => {
@@ -479,6 +473,17 @@ impl LogManager {
         if let Some(writer) = writer {
             let _ = writer.join();
         }
+    }
+
+    /// Closes all partitions after [`LogManager::stop`]. Returns whether they have flushed all records that they ever had.
+    pub fn close(&self) -> bool {
+        let close = |partition: &Arc<Partition>| {
+            let mut state = partition.state();
+            // From now on, no leader is told of another record.
+            state.close(Closed::Failed);
+            state.log.durable_end() == state.log.log_end()
+        };
+        self.partitions.load().values().filter(|partition| !close(partition)).count() == 0
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! The role is locked before the state of the log.
 
+mod comparison;
 mod moved_away;
 mod set_aside;
 mod truncation;
@@ -19,13 +20,13 @@ use chronik_core::compaction::Hold;
 use chronik_core::controller::IsrChange;
 use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_core::log::{Closed, LogError, Replicated};
-use chronik_core::metadata::PartitionImage;
 use chronik_core::metadata::image::{NO_LEADER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_core::metadata::record::{INTEGRITY_LEVEL, SAFE_DEFAULTS_LEVEL};
+use chronik_core::metadata::{AckRule, PartitionImage};
 use chronik_core::planted::Bug;
 use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::replication::{
-    Answer, Fetch, FetchResult, FollowError, Follower, IsrProposal, Leader, RestartReason, Step,
+    Answer, Fetch, FetchResult, FollowError, Follower, IsrProposal, Leader, RestartReason, Step, Window,
 };
 use chronik_core::wal::format::EntryKind;
 
@@ -53,6 +54,8 @@ pub struct Links {
     pub controller: Arc<ChangedPartitions>,
     /// Partitions that have records to [set aside](Partition::set_aside).
     pub set_aside: Arc<ChangedPartitions>,
+    /// Partitions whose logs have to be [compared](Partition::log_report) to find a leader.
+    pub comparisons: Arc<ChangedPartitions>,
     /// Brokers whose replicas are not proposed to the controller, unless they are needed.
     pub draining: ArcSwap<BTreeSet<BrokerId>>,
     /// That of the cluster.
@@ -196,6 +199,9 @@ impl Partition {
         if successor.is_some() || withdrawal::must_withdraw(&state, image, me) {
             links.controller.add(self.id);
         }
+        if image.awaits_comparison() {
+            links.comparisons.add(self.id);
+        }
         let has_leader = ![me, NO_LEADER].contains(&image.leader);
         if state.closed().is_some() && !(has_leader && state.can_follow()) {
             *role = Role::None;
@@ -247,6 +253,16 @@ impl Partition {
             Err(LogError::Truncating) => *role = Role::None,
             Err(e) => tracing::error!(partition = self.name(), "cannot take its role: {e}"),
         }
+        if let Role::Leader { leader, .. } = role {
+            leader.set_ack_rule(
+                AckRule::wanted(&self.topic, &self.settings().topic, image),
+                image,
+                &state.log,
+            );
+            if leader.may_change_ack_rule() {
+                links.controller.add(self.id);
+            }
+        }
         self.commit(&mut state, role, subscribers);
         drop(state);
         // A follower has something to ask, and followers may have asked before this broker knew that it leads. Whoever was asked
@@ -258,10 +274,14 @@ impl Partition {
     fn commit(&self, state: &mut State, role: &Role, subscribers: &[Arc<ChangedPartitions>]) {
         let Role::Leader { leader, .. } = role else { return };
         self.has_full_replica.store(leader.full_replica().is_some(), Ordering::Relaxed);
+        let committed = state.log.high_watermark();
         if leader.commit(state, answer) {
             self.listeners.wake();
+        }
+        if state.log.high_watermark() > committed {
             subscribers.iter().for_each(|follower| follower.add(self.id));
         }
+        self.acknowledges_early.store(state.log.acknowledges_early(), Ordering::Relaxed);
     }
 
     /// There are new records, something has become durable, or the partition was closed.
@@ -295,6 +315,13 @@ impl Partition {
     pub fn has_flushed(&self, end: Offset) -> bool {
         let state = self.state();
         state.closed().is_some() || state.log.durable_end() >= end.min(state.log.log_end())
+    }
+
+    /// How many bytes a follower takes beyond its window before it has flushed them, so that its disk delays no early acknowledgement.
+    pub fn unflushed_bytes_max(&self) -> usize {
+        let profile = &self.settings().topic.wal_profile;
+        let bytes = usize::try_from(profile.max_queue_bytes).unwrap_or(usize::MAX);
+        if profile.ack.is_early() { bytes.min(Window::BYTES_MAX) } else { 0 }
     }
 
     /// For a replica that is behind: its leader, and whether the partition has too few replicas in sync.
@@ -383,9 +410,7 @@ impl Partition {
         };
         let Role::Follower { follower, is_behind } = role else { return Ok(Appended::Mismatch) };
         let mut state = self.state();
-        if state.log.is_incomplete()
-            && may_have_lost_records(&state.log, *matched_in, image)
-        {
+        if state.log.is_incomplete() && may_have_lost_records(&state.log, *matched_in, image) {
             let end = state.log.log_start();
             (*role, *to_set_aside) =
                 (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end: end }));
@@ -409,7 +434,8 @@ impl Partition {
                     subscribers.iter().for_each(|leader| leader.add(self.id));
                     return Ok(Appended::NothingToWaitFor);
                 }
-                if Bug::UnflushedEndsCounted.is_planted() {
+                let reports_receipt = writes && !*is_behind && !image.early_acks.is_none();
+                if reports_receipt || Bug::UnflushedEndsCounted.is_planted() {
                     subscribers.iter().for_each(|leader| leader.add(self.id));
                 }
                 Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
@@ -557,7 +583,8 @@ impl Partition {
         if pause_ms > 0 {
             self.paused_until_ms.fetch_max(now_ms + pause_ms, Ordering::Relaxed);
         }
-        let may_change = image.isr.len() < image.replicas.len() || fetch.is_full;
+        let may_change =
+            image.isr.len() < image.replicas.len() || fetch.is_full || leader.may_change_ack_rule();
         if may_change && leader.proposal(&state.log, now_ms, NEVER_MS, &links.draining.load()).is_some() {
             links.controller.add(self.id);
         }
@@ -612,6 +639,7 @@ impl Partition {
             leader_epoch: proposal.leader_epoch,
             partition_epoch: proposal.partition_epoch,
             isr: proposal.isr.iter().map(|id| (*id, epoch_of(id))).collect(),
+            acks: proposal.acks,
         };
         self.commit(&mut state, role, subscribers);
         Some((proposal, change))

@@ -20,7 +20,11 @@ type Visit<'a> = dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()> + 'a;
 impl Partition {
     /// Calls `visit` with each intact batch of these offsets, which must be flushed. Returns whether any was damaged. Blocks, on a
     /// thread of the runtime.
-    pub(crate) fn salvage(self: &Arc<Self>, offsets: Range<Offset>, visit: &mut Visit<'_>) -> io::Result<bool> {
+    pub(crate) fn salvage(
+        self: &Arc<Self>,
+        offsets: Range<Offset>,
+        visit: &mut Visit<'_>,
+    ) -> io::Result<bool> {
         let (Range { start: mut next, end }, mut is_damaged) = (offsets, false);
         loop {
             next = next.max(self.log_start());
@@ -61,7 +65,8 @@ impl Partition {
             (state, path)
         };
         verify_file(&path, &Extent::of(&state), &mut |header, batch| visit(header, batch))?;
-        let is_same = |now: &SegmentState| (now.base_offset, now.revision) == (state.base_offset, state.revision);
+        let is_same =
+            |now: &SegmentState| (now.base_offset, now.revision) == (state.base_offset, state.revision);
         match self.on_disk().segments.states().iter().any(is_same) {
             true => Ok(state.end_offset),
             false => Err(io::Error::other("a segment was replaced while it was read")),

@@ -22,12 +22,11 @@ use chronik_core::planted::Bug;
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
 use chronik_core::wal::pacing::{Pressure, Rate, copy_lag};
 
+use crate::checkpoints::CheckpointWriter;
 use crate::disk::Disk;
-use crate::durable;
 use crate::logs::PartitionMap;
 use crate::partition::Partition;
 
-pub const CHECKPOINT_FILE: &str = "checkpoint";
 /// A partition is copied without waiting for a checkpoint once it has this many bytes that are only in the WAL.
 const COPY_EARLY_BYTES: u64 = 4 << 20;
 /// With a smaller cache, records are read back from the log rather than producers slowed down.
@@ -70,6 +69,7 @@ pub struct SegmentWriter {
     /// From this end of the log on, copying all partitions is followed by a checkpoint.
     next_checkpoint: WalPosition,
     copy_rate: Rate,
+    checkpoints: CheckpointWriter,
 }
 
 impl SegmentWriter {
@@ -97,6 +97,7 @@ impl SegmentWriter {
             copied_to: delivered,
             next_checkpoint: delivered,
             copy_rate: Rate::default(),
+            checkpoints: CheckpointWriter::default(),
         }
     }
 
@@ -361,18 +362,8 @@ impl SegmentWriter {
         let position = Checkpoint::position_for(delivered, all.values().filter_map(|p| p.oldest_needed()));
         let partitions = all.values().map(|p| (p.id, state_of(p))).collect();
         let checkpoint = Checkpoint { position, partitions };
-        let bytes = checkpoint.encode();
-        durable::replace_on_full_disk(
-            &self.disk.data_dir,
-            CHECKPOINT_FILE,
-            &bytes,
-            self.disk.wal.pacer(),
-            self.upkeep_pressure(),
-        )?;
-        // Reserve space for the next checkpoint: without it, nothing could be deleted from a full disk.
-        if let Err(e) = durable::reserve_space(&self.disk.data_dir, CHECKPOINT_FILE, bytes.len()) {
-            tracing::debug!("cannot reserve space for the next checkpoint: {e}");
-        }
+        let pressure = self.upkeep_pressure();
+        let bytes = self.checkpoints.write(&self.disk, &checkpoint, pressure)?;
         self.obsolete.append(&mut self.released);
         if self.truncating {
             self.remove_obsolete_of(all.values().filter(|p| p.state().log.is_truncating()));
@@ -385,7 +376,7 @@ impl SegmentWriter {
         self.truncating = self.truncating && all.values().any(|p| p.state().log.is_truncating());
         self.retention_checked = false;
         self.disk.wal.recycle(position);
-        self.next_checkpoint = WalPosition(delivered.0 + bytes.len() as u64 * BYTES_PER_CHECKPOINT_BYTE);
+        self.next_checkpoint = WalPosition(delivered.0 + bytes as u64 * BYTES_PER_CHECKPOINT_BYTE);
         completed
     }
 
@@ -453,13 +444,6 @@ pub(super) fn remove(partitions: &[Arc<Partition>]) {
 fn state_of(partition: &Partition) -> PartitionState {
     partition.forget_expired_producers();
     let producers = partition.segment_producers();
-    let end = producers.end_offset();
-    // Without the lock, since there may be many.
-    let producers = if Bug::SnapshotAheadOfLog.is_planted() {
-        partition.state().log.producers().encode()
-    } else {
-        producers.encode()
-    };
     // Under both locks: a repair replaces segments together with their aborted transactions.
     let (segments, cleaned_to, state) = {
         let on_disk = partition.on_disk();
@@ -470,7 +454,12 @@ fn state_of(partition: &Partition) -> PartitionState {
         Some(Closed::Fenced(why)) if !state.log.is_being_replaced() => Some(why.clone()),
         _ => None,
     };
-    PartitionState { fenced, ..PartitionState::of(&state.log, (producers, end), segments, cleaned_to) }
+    let mut stored =
+        PartitionState { fenced, ..PartitionState::of(&state.log, producers, segments, cleaned_to) };
+    if Bug::SnapshotAheadOfLog.is_planted() {
+        stored.producers = Some(state.log.producers().clone());
+    }
+    stored
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use chronik_core::ids::Uuid;
 use serde::{Deserialize, Serialize};
 
 use crate::durable;
@@ -15,6 +16,9 @@ pub struct Starts {
     pub count: u64,
     /// The records here are those of a backup, and the controller may not know it yet. The raised counter no longer shows it.
     pub is_restored: bool,
+    /// The incarnation that has flushed all its records when it stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_stop: Option<Uuid>,
 }
 
 impl Starts {

@@ -183,6 +183,7 @@ impl TestStorage {
             reassignment: None,
             isr: None,
             elr: None,
+            early_acks: None,
             leader: None,
             leader_epoch: partition.leader_epoch,
             partition_epoch: PartitionEpoch(partition.partition_epoch.0 + 1),
@@ -201,6 +202,7 @@ impl TestStorage {
             reassignment: None,
             isr: Some(vec![replicas[0]]),
             elr: None,
+            early_acks: None,
             leader: Some(replicas[0]),
             leader_epoch,
             partition_epoch: PartitionEpoch(partition.partition_epoch.0 + 1),
@@ -488,6 +490,7 @@ impl TestStorage {
             log_dir: None,
             start: None,
             is_restored: false,
+            clean_stop: None,
         };
         let (records, _) = register_broker(&self.image, &registration).unwrap();
         self.change(&records);

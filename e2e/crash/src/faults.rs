@@ -19,7 +19,7 @@ use crate::load::{KINDS, Producer, Signals};
 use crate::process::{Broker, Spec};
 use crate::records::record_for;
 use crate::rounds::sync_dir;
-use crate::{full_disk, random_requests, unreadable};
+use crate::{early_acks, full_disk, random_requests, unreadable};
 
 /// How long a condition may take to come true.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,7 +42,7 @@ pub struct TestEnv {
 pub type Test = (&'static str, fn(&TestEnv) -> Result<String>);
 
 /// All of them.
-pub const TESTS: [Test; 16] = [
+pub const TESTS: [Test; 18] = [
     ("a disk below its reserve", |env| disk_fills_up(env, 64 * MIB)),
     ("a disk without a free byte", |env| disk_fills_up(env, 0)),
     ("a full disk, and records are deleted", full_disk::deleting_frees_space),
@@ -52,6 +52,8 @@ pub const TESTS: [Test; 16] = [
     ("a failing write, io_uring", |env| failing_disk(env, "required", Failure::Write)),
     ("a failing write, pwrite", |env| failing_disk(env, "disabled", Failure::Write)),
     ("a segment with an unreadable block", unreadable::a_block_of_a_segment),
+    ("ack=quorum: power lost everywhere", early_acks::quorum),
+    ("ack=replicated: power lost on all but one", early_acks::replicated),
     ("a read-only directory", read_only),
     ("a second broker on the same directory", second_broker),
     ("the directory of another cluster", other_cluster),
@@ -78,10 +80,14 @@ impl TestEnv {
 
     /// A broker on an empty directory of a newly mounted fault-injecting file system.
     pub(super) fn on_mount(&self) -> Result<(Mounted, Spec)> {
+        self.on_mount_named("mount")
+    }
+
+    pub(super) fn on_mount_named(&self, name: &str) -> Result<(Mounted, Spec)> {
         if let Some(why) = chronik_faultfs::mount::unavailable() {
             bail!("cannot mount the test's file system: {why}");
         }
-        let mount_point = self.work_dir.join("mount");
+        let mount_point = self.work_dir.join(name);
         let mounted = Mounted::new(&mount_point, false).context("cannot mount")?;
         let data = mount_point.join("data");
         std::fs::create_dir(&data)?;

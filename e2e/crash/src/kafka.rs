@@ -197,7 +197,7 @@ impl Connection {
         let new_topic = CreatableTopic::default()
             .with_name(name(topic))
             .with_num_partitions(partitions)
-            .with_replication_factor(1)
+            .with_replication_factor(-1)
             .with_configs(configs.collect());
         let request = CreateTopicsRequest::default().with_topics(vec![new_topic]).with_timeout_ms(15_000);
         let response = self.call(&request, 7)?;
@@ -208,6 +208,16 @@ impl Connection {
             }
         }
         Ok(())
+    }
+
+    /// How many replicas of a topic's first partition are in sync.
+    ///
+    /// # Errors
+    /// When the connection fails.
+    pub fn in_sync(&mut self, topic: &str) -> Result<usize> {
+        let wanted = MetadataRequestTopic::default().with_name(Some(name(topic)));
+        let response = self.call(&MetadataRequest::default().with_topics(Some(vec![wanted])), 9)?;
+        Ok(response.topics.iter().flat_map(|topic| &topic.partitions).next().map_or(0, |p| p.isr_nodes.len()))
     }
 
     /// How many partitions of a topic have a leader; 0 for an unknown topic.

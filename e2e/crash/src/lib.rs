@@ -6,6 +6,7 @@ pub mod compacted;
 pub mod consumers;
 pub mod coordinators;
 pub mod coverage;
+mod early_acks;
 pub mod faults;
 mod full_disk;
 pub mod journal;

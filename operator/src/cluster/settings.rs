@@ -197,6 +197,8 @@ fn value_of(profile: &WalProfile, field: &str) -> Option<String> {
         "ack" => profile.ack.map(|ack| match ack {
             Ack::Durable => "durable".to_string(),
             Ack::Buffered => "buffered".to_string(),
+            Ack::Quorum => "quorum".to_string(),
+            Ack::Replicated => "replicated".to_string(),
         }),
         _ => None,
     }

@@ -261,8 +261,9 @@ pub struct WalProfile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 4096, max = 17_179_869_184_i64))]
     pub max_queue_bytes: Option<i64>,
-    /// When producers with `acks=1` and without idempotence get their acknowledgement: after the flush (`durable`), or
-    /// before it (`buffered`: a crash can lose acknowledged records).
+    /// What an acknowledgement waits for. `durable`: the flush, with `acks=all` of all in-sync replicas. `quorum`: with `acks=all`,
+    /// the flush of a majority. `replicated`: with `acks=all`, until all in-sync replicas have the record in memory; if they crash
+    /// together, it can be lost. `buffered`: with `acks=1` and without idempotence, nothing; a crash can lose the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack: Option<Ack>,
 }
@@ -282,6 +283,8 @@ pub enum Policy {
 pub enum Ack {
     Durable,
     Buffered,
+    Quorum,
+    Replicated,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -18,15 +18,17 @@ use serde::{Deserialize, Serialize};
 use super::ControllerError;
 use super::replicas::{
     PART, all_partitions, elect_missing, is_active, partition_changes, unclean_election, with_isr,
-    with_leader,
+    with_leader, without_copy,
 };
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, TopicId, Uuid};
 use crate::metadata::config::CORDONED;
 use crate::metadata::image::PartitionImage;
 use crate::metadata::record::{INTEGRITY_LEVEL, MAINTENANCE_LEVEL};
 use crate::metadata::{
-    BrokerRegistration, ConfigResource, DiskStart, Listener, LogDir, MetadataImage, MetadataRecord,
+    BrokerRegistration, ConfigResource, DiskStart, EarlyAcks, Kept, Listener, LogDir, MetadataImage,
+    MetadataRecord,
 };
+use crate::planted::Bug;
 
 /// The registration request of a broker that has started and has recovered its logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +52,9 @@ pub struct Registration {
     /// Its records are those of a backup. It stays eligible to lead only where no other broker has a replica.
     #[serde(default)]
     pub is_restored: bool,
+    /// The last incarnation that has flushed all its records when it stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_stop: Option<Uuid>,
 }
 
 /// Checks that the broker is registered with exactly this epoch.
@@ -146,20 +151,26 @@ pub fn register_broker(
     // The only broker is the controller itself, whose metadata is the newest there is.
     let alone = image.brokers().keys().all(|other| *other == id);
     let limit = if alone { usize::MAX } else { PART + 1 };
+    let is_clean =
+        before.map(|b| b.incarnation) == request.clean_stop || Bug::CrashedReplicaLeads.is_planted();
     let mut unclean = Vec::new();
     let changes = partition_changes(all_partitions(image), limit, |(topic, number, p)| {
-        if !p.isr.contains(&id) && !p.elr.contains(&id) {
+        if !p.is_candidate(id) && !p.early_acks.former.contains_key(&id) {
             return None;
         }
         let others = p.isr.iter().copied().filter(|other| *other != id).collect();
-        let mut next = with_isr(topic, p, others);
+        let mut next = if p.is_candidate(id) { with_isr(topic, p, others) } else { p.clone() };
+        if !is_clean {
+            next.early_acks.reduce(id, Kept::Flushed);
+        }
         let is_damaged = request.damaged.get(&topic.id).is_some_and(|numbers| numbers.contains(&number));
-        let have_others = next.has_candidate_besides(id);
+        let have_others = next.has_candidate_besides(id) || !p.is_candidate(id);
         // Even a replica that was out of sync may have more than a backup.
         let has_copies = || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
         if disk_lost || (is_damaged && have_others) || (request.is_restored && has_copies()) {
-            next.elr.retain(|other| *other != id);
+            next = without_copy(next, id);
         } else if is_damaged {
+            next.early_acks = EarlyAcks::default();
             // Replicas that were out of sync may have what it has lost.
             unclean.extend(unclean_election(image, (topic, number, p)));
         }
@@ -285,8 +296,7 @@ pub fn unregister_broker(
         }
     }
     let mut records = partition_changes(all_partitions(image), PART + 1, |(_, _, p)| {
-        let elr = p.elr.iter().copied().filter(|id| *id != broker_id).collect();
-        Some((PartitionImage { elr, ..p.clone() }, false))
+        Some((without_copy(p.clone(), broker_id), false))
     })?;
     if records.len() > PART {
         return Ok((first_part(image, broker_id, records), false));

@@ -13,7 +13,9 @@ use crate::metadata::config::{
     CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, MIN_IN_SYNC, Update, broker_value,
     broker_value_of, check_cordoned, groups, table, topic_fallbacks,
 };
-use crate::metadata::record::{CLIENT_METRICS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL};
+use crate::metadata::record::{
+    CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL,
+};
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 
 /// The operations of IncrementalAlterConfigs, with Kafka's numbers.
@@ -341,6 +343,10 @@ fn alter(
         profiles.add(name, value.as_deref())?;
     }
     let mut records = profiles.records(image)?;
+    let is_early = |record: &MetadataRecord| matches!(record, MetadataRecord::WalProfile { definition: Some(profile), .. } if profile.ack.is_early());
+    if records.iter().any(is_early) {
+        require_level(image, EARLY_ACKS_LEVEL, "A profile with ack=quorum or ack=replicated")?;
+    }
     let with_profiles = after(image, &records)?;
 
     check_min_in_sync(image, resource, edits)?;

@@ -168,6 +168,7 @@ mod tests {
             reassignment: None,
             isr: Some(vec![BrokerId(1), BrokerId(2)]),
             elr: None,
+            early_acks: None,
             leader: None,
             leader_epoch: p.leader_epoch,
             partition_epoch: PartitionEpoch(p.partition_epoch.0 + 1),

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
-use super::ControllerError;
 use super::brokers::check_epoch;
 use super::replicas::{partition_change, with_isr};
+use super::{ControllerError, require_level};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
-use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage, TopicImage};
+use crate::metadata::record::EARLY_ACKS_LEVEL;
+use crate::metadata::{AckRule, EarlyAcks, MetadataImage, MetadataRecord, PartitionImage, TopicImage};
 use crate::planted::Bug;
 
 /// The in-sync replicas that the leader of a partition proposes.
@@ -21,6 +22,18 @@ pub struct IsrChange {
     pub partition_epoch: PartitionEpoch,
     /// Each with the epoch of the broker that has caught up: its next incarnation may have lost something (KIP-903).
     pub isr: Vec<(BrokerId, BrokerEpoch)>,
+    /// Only with an unchanged ISR.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acks: Option<AckChange>,
+}
+
+/// A leader reports that the ISR has flushed all records that were acknowledged by another rule, or with the help of former members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AckChange {
+    /// The rule from now on.
+    pub rule: AckRule,
+    /// Whether these records are committed, so that the ELR has flushed them, too.
+    pub are_committed: bool,
 }
 
 /// One result per change, in their order.
@@ -101,7 +114,23 @@ fn change_isr(
         let message = "In-sync replicas must be different replicas, the leader among them.";
         return reject(ResponseError::InvalidRequest, message);
     }
-    partition_change(topic, number, p, with_isr(topic, p, isr), false)
+    let next = match change.acks {
+        None => with_isr(topic, p, isr),
+        Some(_) if isr != p.isr => {
+            return reject(
+                ResponseError::InvalidRequest,
+                "The ISR and the rule for acks cannot change together.",
+            );
+        }
+        Some(AckChange { rule, are_committed }) => {
+            require_level(image, EARLY_ACKS_LEVEL, "An early acknowledgement")?;
+            let elr = if are_committed { p.elr.clone() } else { Vec::new() };
+            let early_acks = EarlyAcks { rule, ..EarlyAcks::default() };
+            // The rule may change how many must be in sync.
+            with_isr(topic, &PartitionImage { early_acks, elr, ..p.clone() }, isr)
+        }
+    };
+    partition_change(topic, number, p, next, false)
 }
 
 /// Checks that the change is based on the current state.
@@ -145,6 +174,7 @@ mod tests {
             leader_epoch: topic.partitions[0].leader_epoch,
             partition_epoch: topic.partitions[0].partition_epoch,
             isr: isr.iter().map(|id| (BrokerId(*id), epoch(id))).collect(),
+            acks: None,
         }
     }
 

@@ -70,6 +70,7 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         log_dir: None,
         start: None,
         is_restored: false,
+        clean_stop: None,
     };
     register_broker(image, &registration)?;
 

@@ -6,6 +6,7 @@
 mod backoff;
 mod brokers;
 mod capacity;
+mod comparison;
 mod configs;
 mod elections;
 mod error;
@@ -38,6 +39,7 @@ pub use backoff::Backoff;
 pub use brokers::{
     Registration, change_registration, fence_broker, register_broker, unfence_broker, unregister_broker,
 };
+pub use comparison::{Comparison, LogReport, Longest, elect_longest, longest_log};
 pub use configs::{
     AlterOp, ConfigOp, ResourceResults, alter_configs, config_resource, incremental_alter_configs,
     resource_type,
@@ -47,7 +49,7 @@ pub use error::ControllerError;
 pub use features::{FEATURE_NAME, raise_level, require_level};
 pub use fitness::DiskDelay;
 pub use internal::{create_internal_topic, internal_topic};
-pub use isr::{IsrChange, IsrResults, change_isrs};
+pub use isr::{AckChange, IsrChange, IsrResults, change_isrs};
 pub use joining::{Join, join};
 pub use layout::{Host, Layout};
 pub use lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};

@@ -107,6 +107,11 @@ pub(super) fn completed(
     may_lead: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionImage> {
     let Reassignment { original, target } = p.reassignment.as_deref()?;
+    let is_same_set = original.len() == target.len() && target.iter().all(|id| original.contains(id));
+    if !is_same_set && !p.early_acks.is_none() {
+        // The replicas that stay may not have flushed what was acknowledged. The leader reports when they have.
+        return None;
+    }
     let kept = |ids: &[BrokerId]| target.iter().copied().filter(|id| ids.contains(id)).collect::<Vec<_>>();
     let (replicas, isr, elr) = (target.clone(), kept(&p.isr), kept(&p.elr));
     let mut next = PartitionImage { replicas, reassignment: None, isr, elr, ..p.clone() };

@@ -12,7 +12,7 @@ use super::replicas::all_partitions;
 use super::{ControllerError, after, unregister_broker};
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, ProducerId, TopicIdPartition};
 use crate::metadata::image::{NO_LEADER, PartitionImage};
-use crate::metadata::{MetadataImage, MetadataRecord};
+use crate::metadata::{AckRule, EarlyAcks, MetadataImage, MetadataRecord};
 
 /// Broker epochs and the numbers of leases are offsets of the metadata log.
 const SKIPPED_OFFSETS: u64 = 1_000_000;
@@ -80,6 +80,9 @@ fn choose(
     let was_in_sync = logs.iter().any(|(id, log)| {
         !log.is_damaged && !restored.contains(id) && (p.isr.contains(id) || p.elr.contains(id))
     });
+    // A record that was acknowledged early may have been flushed on the lost brokers only.
+    let copies = if p.early_acks.rule == AckRule::Quorum { p.majority() } else { 1 };
+    let was_in_sync = was_in_sync && (p.early_acks.is_none() || logs.len() + copies > p.replicas.len());
     Some(RecoveredPartition {
         survival: if was_in_sync { Survival::InSync } else { Survival::Behind },
         eligible: logs.iter().filter(|(_, log)| rank(log) == rank(&best)).map(|(id, _)| *id).collect(),
@@ -163,6 +166,7 @@ fn carry_over(
             reassignment,
             isr,
             elr,
+            early_acks,
             leader,
             leader_epoch,
             partition_epoch,
@@ -173,6 +177,7 @@ fn carry_over(
                 *replicas = chosen.eligible.iter().chain(target.iter().skip(1)).copied().collect();
             }
             (*isr, *elr, *leader) = (Vec::new(), chosen.eligible.clone(), NO_LEADER);
+            *early_acks = EarlyAcks::default();
             leader_epoch.0 = leader_epoch.0.saturating_add(SKIPPED_EPOCHS);
             partition_epoch.0 = partition_epoch.0.saturating_add(SKIPPED_EPOCHS);
         }

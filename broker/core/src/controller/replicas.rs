@@ -8,7 +8,7 @@ use super::ControllerError;
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
 use crate::metadata::image::{NO_LEADER, PartitionImage};
 use crate::metadata::record::INTEGRITY_LEVEL;
-use crate::metadata::{MetadataImage, MetadataRecord, TopicImage};
+use crate::metadata::{Kept, MetadataImage, MetadataRecord, TopicImage};
 
 /// The most partitions that the controller changes by itself in one entry of the log. It must have reached the other voters
 /// before the next heartbeat of the quorum is due.
@@ -21,7 +21,24 @@ pub(super) fn with_isr(topic: &TopicImage, p: &PartitionImage, isr: Vec<BrokerId
     let stay = |id: &BrokerId| p.isr.len() < topic.min_in_sync(p) && p.elr.contains(id);
     let left = p.replicas.iter().filter(|id| (p.isr.contains(id) || stay(id)) && !isr.contains(id));
     let elr = if isr.len() < topic.min_in_sync(p) { left.copied().collect() } else { Vec::new() };
-    PartitionImage { isr, elr, ..p.clone() }
+    with_former(p, PartitionImage { isr, elr, ..p.clone() })
+}
+
+/// Notes who has left the ISR or joined it between `p` and `next`, if records are acknowledged early.
+fn with_former(p: &PartitionImage, mut next: PartitionImage) -> PartitionImage {
+    if !next.early_acks.is_none() {
+        let former = &mut next.early_acks.former;
+        p.isr.iter().for_each(|id| _ = former.entry(*id).or_insert(Kept::Everything));
+        former.retain(|id, _| next.replicas.contains(id) && !next.isr.contains(id));
+    }
+    next
+}
+
+/// The partition without relying on any record of this replica, which is not in the ISR.
+pub(super) fn without_copy(mut p: PartitionImage, id: BrokerId) -> PartitionImage {
+    p.elr.retain(|other| *other != id);
+    p.early_acks.reduce(id, Kept::Nothing);
+    p
 }
 
 /// The partition with a leader that `may_lead`: the current one, or else the first replica that is in sync, or else the
@@ -30,8 +47,9 @@ pub(super) fn with_leader(p: PartitionImage, may_lead: impl Fn(BrokerId) -> bool
     if p.isr.contains(&p.leader) && may_lead(p.leader) {
         return p;
     }
-    let first =
-        |among: &[BrokerId]| p.replicas.iter().copied().find(|id| among.contains(id) && may_lead(*id));
+    let first = |among: &[BrokerId]| {
+        p.replicas.iter().copied().find(|id| among.contains(id) && p.is_eligible(*id) && may_lead(*id))
+    };
     if let Some(leader) = first(&p.isr) {
         return PartitionImage { leader, ..p };
     }
@@ -61,6 +79,7 @@ pub(super) fn partition_change(
     next: PartitionImage,
     new_term: bool,
 ) -> Result<Option<MetadataRecord>, ControllerError> {
+    let next = with_former(p, next);
     let same_replicas =
         next.replicas.len() == p.replicas.len() && next.replicas.iter().all(|id| p.replicas.contains(id));
     let new_term = new_term || next.leader != p.leader || !same_replicas;
@@ -81,6 +100,7 @@ pub(super) fn partition_change(
         reassignment: next.reassignment.filter(|_| is_reassigned),
         isr: (next.isr != p.isr).then_some(next.isr),
         elr: (next.elr != p.elr).then_some(next.elr),
+        early_acks: (next.early_acks != p.early_acks).then_some(next.early_acks),
         leader: (next.leader != p.leader).then_some(next.leader),
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch: PartitionEpoch(partition_epoch),

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlterOp, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest, MaintenanceRequest,
-    ProducerIdBlock, Registration, Withdrawal, acquire_lease, allocate_producer_ids, auto_create_topics,
-    change_isrs, change_registration, create_internal_topic, give_up, incremental_alter_configs, join,
-    maintain, register_broker, release_lease, withdraw,
+    AlterOp, Comparison, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest,
+    MaintenanceRequest, ProducerIdBlock, Registration, Withdrawal, acquire_lease, allocate_producer_ids,
+    auto_create_topics, change_isrs, change_registration, create_internal_topic, elect_longest, give_up,
+    incremental_alter_configs, join, maintain, register_broker, release_lease, withdraw,
 };
 use crate::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use crate::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
@@ -49,6 +49,8 @@ pub enum BrokerRequest {
         partitions: Vec<TopicIdPartition>,
         lost: Option<BrokerId>,
     },
+    /// Elects the replicas with the longest logs. From feature level 7 on.
+    ElectLongest(Vec<Comparison>),
     /// Creates an internal topic unless it exists.
     CreateInternalTopic {
         name: String,
@@ -132,6 +134,10 @@ pub fn decide(
             let (records, results) = give_up(image, partitions, *lost);
             Ok((records, BrokerAnswer::Isrs(results)))
         }
+        BrokerRequest::ElectLongest(comparisons) => {
+            let (records, results) = elect_longest(image, comparisons);
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
         BrokerRequest::CreateInternalTopic { name } => {
             let (records, created) = create_internal_topic(image, name, fresh_id);
             created.map(|()| (records, BrokerAnswer::Done))
@@ -188,7 +194,13 @@ mod tests {
         };
         let partition = crate::ids::TopicIdPartition { topic_id: TopicId::default(), partition: 0 };
         let (leader_epoch, partition_epoch) = Default::default();
-        let change = IsrChange { partition, leader_epoch, partition_epoch, isr: vec![(BrokerId(1), epoch)] };
+        let change = IsrChange {
+            partition,
+            leader_epoch,
+            partition_epoch,
+            isr: vec![(BrokerId(1), epoch)],
+            acks: None,
+        };
         for request in [
             BrokerRequest::CatchUp,
             BrokerRequest::Join(join),

@@ -574,8 +574,9 @@ fn replace_leader(
     p: &PartitionImage,
     is_suitable: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionImage> {
-    let first =
-        |among: &[BrokerId]| p.replicas.iter().copied().find(|id| among.contains(id) && is_suitable(*id));
+    let first = |among: &[BrokerId]| {
+        p.replicas.iter().copied().find(|id| among.contains(id) && p.is_eligible(*id) && is_suitable(*id))
+    };
     match first(&p.isr) {
         Some(leader) => {
             let others: Vec<BrokerId> = p.isr.iter().copied().filter(|id| *id != p.leader).collect();

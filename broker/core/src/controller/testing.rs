@@ -30,6 +30,7 @@ pub fn registration(id: i32) -> Registration {
         log_dir: None,
         start: None,
         is_restored: false,
+        clean_stop: None,
     }
 }
 
@@ -165,6 +166,7 @@ pub fn try_in_sync(image: &MetadataImage, isr: &[i32]) -> Result<MetadataImage, 
         partition: TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 },
         leader_epoch: p.leader_epoch,
         partition_epoch: p.partition_epoch,
+        acks: None,
         isr: broker_ids(isr).into_iter().map(|id| (id, epoch(id))).collect(),
     };
     let (records, mut results) = change_isrs(image, p.leader, epoch(p.leader), &[change])?;

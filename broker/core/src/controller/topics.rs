@@ -227,6 +227,7 @@ impl NewPartition {
             reassignment: None,
             isr: self.isr,
             elr: Vec::new(),
+            early_acks: Default::default(),
             leader_epoch: LeaderEpoch(0),
             partition_epoch: PartitionEpoch(0),
         }

@@ -5,12 +5,12 @@ use kafka_protocol::error::ResponseError;
 use super::isr::{decide_each, reject};
 use super::layout::Layout;
 use super::maintenance::layout;
-use super::replicas::{Located, PART, is_active, partition_change, unclean_election};
+use super::replicas::{Located, PART, is_active, partition_change, unclean_election, without_copy};
 use super::{ControllerError, IsrResults};
 use crate::ids::{BrokerId, TopicIdPartition};
 use crate::metadata::image::NO_LEADER;
 use crate::metadata::record::SAFE_DEFAULTS_LEVEL;
-use crate::metadata::{MetadataImage, MetadataRecord, PartitionImage};
+use crate::metadata::{EarlyAcks, MetadataImage, MetadataRecord, PartitionImage};
 
 /// The replica that probably lacks least, of those that `may_lead`. One that is only being added has less than one that fell behind.
 pub(super) fn best_replica(p: &PartitionImage, may_lead: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
@@ -30,6 +30,9 @@ pub(super) fn elect_uncleanly(
     mut p: PartitionImage,
     leader: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
+    if current.is_candidate(leader) && !current.is_eligible(leader) {
+        return compare_running(image, (topic, number, current));
+    }
     // The move would count as complete, and delete the records that the leader lacks.
     if !p.is_candidate(leader) && p.removing().any(|id| p.is_candidate(id)) {
         let kept = kept_replicas(&p);
@@ -37,8 +40,25 @@ pub(super) fn elect_uncleanly(
         p.reassignment = None;
     }
     let unclean = unclean_election(image, (topic, number, current)).filter(|_| !current.is_candidate(leader));
-    let next = PartitionImage { leader, isr: vec![leader], elr: Vec::new(), ..p };
+    let next =
+        PartitionImage { leader, isr: vec![leader], elr: Vec::new(), early_acks: EarlyAcks::default(), ..p };
     Ok(unclean.into_iter().chain(partition_change(topic, number, current, next, false)?).collect())
+}
+
+/// The records that let a comparison of logs go on without the brokers that are away; none if it needs none of them.
+fn compare_running(
+    image: &MetadataImage,
+    located: Located<'_>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let (topic, number, p) = located;
+    if p.are_enough_to_compare(|id| is_active(image, id)) {
+        return Ok(Vec::new());
+    }
+    let next = p.early_acks.keepers().filter(|id| !is_active(image, *id)).fold(p.clone(), without_copy);
+    Ok(unclean_election(image, located)
+        .into_iter()
+        .chain(partition_change(topic, number, p, next, false)?)
+        .collect())
 }
 
 /// Elects a replica that `may_lead` for those of these partitions that have no leader, and whose topics allow it. To be called when no
@@ -56,7 +76,9 @@ pub(super) fn elect_where_enabled<'a>(
     // A replica that is being added may have next to nothing. Only a person chooses that.
     let best = |p: &PartitionImage| best_replica(p, |id| may_lead(id) && kept_replicas(p).contains(&id));
     let elected = offline.filter_map(|located| Some((located, best(located.2)?)));
-    for (located, leader) in elected.take(PART / 2) {
+    let can_compare =
+        |p: &PartitionImage| p.awaits_comparison() && p.are_enough_to_compare(|id| is_active(image, id));
+    for (located, leader) in elected.filter(|(located, _)| !can_compare(located.2)).take(PART / 2) {
         records.extend(elect_uncleanly(image, located, located.2.clone(), leader)?);
     }
     Ok(records)
@@ -86,7 +108,9 @@ fn give_up_one<'a>(
     if p.leader != NO_LEADER {
         return reject(ResponseError::ElectionNotNeeded, format!("Broker {} leads it.", p.leader));
     }
-    if let Some(other) = p.isr.iter().chain(&p.elr).find(|other| lost.is_some_and(|lost| lost != **other)) {
+    let is_awaited =
+        |other: &&BrokerId| lost.is_some_and(|lost| lost != **other) && !is_active(image, **other);
+    if let Some(other) = p.isr.iter().chain(&p.elr).find(is_awaited) {
         let why =
             format!("Broker {other} has all its records. Start it, or give the partition up by its topic.");
         return reject(ResponseError::ElectionNotNeeded, why);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::brokers::check_epoch;
 use super::isr::{decide_each, reject};
-use super::replicas::{is_active, partition_change, with_isr, with_leader};
+use super::replicas::{is_active, partition_change, with_isr, with_leader, without_copy};
 use super::{ControllerError, IsrResults};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
 use crate::metadata::image::NO_LEADER;
@@ -70,9 +70,8 @@ fn withdraw_one(
             return reject(ResponseError::NotEnoughReplicas, "No other replica has all committed records.");
         }
         None => {
-            let mut next = with_isr(topic, p, p.isr.iter().copied().filter(|other| *other != id).collect());
-            next.elr.retain(|other| *other != id);
-            with_leader(next, |other| is_active(image, other))
+            let next = with_isr(topic, p, p.isr.iter().copied().filter(|other| *other != id).collect());
+            with_leader(without_copy(next, id), |other| is_active(image, other))
         }
     };
     partition_change(topic, number, p, next, true)

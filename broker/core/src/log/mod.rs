@@ -5,6 +5,7 @@
 
 mod codec;
 mod copying;
+mod early;
 mod following;
 pub mod leader_epochs;
 pub mod partition_log;
@@ -24,6 +25,7 @@ mod undo;
 pub use crate::record_batch::EndMarker;
 pub use codec::SnapshotError;
 pub use copying::{CopiedBatches, CopyProgress};
+pub use early::EarlyLimit;
 pub use following::{Replicated, ReplicationError, StartState};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use partition_log::{Advanced, AppendError, Appended, LogError, PartitionLog, Recovered};

@@ -3,6 +3,7 @@
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
+use super::early::Early;
 use super::following::{Replacement, Truncation};
 use super::leader_epochs::LeaderEpochs;
 use super::producer_state::{Checked, ProducerError, ProducerStateMap};
@@ -134,6 +135,7 @@ pub struct PartitionLog {
     pub(super) high_watermark: Offset,
     /// What the other replicas allow to commit; see [`PartitionLog::set_commit_limit`].
     pub(super) commit_limit: Offset,
+    pub(super) early: Early,
     has_other_replicas: bool,
     pub(super) log_end: Offset,
     /// Ends at `durable_end`.
@@ -203,6 +205,7 @@ impl PartitionLog {
             log_end,
             tail,
             sealed: Sealed::default(),
+            early: Early::default(),
             leader_epochs,
             producers,
             transactions,
@@ -234,6 +237,7 @@ impl PartitionLog {
             log_end: 0,
             tail: Tail::new(0),
             sealed: Sealed::default(),
+            early: Early::default(),
             leader_epochs: LeaderEpochs::default(),
             producers: ProducerStateMap::new(0, max_producers),
             transactions: EndedTransactions::default(),
@@ -267,10 +271,15 @@ impl PartitionLog {
     ///
     /// A transaction whose marker is not committed yet counts as ongoing.
     pub fn last_stable_offset(&self) -> Offset {
+        self.stable_up_to(self.high_watermark)
+    }
+
+    /// The [last stable offset](Self::last_stable_offset) for a reader that may otherwise read up to `end`.
+    pub fn stable_up_to(&self, end: Offset) -> Offset {
         let undecided = self.producers.first_undecided().filter(|_| !Bug::LsoIgnoresOngoing.is_planted());
         let uncommitted = self.transactions.first_uncommitted(self.high_watermark);
         let unstable = [undecided, uncommitted].into_iter().flatten().min();
-        unstable.map_or(self.high_watermark, |first| first.clamp(self.log_start, self.high_watermark))
+        unstable.map_or(end, |first| first.clamp(self.log_start, end))
     }
 
     /// Whether a transaction of this producer is ongoing here, in this epoch.
@@ -397,7 +406,7 @@ impl PartitionLog {
 
     /// Ends this broker's leadership: later appends are rejected.
     pub fn resign(&mut self) {
-        self.leads = false;
+        (self.leads, self.early) = (false, Early::default());
     }
 
     /// Assigns offsets to a batch that [`crate::record_batch::check_produced`] has accepted. Nothing is visible
@@ -468,6 +477,7 @@ impl PartitionLog {
 
     fn advance_high_watermark(&mut self) {
         self.high_watermark = self.high_watermark.max(self.commit_limit.min(self.durable_end()));
+        self.advance_early();
         self.forget_stable_transactions();
         self.assert_order();
     }

@@ -15,7 +15,7 @@ impl ProducerStateMap {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(VERSION);
         out.put(self.end_offset.to_be_bytes());
-        out.put((self.producers.len() as i32).to_be_bytes());
+        out.put((self.len() as i32).to_be_bytes());
         for (id, producer) in &self.producers {
             out.put(id.0.to_be_bytes());
             write_producer(&mut out, producer);

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use kafka_protocol::error::ResponseError;
+use rpds::RedBlackTreeMapSync;
 use thiserror::Error;
 
 use super::codec::SnapshotError;
@@ -143,7 +144,8 @@ impl Producer {
 /// sequence. Producers in a transaction are kept: the coordinators limit their number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerStateMap {
-    pub(super) producers: BTreeMap<ProducerId, Producer>,
+    /// A persistent tree, so that a copy costs nothing, and later only what changes.
+    pub(super) producers: RedBlackTreeMapSync<ProducerId, Producer>,
     /// The producers of ongoing transactions, by first offset.
     ongoing: BTreeMap<Offset, ProducerId>,
     pub(super) end_offset: Offset,
@@ -154,7 +156,7 @@ impl ProducerStateMap {
     /// A state without any knowledge of the log below `end_offset`. At least one producer is kept.
     pub fn new(end_offset: Offset, max_producers: usize) -> ProducerStateMap {
         ProducerStateMap {
-            producers: BTreeMap::new(),
+            producers: RedBlackTreeMapSync::new_sync(),
             ongoing: BTreeMap::new(),
             end_offset,
             max_producers: max_producers.max(1),
@@ -162,13 +164,56 @@ impl ProducerStateMap {
     }
 
     /// Adds the producers of a snapshot.
-    pub(super) fn with(mut self, producers: BTreeMap<ProducerId, Producer>) -> ProducerStateMap {
-        self.producers = producers;
+    pub(super) fn with(
+        mut self,
+        producers: impl IntoIterator<Item = (ProducerId, Producer)>,
+    ) -> ProducerStateMap {
+        producers.into_iter().for_each(|(id, producer)| self.producers.insert_mut(id, producer));
         self.index_ongoing();
-        if self.producers.len() > self.max_producers {
+        let limit = self.max_producers;
+        self.with_limit(limit)
+    }
+
+    pub fn with_limit(mut self, max_producers: usize) -> ProducerStateMap {
+        self.max_producers = max_producers.max(1);
+        if self.len() > self.max_producers {
             self.remove_least_recent();
         }
         self
+    }
+
+    /// The producers that are new or differ since `base`, and the ids of those that are gone.
+    pub fn changes_since(&self, base: &ProducerStateMap) -> (ProducerStateMap, Vec<ProducerId>) {
+        let changes = self.begin_at(self.end_offset);
+        if self.producers.ptr_eq(&base.producers) {
+            return (changes, Vec::new());
+        }
+        let changed = self.producers.iter().filter(|(id, producer)| base.producers.get(id) != Some(producer));
+        let gone = base.producers.keys().filter(|id| !self.producers.contains_key(id));
+        (changes.with(changed.map(|(id, producer)| (*id, producer.clone()))), gone.copied().collect())
+    }
+
+    /// The reverse of [`ProducerStateMap::changes_since`].
+    pub fn with_changes(mut self, changes: &ProducerStateMap, gone: &[ProducerId]) -> ProducerStateMap {
+        gone.iter().for_each(|id| _ = self.producers.remove_mut(id));
+        self.end_offset = changes.end_offset;
+        self.with(changes.producers.iter().map(|(id, producer)| (*id, producer.clone())))
+    }
+
+    fn ids_where(&self, holds: impl Fn(&ProducerId, &Producer) -> bool) -> Vec<ProducerId> {
+        self.producers.iter().filter(|(id, producer)| holds(id, producer)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns how many it has removed.
+    fn remove_where(&mut self, holds: impl Fn(&ProducerId, &Producer) -> bool) -> usize {
+        self.ids_where(holds).iter().filter(|id| self.producers.remove_mut(id)).count()
+    }
+
+    fn get_or_insert(&mut self, id: ProducerId, new: impl FnOnce() -> Producer) -> Option<&mut Producer> {
+        if !self.producers.contains_key(&id) {
+            self.producers.insert_mut(id, new());
+        }
+        self.producers.get_mut(&id)
     }
 
     /// All batches below this offset have been applied.
@@ -194,7 +239,7 @@ impl ProducerStateMap {
 
     /// Number of producers known.
     pub fn len(&self) -> usize {
-        self.producers.len()
+        self.producers.size()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -302,8 +347,7 @@ impl ProducerStateMap {
             return None;
         }
         let id = stored.producer_id;
-        let producer =
-            self.producers.entry(id).or_insert_with(|| Producer::new(stored.producer_epoch, now_ms));
+        let producer = self.get_or_insert(id, || Producer::new(stored.producer_epoch, now_ms))?;
         let epoch_before = producer.epoch;
         producer.renew(stored.producer_epoch);
         producer.last_append_ms = now_ms;
@@ -328,7 +372,7 @@ impl ProducerStateMap {
                 self.ongoing.insert(stored.base_offset, id);
             }
         }
-        if self.producers.len() > self.max_producers {
+        if self.producers.size() > self.max_producers {
             self.remove_least_recent();
         }
         let (first_offset, producer_epoch, commit) = ended?;
@@ -359,9 +403,10 @@ impl ProducerStateMap {
         bytes: &[u8],
         now_ms: i64,
     ) -> Result<ProducerStateMap, SnapshotError> {
-        let mut map = ProducerStateMap::decode(bytes, self.max_producers)?;
-        map.producers.values_mut().for_each(|producer| producer.last_append_ms = now_ms);
-        Ok(map)
+        let map = ProducerStateMap::decode(bytes, self.max_producers)?;
+        let renewed =
+            map.producers.iter().map(|(id, it)| (*id, Producer { last_append_ms: now_ms, ..it.clone() }));
+        Ok(self.begin_at(map.end_offset).with(renewed))
     }
 
     /// The state without the batches that begin at `end` or later. A batch that contains `end` stays: a log may start
@@ -370,7 +415,9 @@ impl ProducerStateMap {
     /// [`UndoLog`](super::UndoLog) has restored earlier ones. Transactions that began before `end` and ended at
     /// `end` or later are ongoing again.
     pub fn truncated(mut self, end: Offset, ended: &EndedTransactions) -> ProducerStateMap {
-        for producer in self.producers.values_mut() {
+        let is_cut = |it: &Producer| it.last_offset().max(it.marker_offset) >= end || it.ongoing >= Some(end);
+        for id in self.ids_where(|_, producer| is_cut(producer)) {
+            let Some(producer) = self.producers.get_mut(&id) else { continue };
             producer.batches.retain(|batch| batch.base_offset < end);
             producer.ongoing = producer.ongoing.filter(|first| *first < end);
             if producer.marker_offset >= end {
@@ -380,13 +427,13 @@ impl ProducerStateMap {
         for ended in ended.since(end) {
             let AbortedTransaction { producer_id, first_offset, .. } = ended.transaction;
             if first_offset < end {
-                let known = self.producers.entry(producer_id);
-                let producer = known.or_insert_with(|| Producer::new(ended.producer_epoch, 0));
+                let known = self.get_or_insert(producer_id, || Producer::new(ended.producer_epoch, 0));
+                let Some(producer) = known else { continue };
                 producer.renew(ended.producer_epoch);
                 producer.ongoing = Some(first_offset);
             }
         }
-        self.producers.retain(|_, p| !p.batches.is_empty() || p.ongoing.is_some() || p.marker_offset >= 0);
+        self.remove_where(|_, p| p.batches.is_empty() && p.ongoing.is_none() && p.marker_offset < 0);
         self.index_ongoing();
         self.end_offset = self.end_offset.min(end);
         self
@@ -395,19 +442,15 @@ impl ProducerStateMap {
     /// Removes producers that have not written for `expiration_ms` (`producer.id.expiration.ms`), except those in a
     /// transaction. Returns their number.
     pub fn expire(&mut self, now: impl Into<Now>, expiration_ms: i64) -> usize {
-        let (now, before) = (now.into(), self.producers.len());
-        self.producers.retain(|_, producer| {
-            producer.ongoing.is_some() || now.age_ms(producer.last_append_ms) < expiration_ms
-        });
-        before - self.producers.len()
+        let now = now.into();
+        self.remove_where(|_, it| it.ongoing.is_none() && now.age_ms(it.last_append_ms) >= expiration_ms)
     }
 
     /// Removes the producers that a `later` state of the same log has forgotten, except those in a transaction. That takes a search, so it
     /// is done only when this state is the larger one.
     pub fn forget_all_but(&mut self, later: &ProducerStateMap) {
         if self.len() > later.len() {
-            self.producers
-                .retain(|id, producer| producer.ongoing.is_some() || later.producers.contains_key(id));
+            self.remove_where(|id, producer| producer.ongoing.is_none() && !later.producers.contains_key(id));
         }
     }
 
@@ -416,10 +459,10 @@ impl ProducerStateMap {
     fn remove_least_recent(&mut self) {
         let idle = self.producers.iter().filter(|(_, producer)| producer.ongoing.is_none());
         let mut by_age: Vec<_> = idle.map(|(id, producer)| (producer.last_offset(), *id)).collect();
-        let surplus = (self.producers.len() - self.max_producers + self.max_producers / 8).min(by_age.len());
+        let surplus = (self.producers.size() - self.max_producers + self.max_producers / 8).min(by_age.len());
         by_age.sort_unstable();
         for (_, id) in by_age.into_iter().take(surplus) {
-            self.producers.remove(&id);
+            self.producers.remove_mut(&id);
         }
     }
 

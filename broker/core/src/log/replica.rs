@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::early::EarlyLimit;
 use super::following::{Replicated, ReplicationError};
 use super::partition_log::{AppendError, Appended, LogError, PartitionLog};
 use super::tail::{Run, WalSpan};
@@ -21,6 +22,8 @@ pub enum Until {
     Durable,
     /// They are below the high watermark: no later leader is without them. With one replica, this is the same moment.
     Committed,
+    /// They are committed, or [acknowledged early](PartitionLog::acknowledged_end).
+    Acknowledged,
 }
 
 /// Why a partition is not served.
@@ -70,6 +73,8 @@ pub struct Replica<W> {
     /// Requests for batches that are durable, but not committed yet, by the last offset of the batch. With one replica
     /// there are none.
     uncommitted: VecDeque<(Offset, W)>,
+    /// The same for [`Until::Acknowledged`], whether the batches are durable or not.
+    unacknowledged: VecDeque<(Offset, W)>,
     /// The log starts that are not durable yet, in order.
     deletions: VecDeque<Offset>,
     /// Requests that wait until all in-sync replicas start at an offset.
@@ -87,6 +92,7 @@ impl<W> Replica<W> {
             closed,
             written: VecDeque::new(),
             uncommitted: VecDeque::new(),
+            unacknowledged: VecDeque::new(),
             deletions: VecDeque::new(),
             deleters: Vec::new(),
             start_limit: None,
@@ -115,7 +121,7 @@ impl<W> Replica<W> {
         self.closed == Some(Closed::Deleted)
     }
 
-    /// The bytes by which the high watermark has advanced since the partition was opened. Never decreases.
+    /// The bytes that have become readable since the partition was opened. Never decreases.
     pub fn committed_bytes(&self) -> u64 {
         self.committed_bytes
     }
@@ -182,15 +188,18 @@ impl<W> Replica<W> {
             < match until {
                 Until::Durable => self.log.durable_end(),
                 Until::Committed => self.log.high_watermark(),
+                Until::Acknowledged => self.log.acknowledged_end(),
             }
     }
 
     /// Answers `waiter` when the batch that ends at `last_offset` [has reached](Self::has_reached) `until`, which it must
     /// not have yet.
     pub fn wait(&mut self, last_offset: Offset, until: Until, waiter: W) {
-        if last_offset < self.log.durable_end() {
-            let at = self.uncommitted.partition_point(|(offset, _)| *offset <= last_offset);
-            return self.uncommitted.insert(at, (last_offset, waiter));
+        if until == Until::Acknowledged || last_offset < self.log.durable_end() {
+            let queue =
+                if until == Until::Acknowledged { &mut self.unacknowledged } else { &mut self.uncommitted };
+            return queue
+                .insert(queue.partition_point(|(offset, _)| *offset <= last_offset), (last_offset, waiter));
         }
         let newest = self.written.back().filter(|newest| newest.last_offset == last_offset);
         let at = match newest {
@@ -252,9 +261,10 @@ impl<W> Replica<W> {
         !self.deletions.is_empty()
     }
 
-    /// An entry of this partition was sent to the device. Returns whether other brokers replicate it from here.
+    /// An entry of this partition was sent to the device. Returns whether followers have something new to fetch.
     pub fn sealed(&mut self, item: &Item, position: WalPosition, bytes: Bytes) -> bool {
         let is_replicated = item.kind == EntryKind::Append && self.log.has_other_replicas();
+        let is_news = is_replicated && item.last >= self.log.sealed_end();
         if is_replicated && self.closed.is_none() {
             self.log.sealed(Run {
                 base_offset: item.first,
@@ -264,7 +274,7 @@ impl<W> Replica<W> {
                 bytes: Some(bytes),
             });
         }
-        is_replicated && self.log.leading().is_some()
+        is_news && self.log.leading().is_some()
     }
 
     /// An entry of this partition has become durable, as have all before it. `bytes` is its body as written.
@@ -302,7 +312,7 @@ impl<W> Replica<W> {
             max_timestamp = max_timestamp.max(written.max_timestamp);
             completed += 1;
         }
-        let (len, before) = (bytes.len() as u64, self.log.high_watermark());
+        let (len, before) = (bytes.len() as u64, self.log.readable_end());
         self.log.durable(Run {
             base_offset: item.first,
             last_offset: item.last,
@@ -314,10 +324,11 @@ impl<W> Replica<W> {
             self.uncopied_bytes += len;
         }
         let high_watermark = self.log.high_watermark();
-        match (before, high_watermark) == (item.first, item.last + 1) {
+        match (before, self.log.readable_end()) == (item.first, item.last + 1) {
             true => self.committed_bytes += len,
-            false => self.answer_committed(before, &mut answer),
+            false => self.count_readable(before),
         }
+        self.answer_committed(&mut answer);
         for written in self.written.drain(..completed) {
             for (until, waiter) in written.waiter.into_iter().chain(written.duplicates) {
                 match until == Until::Durable || written.last_offset < high_watermark {
@@ -345,22 +356,40 @@ impl<W> Replica<W> {
 
     /// Says up to where the other replicas allow to commit ([`PartitionLog::set_commit_limit`]), and answers the requests
     /// whose records are committed now. Returns whether there are any such records.
-    pub fn set_commit_limit(&mut self, limit: Offset, mut answer: impl FnMut(W)) -> bool {
-        let before = self.log.high_watermark();
-        self.log.set_commit_limit(limit);
-        self.answer_committed(before, &mut answer);
-        self.log.high_watermark() > before
+    pub fn set_commit_limit(&mut self, limit: Offset, answer: impl FnMut(W)) -> bool {
+        self.advance(|log| log.set_commit_limit(limit), answer)
     }
 
-    /// The high watermark may have advanced, from `before`.
-    fn answer_committed(&mut self, before: Offset, answer: &mut impl FnMut(W)) {
-        let high_watermark = self.log.high_watermark();
-        let passed = self.log.runs_from(before).take_while(|run| run.next_offset() <= high_watermark);
-        let bytes: u64 = passed.map(|run| u64::from(run.span.len)).sum();
+    /// The same for [`PartitionLog::set_early_limit`]. Returns whether consumers have more to read.
+    pub fn set_early_limit(&mut self, limit: Option<EarlyLimit>, answer: impl FnMut(W)) -> bool {
+        (limit.is_some() || self.log.acknowledges_early())
+            && self.advance(|log| log.set_early_limit(limit), answer)
+    }
+
+    fn advance(&mut self, change: impl FnOnce(&mut PartitionLog), mut answer: impl FnMut(W)) -> bool {
+        let (committed, readable) = (self.log.high_watermark(), self.log.readable_end());
+        change(&mut self.log);
+        self.count_readable(readable);
+        self.answer_committed(&mut answer);
+        self.log.high_watermark() > committed || self.log.readable_end() > readable
+    }
+
+    /// The readable end may have advanced, from `before`.
+    fn count_readable(&mut self, before: Offset) {
+        let end = self.log.readable_end();
+        let runs = self.log.runs_from(before).chain(self.log.sealed_from(before));
+        let bytes: u64 =
+            runs.take_while(|run| run.next_offset() <= end).map(|run| u64::from(run.span.len)).sum();
         // The log does not know the size of runs that are in segments only. A record has at least a byte.
-        self.committed_bytes += bytes.max(high_watermark.abs_diff(before));
-        while let Some((_, waiter)) = self.uncommitted.pop_front_if(|(offset, _)| *offset < high_watermark) {
-            answer(waiter);
+        self.committed_bytes += bytes.max(end.abs_diff(before));
+    }
+
+    fn answer_committed(&mut self, answer: &mut impl FnMut(W)) {
+        let ends = [self.log.high_watermark(), self.log.acknowledged_end()];
+        for (queue, end) in [&mut self.uncommitted, &mut self.unacknowledged].into_iter().zip(ends) {
+            while let Some((_, waiter)) = queue.pop_front_if(|(offset, _)| *offset < end) {
+                answer(waiter);
+            }
         }
     }
 
@@ -369,7 +398,8 @@ impl<W> Replica<W> {
     pub fn resign(&mut self) -> Vec<W> {
         self.log.resign();
         self.start_limit = None;
-        let uncommitted = self.uncommitted.drain(..).map(|(_, waiter)| waiter);
+        let uncommitted =
+            self.uncommitted.drain(..).chain(self.unacknowledged.drain(..)).map(|(_, waiter)| waiter);
         // What is being written becomes durable all the same.
         let written = self.written.iter_mut().flat_map(|written| {
             written.waiter.take().into_iter().chain(written.duplicates.drain(..)).map(|(_, waiter)| waiter)
@@ -421,6 +451,7 @@ impl<W> Replica<W> {
         self.log.resign();
         self.written.clear();
         self.uncommitted.clear();
+        self.unacknowledged.clear();
         self.deletions.clear();
         self.deleters.clear();
         // What a deleted partition has in the write-ahead log is never copied.

@@ -2,12 +2,17 @@
 //!
 //! A leader that dies may lose such records although followers have them. That does no harm: nothing is committed before the
 //! leader has flushed it, too, and after each start of a leader there is a new epoch, by which the followers find out.
+//!
+//! A leader that acknowledges early does not even wait for the device, which may be slow: it adds each batch when it appends it.
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use super::partition_log::PartitionLog;
-use super::tail::Run;
-use crate::ids::Offset;
+use super::tail::{Run, WalSpan};
+use crate::ids::{Offset, WalPosition};
+use crate::record_batch::NO_TIMESTAMP;
 
 /// Runs in the order of their offsets. They begin at the durable end, unless this broker began to note them in between.
 #[derive(Clone, Debug, Default)]
@@ -27,18 +32,38 @@ impl Sealed {
 impl PartitionLog {
     /// A run was sent to the device.
     pub fn sealed(&mut self, run: Run) {
-        self.sealed.0.push_back(run);
+        let runs = &mut self.sealed.0;
+        if runs.back().is_none_or(|last| last.last_offset < run.last_offset) {
+            // Its first batches may be known already.
+            while runs.pop_back_if(|last| last.base_offset >= run.base_offset).is_some() {}
+            runs.push_back(run);
+        }
+    }
+
+    /// Lets followers have the batch that was just appended, unless earlier ones still wait for the device.
+    pub fn send_ahead(&mut self, base_offset: Offset, batch: Bytes) {
+        let is_next = self.sealed.0.back().map_or(self.durable_end(), Run::next_offset) == base_offset;
+        if is_next {
+            self.sealed.0.push_back(Run {
+                base_offset,
+                last_offset: self.log_end - 1,
+                // It is never read from there.
+                span: WalSpan { position: WalPosition(0), len: batch.len() as u32 },
+                max_timestamp: NO_TIMESTAMP,
+                bytes: Some(batch),
+            });
+        }
     }
 
     /// The end of what is durable or being written.
     pub fn sealed_end(&self) -> Offset {
-        self.sealed_from(self.durable_end()).last().map_or(self.durable_end(), Run::next_offset)
+        self.sealed_from(self.durable_end()).next_back().map_or(self.durable_end(), Run::next_offset)
     }
 
     /// The runs from `offset` on that are not durable yet, if `offset` is not before them.
-    pub(super) fn sealed_from(&self, offset: Offset) -> impl Iterator<Item = &Run> {
-        let follows = self.sealed.0.front().is_some_and(|first| first.base_offset == self.durable_end());
-        let runs = self.sealed.0.iter().filter(move |_| follows);
-        runs.skip_while(move |run| run.last_offset < offset)
+    pub(super) fn sealed_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = &Run> {
+        let runs = &self.sealed.0;
+        let follows = runs.front().is_some_and(|first| first.base_offset == self.durable_end());
+        runs.range(if follows { runs.partition_point(|run| run.last_offset < offset) } else { runs.len() }..)
     }
 }

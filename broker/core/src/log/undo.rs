@@ -52,8 +52,8 @@ impl UndoLog {
     pub(super) fn rewind(&self, producers: &mut ProducerStateMap, end: Offset) {
         for (offset, id, before) in self.0.iter().rev().take_while(|(offset, ..)| *offset >= end) {
             match before {
-                Before::Unknown => _ = producers.producers.remove(id),
-                Before::Whole(producer) => _ = producers.producers.insert(*id, (**producer).clone()),
+                Before::Unknown => _ = producers.producers.remove_mut(id),
+                Before::Whole(producer) => producers.producers.insert_mut(*id, (**producer).clone()),
                 Before::Continued(displaced) => {
                     // It may have expired since.
                     let Some(producer) = producers.producers.get_mut(id) else { continue };

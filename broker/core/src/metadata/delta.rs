@@ -254,6 +254,7 @@ impl<'a> MetadataDelta<'a> {
                 reassignment,
                 isr,
                 elr,
+                early_acks,
                 leader,
                 leader_epoch,
                 partition_epoch,
@@ -263,6 +264,7 @@ impl<'a> MetadataDelta<'a> {
                     reassignment: reassignment.clone(),
                     isr: isr.clone(),
                     elr: elr.clone(),
+                    early_acks: early_acks.clone(),
                     leader: *leader,
                     last_leader: None,
                     leader_epoch: *leader_epoch,
@@ -287,6 +289,7 @@ impl<'a> MetadataDelta<'a> {
                 reassignment,
                 isr,
                 elr,
+                early_acks,
                 leader,
                 leader_epoch,
                 partition_epoch,
@@ -316,6 +319,9 @@ impl<'a> MetadataDelta<'a> {
                 }
                 set(&mut p.isr, isr);
                 set(&mut p.elr, elr);
+                if let Some(early_acks) = early_acks {
+                    p.early_acks.clone_from(early_acks);
+                }
                 if let Some(leader) = leader.filter(|leader| *leader != p.leader) {
                     p.last_leader = (keeps_last_leader && leader == NO_LEADER).then_some(p.leader);
                     p.leader = leader;

@@ -11,6 +11,7 @@ use rpds::RedBlackTreeMapSync;
 use super::batch::Unfinished;
 use super::config::{CORDONED, LocalConfig, TopicConfig};
 use super::delta::MetadataDelta;
+use super::early_acks::{AckRule, EarlyAcks};
 use super::record::{
     ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataError,
     MetadataRecord, Reassignment,
@@ -80,6 +81,7 @@ pub struct PartitionImage {
     pub isr: Vec<BrokerId>,
     /// Eligible leader replicas (KIP-966).
     pub elr: Vec<BrokerId>,
+    pub early_acks: EarlyAcks,
     /// [`NO_LEADER`] if no replica can lead.
     pub leader: BrokerId,
     /// While there is no leader: the [last one](MetadataRecord::LastLeader).
@@ -100,10 +102,12 @@ impl PartitionImage {
     /// Replicas that are being added do not count: the partition must stay available while they are copied.
     fn needs_in_sync(&self, min: Option<i32>) -> usize {
         let replicas = self.original().len();
-        min.map_or(default_min_in_sync(replicas), |min| usize::try_from(min).unwrap_or(1)).min(replicas)
+        let min = min.map_or(default_min_in_sync(replicas), |min| usize::try_from(min).unwrap_or(1));
+        let quorum = if self.early_acks.rule == AckRule::Quorum { self.majority() } else { 0 };
+        min.max(quorum).min(replicas)
     }
 
-    /// Whether this replica may be elected: it is in the ISR or the ELR.
+    /// Whether this replica has all committed records: it is in the ISR or the ELR.
     pub fn is_candidate(&self, id: BrokerId) -> bool {
         self.isr.contains(&id) || self.elr.contains(&id)
     }
@@ -153,7 +157,7 @@ impl TopicImage {
     }
 
     /// How many replicas of a partition must be in sync so that it accepts `acks=all`: `min.insync.replicas`, but never
-    /// more than it has.
+    /// more than it has, and with `ack: quorum` at least a majority.
     pub fn min_in_sync(&self, partition: &PartitionImage) -> usize {
         partition.needs_in_sync(self.config.min_insync_replicas)
     }
@@ -505,6 +509,7 @@ impl MetadataImage {
                     reassignment: p.reassignment.clone(),
                     isr: p.isr.clone(),
                     elr: p.elr.clone(),
+                    early_acks: p.early_acks.clone(),
                     leader: p.leader,
                     leader_epoch: p.leader_epoch,
                     partition_epoch: p.partition_epoch,

@@ -7,12 +7,14 @@
 pub mod batch;
 pub mod config;
 pub mod delta;
+mod early_acks;
 pub mod image;
 pub mod record;
 
 pub use batch::{Applied, batches};
 pub use config::{LocalConfig, TopicConfig};
 pub use delta::{Changes, MetadataDelta};
+pub use early_acks::{AckRule, EarlyAcks, Kept};
 pub use image::{BrokerRegistration, MetadataImage, PartitionImage, TopicImage};
 pub use record::{
     ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataRecord,

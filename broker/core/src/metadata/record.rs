@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::EarlyAcks;
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
@@ -16,7 +17,7 @@ use crate::security::users::{Credential, ScramMechanism};
 use crate::wal::profile::WalProfile;
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 6;
+pub const FEATURE_LEVEL: u16 = 7;
 
 /// From this feature level on, [`MetadataRecord::KafkaPlacement`] may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -46,6 +47,10 @@ pub const INTEGRITY_LEVEL: u16 = 5;
 /// From this feature level on, [`MetadataRecord::SafeDefaults`] and [`MetadataRecord::WantedReplicas`] may occur, and
 /// `unclean.leader.election.enable` has an effect.
 pub const SAFE_DEFAULTS_LEVEL: u16 = 6;
+
+/// From this feature level on, profiles may have `ack: quorum` and `ack: replicated`, and so [`EarlyAcks`] may occur.
+/// Checkpoints may have a base.
+pub const EARLY_ACKS_LEVEL: u16 = 7;
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -250,6 +255,8 @@ pub enum MetadataRecord {
         /// Eligible leader replicas (KIP-966).
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         elr: Vec<BrokerId>,
+        #[serde(default, skip_serializing_if = "EarlyAcks::is_none")]
+        early_acks: EarlyAcks,
         leader: BrokerId,
         leader_epoch: LeaderEpoch,
         partition_epoch: PartitionEpoch,
@@ -267,6 +274,8 @@ pub enum MetadataRecord {
         isr: Option<Vec<BrokerId>>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         elr: Option<Vec<BrokerId>>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        early_acks: Option<EarlyAcks>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         leader: Option<BrokerId>,
         /// The epoch after the change: never smaller than before, and greater when the leader changes

@@ -80,6 +80,7 @@ fn decide(image: &MetadataImage, op: &Op, fresh: &mut dyn FnMut() -> TopicId) ->
                 log_dir: None,
                 start: None,
                 is_restored: false,
+                clean_stop: None,
             };
             controller::register_broker(image, &request).map(|(r, _)| r)
         }

@@ -13,10 +13,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::ack_rule::AckRules;
 use super::{Fetch, FetchResult};
+use crate::controller::AckChange;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionEpoch};
-use crate::log::{PartitionLog, Replica};
-use crate::metadata::PartitionImage;
+use crate::log::{EarlyLimit, PartitionLog, Replica};
+use crate::metadata::{AckRule, PartitionImage};
 use crate::planted::Bug;
 
 /// The time between two marks of a follower that is behind.
@@ -53,6 +55,7 @@ pub struct IsrProposal {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     pub isr: BTreeSet<BrokerId>,
+    pub acks: Option<AckChange>,
 }
 
 /// See the module's documentation.
@@ -68,7 +71,8 @@ pub struct Leader {
     replicas: BTreeSet<BrokerId>,
     isr: BTreeSet<BrokerId>,
     partition_epoch: PartitionEpoch,
-    proposed: Option<BTreeSet<BrokerId>>,
+    proposed: Option<IsrProposal>,
+    ack_rules: AckRules,
     followers: BTreeMap<BrokerId, Progress>,
     unclean_epoch: Option<LeaderEpoch>,
 }
@@ -92,6 +96,7 @@ impl Leader {
             isr: partition.isr.iter().copied().collect(),
             partition_epoch: partition.partition_epoch,
             proposed: None,
+            ack_rules: AckRules::new(partition, log),
             followers: BTreeMap::new(),
             unclean_epoch: partition.unclean_epoch,
         }
@@ -144,6 +149,16 @@ impl Leader {
     /// `min.insync.replicas` has changed.
     pub fn set_min_in_sync(&mut self, min_in_sync: usize) {
         self.min_in_sync = min_in_sync;
+    }
+
+    /// Says which rule the topic wants. To be called after each change of the partition, too.
+    pub fn set_ack_rule(&mut self, wanted: AckRule, partition: &PartitionImage, log: &PartitionLog) {
+        self.ack_rules.update(wanted, partition, log);
+    }
+
+    /// Whether a [proposal](Self::proposal) about the rule is due, now or after some flushes.
+    pub fn may_change_ack_rule(&self) -> bool {
+        self.ack_rules.is_unsettled()
     }
 
     /// A follower has started again. It may have lost its disk since (KIP-903).
@@ -265,14 +280,44 @@ impl Leader {
 
     /// The lowest value among the other replicas that count.
     fn lowest(&self, value: impl Fn(&Progress) -> Offset) -> Offset {
-        let counting = self.isr.iter().chain(self.proposed.iter().flatten()).filter(|id| **id != self.id);
+        let joining = self.proposed.iter().flat_map(|proposal| &proposal.isr);
+        let counting = self.isr.iter().chain(joining).filter(|id| **id != self.id);
         counting.map(|id| self.followers.get(id).map_or(0, &value)).min().unwrap_or(Offset::MAX)
     }
 
-    /// Commits the records and deletions that the followers allow, and answers who has waited for them. Returns whether the high
-    /// watermark has moved.
+    /// Up to where the other replicas allow to acknowledge before the commit, if at all (invariant 25).
+    fn early_limit(&self) -> Option<EarlyLimit> {
+        let rule = self.ack_rules.in_effect(self.proposed.as_ref().and_then(|proposal| proposal.acks));
+        if rule == AckRule::Durable || !self.can_commit() || self.isr.len() < 2 {
+            return None;
+        }
+        let received = self.lowest(|progress| progress.end);
+        let copies = match rule {
+            AckRule::Quorum if Bug::QuorumOfOne.is_planted() => 1,
+            AckRule::Quorum => self.min_in_sync.max(self.replicas.len() / 2 + 1),
+            _ => 0,
+        };
+        Some(EarlyLimit {
+            epoch_start: self.start,
+            without_own_flush: received.min(self.flushed_by(copies)),
+            with_own_flush: received.min(self.flushed_by(copies.saturating_sub(1))),
+            is_readable: rule == AckRule::Quorum,
+        })
+    }
+
+    /// The highest end that so many followers in the ISR have flushed. Those that are only proposed may never be asked in an election.
+    fn flushed_by(&self, count: usize) -> Offset {
+        let ends =
+            || self.isr.iter().filter_map(|id| self.followers.get(id)).map(|progress| progress.flushed);
+        let has_enough = |end: &Offset| ends().filter(|other| other >= end).count() >= count;
+        if count == 0 { Offset::MAX } else { ends().filter(has_enough).max().unwrap_or(0) }
+    }
+
+    /// Commits the records and deletions that the followers allow, and answers who has waited for them. Returns whether more can be
+    /// read.
     pub fn commit<W>(&self, replica: &mut Replica<W>, mut answer: impl FnMut(W)) -> bool {
-        let has_moved = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer);
+        let has_moved = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer)
+            | replica.set_early_limit(self.early_limit(), &mut answer);
         let start_limit = if self.can_commit() { self.lowest(|progress| progress.log_start) } else { 0 };
         replica.set_start_limit(
             if Bug::DeletionNotReplicated.is_planted() { Offset::MAX } else { start_limit },
@@ -319,10 +364,14 @@ impl Leader {
                 // Once it is in the ISR, it has the whole time to fetch what is not committed yet.
                 joining.in_sync_ms = now_ms;
             }
-            self.proposed = Some(wanted).filter(|wanted| *wanted != self.isr);
+            let flushed = self.lowest(|progress| progress.flushed).min(log.durable_end());
+            let acks = self.ack_rules.change(flushed, self.can_commit(), log).filter(|_| wanted == self.isr);
+            let (leader_epoch, partition_epoch) = (self.epoch, self.partition_epoch);
+            let is_change = wanted != self.isr || acks.is_some();
+            self.proposed =
+                is_change.then_some(IsrProposal { leader_epoch, partition_epoch, isr: wanted, acks });
         }
-        let (leader_epoch, partition_epoch) = (self.epoch, self.partition_epoch);
-        self.proposed.clone().map(|isr| IsrProposal { leader_epoch, partition_epoch, isr })
+        self.proposed.clone()
     }
 
     fn is_in_sync(&self, follower: BrokerId, log: &PartitionLog, since_ms: i64) -> bool {
@@ -333,7 +382,8 @@ impl Leader {
         // The high watermark of a new leader may be behind what its predecessor has committed.
         let start = self.start.max(log.high_watermark());
         progress.is_some_and(|known| {
-            known.may_join && known.flushed >= start && known.log_start >= log.log_start()
+            let has_records = known.flushed >= start && known.end >= log.acknowledged_end();
+            known.may_join && has_records && known.log_start >= log.log_start()
         })
     }
 }

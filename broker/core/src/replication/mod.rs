@@ -1,12 +1,13 @@
 //! Replication of a partition: what its leader and its followers say to each other, and what each of them concludes.
 //!
 //! A follower asks the leader for the records after its own ([`Fetch`]), and says in the same request up to where it has
-//! flushed its log. Only that counts at the leader, which moves the high watermark accordingly ([`leader`]). The
+//! flushed its log. Only that moves the high watermark at the leader ([`leader`]). The
 //! [`Answer`] has the next records, or says where the two logs differ ([`follower`]). The records may be on their way to the
 //! leader's disk, too, so that all replicas flush at the same time.
 //!
 //! Brokers of feature level 4 neither send nor read the optional fields.
 
+mod ack_rule;
 pub mod follower;
 pub mod leader;
 #[cfg(test)]

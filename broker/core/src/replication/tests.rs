@@ -1,4 +1,5 @@
 mod divergence;
+mod early_acks;
 
 use std::collections::BTreeSet;
 
@@ -22,6 +23,7 @@ fn image(leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage
         replicas: [1, 2, 3].map(BrokerId).to_vec(),
         isr: isr.iter().copied().map(BrokerId).collect(),
         elr: Vec::new(),
+        early_acks: Default::default(),
         leader: BrokerId(1),
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch: PartitionEpoch(partition_epoch),

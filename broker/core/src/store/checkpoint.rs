@@ -3,6 +3,8 @@
 //! Order of events (invariant 11): segments are synced, then the checkpoint that describes them is written and
 //! synced, and only then are WAL files recycled. A checkpoint never refers to bytes that might be lost: whatever a
 //! segment file holds beyond `bytes` is truncated at startup and replayed from the WAL.
+//!
+//! A large checkpoint has only what differs from its *base*, a whole one in a file of its own, which is seldom replaced.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +22,8 @@ use crate::planted::Bug;
 /// Version 1 had neither segment revisions nor compaction, version 2 no transactions, version 3 only partitions with one
 /// replica. As long as there are no others, version 3 is written, which older programs can read.
 const VERSION: u32 = 4;
+/// Only for checkpoints with a base.
+const VERSION_OF_CHANGES: u32 = 5;
 const VERSION_OF_SINGLE_REPLICAS: u32 = 3;
 
 /// The synced part of a segment file.
@@ -121,8 +125,8 @@ pub struct PartitionState {
     /// Oldest first.
     pub segments: Vec<SegmentState>,
     pub leader_epochs: LeaderEpochs,
-    /// The encoded producer state at `segment_end`; empty for none.
-    pub producers: Vec<u8>,
+    /// The producer state at `segment_end`, without a limit.
+    pub producers: Option<ProducerStateMap>,
     /// The aborted transactions that the producer state covers, ordered by their markers.
     pub aborted: Vec<AbortedTransaction>,
     /// Everything below has been compacted.
@@ -149,6 +153,12 @@ pub struct Checkpoint {
     pub partitions: BTreeMap<TopicIdPartition, PartitionState>,
 }
 
+/// A whole checkpoint that is in a file of its own.
+pub struct Base {
+    checkpoint: Checkpoint,
+    crc: u32,
+}
+
 /// Why a checkpoint file cannot be read.
 #[derive(Debug, Error)]
 pub enum CheckpointError {
@@ -164,6 +174,8 @@ pub enum CheckpointError {
     Producers(TopicIdPartition, SnapshotError),
     #[error("the producer state of {0} is not hexadecimal")]
     Hex(TopicIdPartition),
+    #[error("the checkpoint needs the file {0} beside it, which is missing or damaged. Restore this file")]
+    Base(String),
 }
 
 /// The file format: a line with the checksum, followed by JSON, so that it is readable for humans.
@@ -171,6 +183,12 @@ pub enum CheckpointError {
 struct File {
     version: u32,
     position: u64,
+    /// The checksum of the base.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    base: Option<u32>,
+    /// Partitions of the base that no longer exist.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    removed: Vec<(TopicId, i32)>,
     partitions: Vec<Row>,
 }
 
@@ -184,6 +202,9 @@ struct Row {
     leader_epochs: Vec<(i32, Offset)>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     producers: String,
+    /// If this is set, `producers` has only those that differ from the base, and these are gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    producers_gone: Option<Vec<ProducerId>>,
     /// Producer, first and last offset, last stable offset.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     aborted: Vec<(ProducerId, Offset, Offset, Offset)>,
@@ -217,58 +238,64 @@ impl Checkpoint {
         oldest_needed.into_iter().fold(delivered, WalPosition::min)
     }
 
-    pub fn encode(&self) -> Vec<u8> {
-        let row = |(id, p): (&TopicIdPartition, &PartitionState)| Row {
-            topic_id: id.topic_id,
-            partition: id.partition,
-            log_start: p.log_start,
-            segment_end: p.segment_end,
-            segments: p.segments.clone(),
-            leader_epochs: p.leader_epochs.entries().iter().map(|e| (e.epoch.0, e.start_offset)).collect(),
-            producers: to_hex(&p.producers),
-            aborted: p
-                .aborted
-                .iter()
-                .map(|t| (t.producer_id, t.first_offset, t.last_offset, t.last_stable_offset))
-                .collect(),
-            cleaned_to: p.cleaned_to,
-            fenced: p.fenced.clone(),
-            high_watermark: p.high_watermark,
-            uncommitted: p.uncommitted.iter().map(uncommitted_row).collect(),
-            truncated_at: p.truncated_at.0,
-            incomplete: p.incomplete,
-            undo: to_hex(&p.undo.encode()),
-            removals: (p.cleaned_to > 0 || p.removals != Removals::default()).then_some(p.removals),
-        };
-        let has_others = |p: &PartitionState| p.high_watermark.is_some() || p.truncated_at.0 > 0;
-        let file = File {
-            version: match self.partitions.values().any(has_others) {
-                true => VERSION,
-                false => VERSION_OF_SINGLE_REPLICAS,
-            },
-            position: self.position.0,
-            partitions: self.partitions.iter().map(row).collect(),
-        };
-        // Serialising plain data into memory cannot fail.
-        let json = serde_json::to_vec(&file).unwrap_or_default();
-        let mut out = format!("crc32c={:08x}\n", crc32c::crc32c(&json)).into_bytes();
-        out.extend(json);
-        out
+    /// Also for a base that was not completed.
+    pub fn is_base_name(name: &str) -> bool {
+        let crc = name.trim_end_matches(".tmp").strip_prefix("checkpoint-");
+        crc.is_some_and(|crc| crc.len() == 8 && crc.bytes().all(|digit| digit.is_ascii_hexdigit()))
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Checkpoint, CheckpointError> {
-        let split = bytes.iter().position(|b| *b == b'\n').ok_or(CheckpointError::NoCrc)?;
-        let (line, json) = (&bytes[..split], &bytes[split + 1..]);
-        let crc = line.strip_prefix(b"crc32c=").and_then(|hex| std::str::from_utf8(hex).ok());
-        let crc = crc.and_then(|hex| u32::from_str_radix(hex, 16).ok()).ok_or(CheckpointError::NoCrc)?;
+    pub fn encode(&self) -> Vec<u8> {
+        let has_others = |p: &PartitionState| p.high_watermark.is_some() || p.truncated_at.0 > 0;
+        seal(&File {
+            version: if self.partitions.values().any(has_others) {
+                VERSION
+            } else {
+                VERSION_OF_SINGLE_REPLICAS
+            },
+            position: self.position.0,
+            base: None,
+            removed: Vec::new(),
+            partitions: self.partitions.iter().map(|(id, p)| Row::of(id, p, None)).collect(),
+        })
+    }
+
+    /// Encodes only what differs from `base`.
+    pub fn encode_changes(&self, base: &Base) -> Vec<u8> {
+        let old = &base.checkpoint.partitions;
+        let changed = self.partitions.iter().filter(|(id, p)| old.get(id) != Some(p));
+        let removed = old.keys().filter(|id| !self.partitions.contains_key(id));
+        seal(&File {
+            version: VERSION_OF_CHANGES,
+            position: self.position.0,
+            base: Some(base.crc),
+            removed: removed.map(|id| (id.topic_id, id.partition)).collect(),
+            partitions: changed.map(|(id, p)| Row::of(id, p, old.get(id))).collect(),
+        })
+    }
+
+    /// `read_base` returns the file of a name, if the checkpoint has a base.
+    pub fn decode(
+        bytes: &[u8],
+        read_base: &mut dyn FnMut(&str) -> Option<Vec<u8>>,
+    ) -> Result<Checkpoint, CheckpointError> {
+        let (crc, json) = split(bytes).ok_or(CheckpointError::NoCrc)?;
         if crc32c::crc32c(json) != crc {
             return Err(CheckpointError::Crc);
         }
         let file: File = serde_json::from_slice(json)?;
-        if file.version > VERSION {
+        if file.version > VERSION_OF_CHANGES {
             return Err(CheckpointError::Newer(file.version));
         }
         let mut partitions = BTreeMap::new();
+        if let Some(wanted) = file.base {
+            let name = base_name(wanted);
+            let bytes = read_base(&name).filter(|bytes| split(bytes).is_some_and(|(crc, _)| crc == wanted));
+            let base = bytes.and_then(|bytes| Checkpoint::decode(&bytes, &mut |_| None).ok());
+            partitions = base.ok_or(CheckpointError::Base(name))?.partitions;
+        }
+        for (topic_id, partition) in file.removed {
+            partitions.remove(&TopicIdPartition { topic_id, partition });
+        }
         for row in file.partitions {
             let id = TopicIdPartition { topic_id: row.topic_id, partition: row.partition };
             let mut leader_epochs = LeaderEpochs::default();
@@ -276,6 +303,14 @@ impl Checkpoint {
                 leader_epochs.assign(LeaderEpoch(epoch), start);
             }
             let undo = from_hex(&row.undo).ok_or(CheckpointError::Hex(id))?;
+            let producers = from_hex(&row.producers).ok_or(CheckpointError::Hex(id))?;
+            let producers = (!producers.is_empty()).then(|| ProducerStateMap::decode(&producers, usize::MAX));
+            let mut producers = producers.transpose().map_err(|e| CheckpointError::Producers(id, e))?;
+            if let (Some(changes), Some(gone)) = (&producers, &row.producers_gone) {
+                let before = partitions.remove(&id).and_then(|base| base.producers);
+                let before = before.ok_or(CheckpointError::Producers(id, SnapshotError::Malformed))?;
+                producers = Some(before.with_changes(changes, gone));
+            }
             // Without a record of the removals, any compacted offset may have been one.
             let id_of_unknown = if row.cleaned_to > 0 { u64::from(crc) } else { 0 };
             let state = PartitionState {
@@ -283,7 +318,7 @@ impl Checkpoint {
                 segment_end: row.segment_end,
                 segments: row.segments,
                 leader_epochs,
-                producers: from_hex(&row.producers).ok_or(CheckpointError::Hex(id))?,
+                producers,
                 aborted: row.aborted.into_iter().map(aborted).collect(),
                 cleaned_to: row.cleaned_to,
                 fenced: row.fenced,
@@ -300,21 +335,84 @@ impl Checkpoint {
     }
 }
 
+impl Base {
+    /// `encoded` is the result of [`Checkpoint::encode`].
+    pub fn new(checkpoint: Checkpoint, encoded: &[u8]) -> Base {
+        Base { checkpoint, crc: split(encoded).map_or(0, |(crc, _)| crc) }
+    }
+
+    pub fn file_name(&self) -> String {
+        base_name(self.crc)
+    }
+}
+
+fn base_name(crc: u32) -> String {
+    format!("checkpoint-{crc:08x}")
+}
+
+fn seal(file: &File) -> Vec<u8> {
+    // Serialising plain data into memory cannot fail.
+    let json = serde_json::to_vec(file).unwrap_or_default();
+    [format!("crc32c={:08x}\n", crc32c::crc32c(&json)).into_bytes(), json].concat()
+}
+
+/// The checksum that a file states, and its JSON.
+fn split(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    let (line, json) = bytes.split_at(bytes.iter().position(|b| *b == b'\n')?);
+    let hex = std::str::from_utf8(line.strip_prefix(b"crc32c=")?).ok()?;
+    Some((u32::from_str_radix(hex, 16).ok()?, json.get(1..)?))
+}
+
+impl Row {
+    fn of(id: &TopicIdPartition, p: &PartitionState, base: Option<&PartitionState>) -> Row {
+        let changes = p.producers.as_ref().zip(base.and_then(|base| base.producers.as_ref()));
+        let (changed, producers_gone) = changes.map(|(now, before)| now.changes_since(before)).unzip();
+        Row {
+            topic_id: id.topic_id,
+            partition: id.partition,
+            log_start: p.log_start,
+            segment_end: p.segment_end,
+            segments: p.segments.clone(),
+            leader_epochs: p.leader_epochs.entries().iter().map(|e| (e.epoch.0, e.start_offset)).collect(),
+            producers: changed
+                .as_ref()
+                .or(p.producers.as_ref())
+                .map(|it| to_hex(&it.encode()))
+                .unwrap_or_default(),
+            producers_gone,
+            aborted: p
+                .aborted
+                .iter()
+                .map(|t| (t.producer_id, t.first_offset, t.last_offset, t.last_stable_offset))
+                .collect(),
+            cleaned_to: p.cleaned_to,
+            fenced: p.fenced.clone(),
+            high_watermark: p.high_watermark,
+            uncommitted: p.uncommitted.iter().map(uncommitted_row).collect(),
+            truncated_at: p.truncated_at.0,
+            incomplete: p.incomplete,
+            undo: to_hex(&p.undo.encode()),
+            removals: (p.cleaned_to > 0 || p.removals != Removals::default()).then_some(p.removals),
+        }
+    }
+}
+
 impl PartitionState {
-    /// The state of an open partition. `producers` is the encoded state of the producers at `end`, where its segments
+    /// The state of an open partition. `producers` is the state of the producers where its segments
     /// end ([`PartitionLog::copied_producers`]).
     pub fn of(
         log: &PartitionLog,
-        (producers, end): (Vec<u8>, Offset),
+        producers: ProducerStateMap,
         segments: Vec<SegmentState>,
         cleaned_to: Offset,
     ) -> PartitionState {
+        let end = producers.end_offset();
         PartitionState {
             log_start: log.log_start(),
             segment_end: end.max(log.log_start()),
             segments,
             leader_epochs: log.leader_epochs().clone(),
-            producers,
+            producers: Some(producers.with_limit(usize::MAX)),
             aborted: log
                 .transactions()
                 .aborted_below(end)
@@ -339,11 +437,9 @@ impl PartitionState {
     }
 
     /// The producer state at `segment_end`.
-    pub fn producers(&self, max_producers: usize) -> Result<ProducerStateMap, SnapshotError> {
-        if self.producers.is_empty() {
-            return Ok(ProducerStateMap::new(self.segment_end, max_producers));
-        }
-        ProducerStateMap::decode(&self.producers, max_producers)
+    pub fn producers(&self, max_producers: usize) -> ProducerStateMap {
+        let none = || ProducerStateMap::new(self.segment_end, max_producers);
+        self.producers.clone().map_or_else(none, |producers| producers.with_limit(max_producers))
     }
 }
 

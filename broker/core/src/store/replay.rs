@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::checkpoint::{Checkpoint, CheckpointError, PartitionState, SegmentState};
+use super::checkpoint::{Checkpoint, PartitionState, SegmentState};
 use crate::ids::{Offset, TopicIdPartition, WalPosition};
 use crate::log::{EndedTransactions, LeaderEpochs, ProducerStateMap, Recovered, Run, UndoLog, WalSpan};
 use crate::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
@@ -69,15 +69,13 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// # Errors
-    /// When the checkpoint holds a producer state that cannot be read.
-    pub fn new(checkpoint: Checkpoint, max_producers: usize) -> Result<Replay, CheckpointError> {
-        let mut partitions = BTreeMap::new();
-        for (id, state) in checkpoint.partitions {
-            let producers = state.producers(max_producers).map_err(|e| CheckpointError::Producers(id, e))?;
-            partitions.insert(id, Partition::new(state, producers));
-        }
-        Ok(Replay { partitions, deleted: Default::default(), unknown_loss: None, max_producers })
+    pub fn new(checkpoint: Checkpoint, max_producers: usize) -> Replay {
+        let open = |(id, state): (TopicIdPartition, PartitionState)| {
+            let producers = state.producers(max_producers);
+            (id, Partition::new(state, producers))
+        };
+        let partitions = checkpoint.partitions.into_iter().map(open).collect();
+        Replay { partitions, deleted: Default::default(), unknown_loss: None, max_producers }
     }
 
     fn partition(&mut self, id: TopicIdPartition) -> &mut Partition {

@@ -2,7 +2,7 @@ mod truncation;
 
 use std::collections::BTreeMap;
 
-use super::checkpoint::{Checkpoint, CheckpointError, PartitionState, SegmentState};
+use super::checkpoint::{Base, Checkpoint, CheckpointError, PartitionState, SegmentState};
 use super::replay::Replay;
 use crate::ids::{LeaderEpoch, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, Uuid, WalPosition};
 use crate::log::{AbortedTransaction, EndMarker};
@@ -39,18 +39,53 @@ fn checkpoint(segment_end: i64) -> Checkpoint {
 fn a_checkpoint_reads_back_and_damage_is_noticed() {
     let mut c = checkpoint(3);
     if let Some(p) = c.partitions.get_mut(&tp(0)) {
-        p.producers = crate::log::ProducerStateMap::new(3, 10).encode();
+        p.producers = Some(crate::log::ProducerStateMap::new(3, usize::MAX));
         p.fenced = Some("why".to_string());
         p.aborted = vec![aborted(5, 0, 2, 1), aborted(6, 1, 4, 5)];
     }
     let bytes = c.encode();
-    assert_eq!(Checkpoint::decode(&bytes).unwrap(), c);
+    assert_eq!(Checkpoint::decode(&bytes, &mut |_| None).unwrap(), c);
     for at in [3, 12, bytes.len() / 2, bytes.len() - 1] {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1;
-        assert!(Checkpoint::decode(&damaged).is_err(), "flip at {at}");
+        assert!(Checkpoint::decode(&damaged, &mut |_| None).is_err(), "flip at {at}");
     }
-    assert!(matches!(Checkpoint::decode(b""), Err(CheckpointError::NoCrc)));
+    assert!(matches!(Checkpoint::decode(b"", &mut |_| None), Err(CheckpointError::NoCrc)));
+}
+
+#[test]
+fn a_checkpoint_with_a_base_has_only_what_has_changed() {
+    let write = |producers: &mut crate::log::ProducerStateMap, id: i64| {
+        let batch = BatchBuilder::new().at(producers.end_offset(), LeaderEpoch(2));
+        let batch = batch.producer(ProducerId(id), ProducerEpoch(0), 0).record(10, None, None).build();
+        producers.apply(&BatchHeader::parse(&batch).unwrap(), None, id);
+    };
+    let mut producers = crate::log::ProducerStateMap::new(0, usize::MAX);
+    (0..1000).for_each(|id| write(&mut producers, id));
+    let state = |producers| PartitionState { producers: Some(producers), ..PartitionState::default() };
+    let partitions = (0..10).map(|number| (tp(number), state(producers.clone()))).collect();
+    let mut c = Checkpoint { position: WalPosition(0), partitions };
+    let whole = c.encode();
+    let base = Base::new(c.clone(), &whole);
+
+    [500, 2000].into_iter().for_each(|id| write(&mut producers, id));
+    let now = crate::clock::Now::from(1002);
+    assert_eq!(producers.expire(now, 1000), 3);
+    c.position = WalPosition(4096);
+    c.partitions.remove(&tp(1));
+    c.partitions.extend([
+        (tp(2), state(producers)),
+        (tp(3), PartitionState::default()),
+        (tp(10), PartitionState::default()),
+    ]);
+    let changes = c.encode_changes(&base);
+    assert!(changes.len() < 2_000 && whole.len() > 1_000_000, "{}", changes.len());
+    let mut read = |name: &str| (name == base.file_name()).then(|| whole.clone());
+    assert_eq!(Checkpoint::decode(&changes, &mut read).unwrap(), c);
+    for other in [None, Some(c.encode()), Some(whole[..whole.len() - 1].to_vec())] {
+        let error = Checkpoint::decode(&changes, &mut |_| other.clone()).unwrap_err();
+        assert!(error.to_string().contains(&base.file_name()), "{error}");
+    }
 }
 
 #[test]
@@ -58,8 +93,8 @@ fn a_replica_that_lacks_committed_records_is_incomplete() {
     let incomplete = |change: &dyn Fn(&mut PartitionState)| {
         let mut checkpoint = checkpoint(3);
         change(checkpoint.partitions.get_mut(&tp(0)).unwrap());
-        let read = Checkpoint::decode(&checkpoint.encode()).unwrap();
-        Replay::new(read, 10).unwrap().finish().0[&tp(0)].is_incomplete
+        let read = Checkpoint::decode(&checkpoint.encode(), &mut |_| None).unwrap();
+        Replay::new(read, 10).finish().0[&tp(0)].is_incomplete
     };
     assert!(!incomplete(&|p| p.high_watermark = Some(3)));
     assert!(incomplete(&|p| p.high_watermark = Some(4)), "its log went back");
@@ -94,7 +129,7 @@ fn a_checkpoint_without_times_of_verification_is_read() {
     for state in c.partitions.values_mut().flat_map(|p| &mut p.segments) {
         state.verified_ms = -1;
     }
-    assert_eq!(Checkpoint::decode(old.as_bytes()).unwrap(), c);
+    assert_eq!(Checkpoint::decode(old.as_bytes(), &mut |_| None).unwrap(), c);
     assert_eq!(c.encode(), old.as_bytes(), "what is unknown takes no room");
 }
 
@@ -106,7 +141,7 @@ fn a_checkpoint_of_the_version_before_is_read() {
     let json = text.split_once('\n').unwrap().1.replace("\"version\":3", "\"version\":2");
     assert!(json.contains("\"version\":2") && !json.contains("aborted"));
     let old = format!("crc32c={:08x}\n{json}", crc32c::crc32c(json.as_bytes()));
-    assert_eq!(Checkpoint::decode(old.as_bytes()).unwrap(), c);
+    assert_eq!(Checkpoint::decode(old.as_bytes(), &mut |_| None).unwrap(), c);
 }
 
 fn item(partition: i32, first: i64, last: i64, body_len: u32) -> Item {
@@ -150,7 +185,7 @@ impl Feed {
 }
 
 fn feed(segment_end: i64) -> Feed {
-    Feed(Replay::new(checkpoint(segment_end), 10).unwrap())
+    Feed(Replay::new(checkpoint(segment_end), 10))
 }
 
 #[test]
@@ -191,8 +226,8 @@ fn a_log_start_within_a_batch_keeps_its_producers_sequence() {
     let mut log = crate::log::ProducerStateMap::new(0, 10);
     log.apply(&header, None, 10);
     let mut before = checkpoint(3);
-    before.partitions.get_mut(&tp(0)).unwrap().producers = log.truncated(3, &Default::default()).encode();
-    let mut f = Feed(Replay::new(before, 10).unwrap());
+    before.partitions.get_mut(&tp(0)).unwrap().producers = Some(log.truncated(3, &Default::default()));
+    let mut f = Feed(Replay::new(before, 10));
     f.items(&[item(0, 2, 4, bytes.len() as u32)], &bytes);
     let p = f.0.finish().0.remove(&tp(0)).unwrap();
     let again = crate::log::Checked::Duplicate { base_offset: 2, last_offset: 4, append_time_ms: 10 };
@@ -224,8 +259,8 @@ fn transactions_are_what_the_checkpoint_and_the_log_say_together() {
     }
     let mut before = checkpoint(3);
     let state = before.partitions.get_mut(&tp(0)).unwrap();
-    (state.producers, state.aborted) = (producers.encode(), known);
-    let mut f = Feed(Replay::new(before, 10).unwrap());
+    (state.producers, state.aborted) = (Some(producers), known);
+    let mut f = Feed(Replay::new(before, 10));
     for (offset, bytes) in (0..).zip(&log) {
         f.items(&[item(0, offset, offset, bytes.len() as u32)], bytes);
     }

@@ -45,7 +45,7 @@ impl PolicyKind {
     }
 }
 
-/// What an acknowledgement guarantees to a non-idempotent `acks=1` producer.
+/// What an acknowledgement guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AckMode {
@@ -54,16 +54,27 @@ pub enum AckMode {
     /// The record is in the WAL's buffer and will be on disk within `max_delay_us`. A crash may lose it. Applies to
     /// non-idempotent `acks=1` only; everything else stays durable.
     Buffered,
+    /// With `acks=all`: all in-sync replicas have the record, and a majority of the replicas has it on disk.
+    Quorum,
+    /// With `acks=all`: all in-sync replicas have the record, and are about to flush it.
+    Replicated,
 }
 
 impl AckMode {
-    pub const ALL: [AckMode; 2] = [AckMode::Durable, AckMode::Buffered];
+    pub const ALL: [AckMode; 4] = [AckMode::Durable, AckMode::Buffered, AckMode::Quorum, AckMode::Replicated];
 
     pub fn name(self) -> &'static str {
         match self {
             AckMode::Durable => "durable",
             AckMode::Buffered => "buffered",
+            AckMode::Quorum => "quorum",
+            AckMode::Replicated => "replicated",
         }
+    }
+
+    /// Whether `acks=all` may be answered before all in-sync replicas have flushed.
+    pub fn is_early(self) -> bool {
+        matches!(self, AckMode::Quorum | AckMode::Replicated)
     }
 }
 
@@ -194,7 +205,7 @@ impl WalProfile {
                 self.ack = known.ok_or_else(|| ProfileError::BadValue {
                     field: "ack",
                     value: value.to_string(),
-                    why: "must be durable or buffered".to_string(),
+                    why: format!("must be one of {}", AckMode::ALL.map(AckMode::name).join(", ")),
                 })?;
             }
             "max.delay.us" => self.max_delay_us = number("max.delay.us", 1, MAX_DELAY_US)?,

@@ -164,6 +164,7 @@ impl Fixture {
                 reassignment: None,
                 isr: Some(replicas.clone()),
                 elr: None,
+                early_acks: None,
                 leader: Some(replicas[0]),
                 leader_epoch: LeaderEpoch(p.leader_epoch.0 + 1),
                 partition_epoch: PartitionEpoch(p.partition_epoch.0 + 1),
@@ -207,6 +208,7 @@ impl Fixture {
             log_dir: None,
             start: None,
             is_restored: false,
+            clean_stop: None,
         };
         let store = &self.broker.metadata;
         let epoch = store.change(|image| register_broker(image, &registration)).await.unwrap().unwrap();
@@ -269,6 +271,7 @@ impl Fixture {
             log_dir: None,
             start: None,
             is_restored: false,
+            clean_stop: None,
         };
         let store = &self.broker.metadata;
         store.change(|image| register_broker(image, &registration)).await.unwrap();
@@ -633,6 +636,10 @@ impl PartitionHandle for FakePartition {
         Err(DeleteRefused::NotHere)
     }
 
+    fn until_committed(&self, _: Offset) -> Option<Confirmation> {
+        None
+    }
+
     fn copy_anew(&self) -> Result<(), CopyRefused> {
         Err(CopyRefused::NoOtherInSync)
     }
@@ -655,6 +662,7 @@ impl PartitionHandle for FakePartition {
             log_start: state.log_start,
             last_stable: state.last_stable.unwrap_or(state.high_watermark),
             high_watermark: state.high_watermark,
+            acknowledged: state.high_watermark,
             log_end: state.end(),
             leader_epoch: state.epoch,
             committed_bytes: state.committed_bytes,

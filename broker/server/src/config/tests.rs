@@ -312,7 +312,7 @@ fn profiles_are_changed_and_defined_by_field() {
     for (key, value, word) in [
         ("chronik.wal.profile.bulk.size", "1", "unknown WAL profile field"),
         ("chronik.wal.profile.b!.policy", "fixed", "WAL profile name"),
-        ("chronik.wal.profile.low.ack", "maybe", "durable or buffered"),
+        ("chronik.wal.profile.low.ack", "maybe", "durable, buffered, quorum, replicated"),
     ] {
         let e = errors(&[(key, value)]);
         assert!(e.contains(word) && e.contains(key), "{e}");

@@ -161,6 +161,7 @@ async fn nothing_is_written_that_replicas_are_missing_for() {
                 reassignment: None,
                 isr: None,
                 elr: None,
+                early_acks: None,
                 leader: None,
                 leader_epoch: p.leader_epoch,
                 partition_epoch: PartitionEpoch(p.partition_epoch.0 + 1),

@@ -303,6 +303,7 @@ mod tests {
             log_dir: None,
             start: None,
             is_restored: false,
+            clean_stop: None,
         };
         let broker_epoch =
             metadata.change(|image| register_broker(image, &registration)).await.unwrap().unwrap();

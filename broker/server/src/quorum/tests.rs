@@ -396,6 +396,7 @@ async fn producer_ids_are_never_allocated_twice() {
             log_dir: None,
             start: None,
             is_restored: false,
+            clean_stop: None,
         };
         store.change(|image| register_broker(image, &request)).await.unwrap();
         for _ in 0..1_500 {

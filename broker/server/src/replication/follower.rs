@@ -41,6 +41,9 @@ struct Session {
     window: Window,
     /// The records that are being flushed: size, partition, end.
     unflushed: VecDeque<(usize, TopicIdPartition, Offset)>,
+    unflushed_bytes: usize,
+    /// The most that the partition of any of these records allows, if that is more than the window.
+    unflushed_bytes_max: usize,
 }
 
 /// A partition whose records the leader sends.
@@ -109,8 +112,13 @@ impl Replication {
         let is_flushed = |(_, id, end): &mut (usize, TopicIdPartition, Offset)| {
             self.logs.get(*id).is_none_or(|partition| partition.has_flushed(*end))
         };
-        while session.unflushed.pop_front_if(is_flushed).is_some() {}
-        session.unflushed.iter().map(|(bytes, ..)| bytes).sum::<usize>() < session.window.bytes()
+        while let Some((bytes, ..)) = session.unflushed.pop_front_if(is_flushed) {
+            session.unflushed_bytes -= bytes;
+        }
+        if session.unflushed.is_empty() {
+            session.unflushed_bytes_max = 0;
+        }
+        session.unflushed_bytes < session.window.bytes().max(session.unflushed_bytes_max)
     }
 
     fn request(
@@ -176,7 +184,10 @@ impl Replication {
             let (bytes, next) = (answer.record_bytes(), answer.next());
             match partition.fetch_answered(answer) {
                 Ok(Appended::Records) => {
-                    session.unflushed.extend(next.map(|next| (bytes, id, next.from)));
+                    session.unflushed.push_back((bytes, id, next.map_or(0, |next| next.from)));
+                    session.unflushed_bytes += bytes;
+                    session.unflushed_bytes_max =
+                        session.unflushed_bytes_max.max(partition.unflushed_bytes_max());
                 }
                 Ok(Appended::NothingToWaitFor) => {}
                 Ok(Appended::Mismatch) => {

@@ -105,6 +105,7 @@ impl Replication {
         let mut accepted: BTreeMap<&BTreeSet<BrokerId>, usize> = BTreeMap::new();
         for ((partition, proposal), result) in proposals.iter().zip(&results) {
             match result {
+                Ok(()) if proposal.acks.is_some() => {}
                 Ok(()) => *accepted.entry(&proposal.isr).or_default() += 1,
                 Err(why) => {
                     tracing::debug!(partition = partition.name(), "its in-sync replicas stay: {why}");

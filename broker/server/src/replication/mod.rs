@@ -17,6 +17,7 @@
 //! Replicas that are behind [catch up](catching_up) apart from that.
 
 mod catching_up;
+mod comparison;
 mod error;
 mod follower;
 mod isr;
@@ -121,6 +122,7 @@ impl Replication {
         {
             let mut tasks = lock(&replication.tasks);
             tasks.running.spawn_on(isr::keep(replication.clone()), metadata.control());
+            tasks.running.spawn(comparison::run(replication.clone()));
             tasks.running.spawn(repair::run(replication.clone()));
             tasks.running.spawn(set_aside(replication.logs.clone()));
         }

@@ -29,6 +29,7 @@ impl Service for Replication {
                     .await
                     .map(PeerResponse::Repair)
                     .map_err(ServiceError::refused),
+                PeerRequest::LogReports(asked) => Ok(PeerResponse::LogReports(self.log_reports(&asked))),
                 _ => Err(ServiceError::Misrouted),
             }
         })

@@ -57,6 +57,7 @@ pub(super) struct Open {
     /// The placement files to watch, if the broker has any.
     pub placement_watcher: Option<PlacementWatcher>,
     pub recovered_bytes: u64,
+    pub incarnation: Uuid,
 }
 
 /// Opens the directories, recovers the logs, joins the quorum and registers the broker, once its placement is known.
@@ -204,6 +205,7 @@ pub(super) async fn open(
     config.set_protocols(&mut advertised, metadata.image().feature_level());
     let process = peers.as_ref().map_or_else(Uuid::new_v4, |(peers, _)| peers.me().process);
     let last_start = metadata.image().disk_starts().get(&disk_uuid).copied();
+    let (clean_stop, incarnation) = (restored::clean_stop(&config)?, Uuid::new_v4());
     let (start, is_restored) =
         restored::count_start(&config, last_start.as_ref(), data_id.generation, process)?;
     let registration = Registration {
@@ -211,7 +213,8 @@ pub(super) async fn open(
         is_restored,
         cluster_id: data_id.cluster_id.clone(),
         broker_id: config.broker_id,
-        incarnation: Uuid::new_v4(),
+        incarnation,
+        clean_stop,
         disk_uuid: data_id.disk_uuid,
         wal_disk_uuid: wal_id.disk_uuid,
         listeners: advertised,
@@ -279,6 +282,7 @@ pub(super) async fn open(
         listeners,
         placement_watcher,
         recovered_bytes,
+        incarnation,
     })
 }
 

@@ -1,4 +1,4 @@
-//! The steps of a start that find out whether the disk is a restored backup, and deal with it.
+//! The steps of a start that find out whether the disk is a restored backup, and deal with it, and whether the last stop was clean.
 
 use std::sync::Arc;
 
@@ -73,7 +73,7 @@ pub(super) fn count_start(
     }
     let mut is_stored = true;
     for dir in dirs {
-        is_stored &= Starts { count, is_restored }.store(dir)?;
+        is_stored &= Starts { count, is_restored, clean_stop: None }.store(dir)?;
     }
     Ok((is_stored.then_some(DiskStart { generation, count, process }), is_restored))
 }
@@ -86,4 +86,18 @@ pub(super) fn forget(config: &Config) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The incarnation that has stopped cleanly, if that was the last thing to happen here. [`count_start`] removes it.
+pub(super) fn clean_stop(config: &Config) -> Result<Option<Uuid>> {
+    Ok(Starts::load(&config.data_dir)?.and_then(|starts| starts.clean_stop))
+}
+
+/// Without this, the next start counts as one after a crash, which is safe.
+pub(super) fn record_clean_stop(config: &Config, incarnation: Uuid) {
+    if let Ok(Some(starts)) = Starts::load(&config.data_dir)
+        && let Err(e) = (Starts { clean_stop: Some(incarnation), ..starts }).store(&config.data_dir)
+    {
+        tracing::warn!("cannot record that the stop was clean: {e}");
+    }
 }

@@ -35,7 +35,7 @@ pub fn definition(run: &Run, topic: Topic) -> CreatableTopic {
         ("delete.retention.ms", &tombstones_ms),
         ("retention.ms", &retention_ms),
     ];
-    settings.extend(pick(["low", "medium", "high"]).map(|profile| ("chronik.wal.profile", profile)));
+    settings.extend(super::profiles::of(run, topic).map(|profile| ("chronik.wal.profile", profile)));
     if topic == Topic::Unclean {
         settings.extend([("unclean.leader.election.enable", "true"), ("min.insync.replicas", "1")]);
     }
@@ -114,13 +114,20 @@ pub async fn move_replicas(run: &Run) {
     if run.mix.has(Feature::UncleanElections) {
         topics.extend([Topic::Unclean.name(); 3]);
     }
+    if run.mix.has(Feature::ReplicatedAcks) {
+        topics.push(Topic::Replicated.name());
+    }
     while let Some(&topic) = pick(&topics).filter(|_| !run.is_ending.get()) {
         let mut replicas: Vec<BrokerId> = run.cluster.brokers().map(|id| BrokerId(id as i32)).collect();
         replicas.sort_by_cached_key(|_| number(0..=1000));
         let is_unclean = topic == Topic::Unclean.name();
         replicas.truncate(if is_unclean { 2 } else { 3 });
         let partition = ReassignablePartition::default()
-            .with_partition_index(if is_unclean { 0 } else { number(0..=1) as i32 })
+            .with_partition_index(if is_unclean || topic == Topic::Replicated.name() {
+                0
+            } else {
+                number(0..=1) as i32
+            })
             .with_replicas(Some(replicas));
         let topic =
             ReassignableTopic::default().with_name(TopicName(text(topic))).with_partitions(vec![partition]);

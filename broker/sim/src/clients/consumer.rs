@@ -127,7 +127,8 @@ pub async fn consume(run: &Run) {
     let mut routes: Vec<Route> = run.cluster.brokers().map(Route::to).collect();
     routes.iter_mut().for_each(|route| route.patience = Duration::from_millis(300));
     while !run.is_ending.get() {
-        let partitions = [Topic::Plain, Topic::Mixed, Topic::Mixed].into_iter().flat_map(Topic::partitions);
+        let topics = super::topics(run).filter(|topic| *topic != Topic::Unclean).chain([Topic::Mixed]);
+        let partitions = topics.flat_map(Topic::partitions);
         let (Some(route), Some(partition)) = (pick(&mut routes), pick(partitions)) else { return };
         let end = run.records.borrow().end(partition).unsigned_abs();
         let from = end.saturating_sub(number(0..=if one_in(2) { 10 } else { end + 10 })) as i64;
@@ -228,6 +229,7 @@ pub async fn check_replicas(run: &Run, partition: Partition) {
                 "{partition} differs on broker {}",
                 read.broker
             ),
+            Topic::Replicated => run.records.borrow_mut().check_replicated(read),
             _ => run.records.borrow().check_whole(partition, read),
         }
         check_epoch_ends(run, read.broker, partition).await;

@@ -6,6 +6,7 @@ mod member;
 mod offsets;
 mod operator;
 mod producer;
+mod profiles;
 mod recreator;
 mod route;
 mod set_aside;
@@ -35,11 +36,13 @@ fn topics(run: &Run) -> impl Iterator<Item = Topic> {
     [Topic::Plain, Topic::Mixed]
         .into_iter()
         .chain(run.mix.has(Feature::UncleanElections).then_some(Topic::Unclean))
+        .chain(run.mix.has(Feature::ReplicatedAcks).then_some(Topic::Replicated))
 }
 
 /// Creates the topics, and starts the clients of the mix.
 pub async fn start(run: &Rc<Run>) {
     let mut route = Route::new(run);
+    profiles::define(run, &mut route).await;
     for topic in topics(run) {
         let id = admin::create_topic(&mut route, admin::definition(run, topic)).await;
         run.records.borrow_mut().topic_ids.insert(topic, id);
@@ -63,6 +66,8 @@ pub async fn start(run: &Rc<Run>) {
         match feature {
             Feature::DeleteRecords => run.start_client(name(0), admin::delete_records),
             Feature::Moves => run.start_client(name(0), admin::move_replicas),
+            Feature::QuorumAcks => run.start_client(name(0), profiles::change_quorum),
+            Feature::ReplicatedAcks => run.start_client(name(0), profiles::change_replicated),
             Feature::Offsets => run.start_client(name(0), offsets::commit_to_new_groups),
             Feature::RecreatedTopics => run.start_client(name(0), recreator::recreate),
             Feature::Drains => {

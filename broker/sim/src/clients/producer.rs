@@ -98,7 +98,7 @@ impl Batch {
         loop {
             let answer = self.send(run, route, BY_ID).await;
             if answer.error != Some(ResponseError::OutOfOrderSequenceNumber)
-                || self.partition.0 == Topic::Unclean
+                || self.partition.0.may_lose_records()
                 || now() > deadline
             {
                 return answer;
@@ -115,7 +115,7 @@ pub async fn produce(run: &Run, partition: Partition) {
         if partition.0 == Topic::Mixed && run.mix.has(Feature::Compaction) { 1 } else { REMEMBERED };
     // In a partition that is often idle, old batches are the newest, and logs become empty.
     let idle_one_in = if partition.0 == Topic::Mixed && one_in(2) { 4 } else { 40 };
-    let may_burst = partition.0 != Topic::Unclean && remembered == REMEMBERED;
+    let may_burst = !partition.0.may_lose_records() && remembered == REMEMBERED;
     // The last batches of producers that stall until the end.
     let mut stalled: Vec<Vec<Batch>> = Vec::new();
     while !run.is_ending.get() {
@@ -203,10 +203,12 @@ async fn retry_burst(run: &Run, route: &mut Route, batches: &[Batch]) {
     }
 }
 
-/// Only an unclean election may make a broker refuse a batch.
+/// Only the loss of records may make a broker refuse a batch.
 fn is_accepted(partition: Partition, error: Option<ResponseError>) -> bool {
     if partition.0 == Topic::Unclean {
         count_feature(Feature::UncleanElections);
+    } else if partition.0 == Topic::Replicated {
+        count_feature(Feature::ReplicatedAcks);
     } else {
         ensure!(error.is_none(), "retries succeed", "{partition} refuses a batch: {error:?}");
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use crate::mix::{Fault, Feature, Mix};
+use crate::os::world;
 use crate::random::one_in;
 use crate::report::{count_feature, ensure, fail};
 use crate::run::now;
@@ -22,6 +23,8 @@ pub enum Topic {
     Mixed,
     /// May lose records by unclean elections, which are then set aside. Its replicas must still become equal.
     Unclean,
+    /// May lose records that no consumer has seen, if several brokers crash.
+    Replicated,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,11 +39,17 @@ impl Topic {
             Topic::Plain => "plain",
             Topic::Mixed => "mixed",
             Topic::Unclean => "unclean",
+            Topic::Replicated => "replicated",
         }
     }
 
+    /// Whether a producer may find that its earlier batches are gone.
+    pub fn may_lose_records(self) -> bool {
+        matches!(self, Topic::Unclean | Topic::Replicated)
+    }
+
     pub fn partitions(self) -> impl Iterator<Item = Partition> {
-        (0..if self == Topic::Unclean { 1 } else { 2 }).map(move |index| Partition(self, index))
+        (0..if self.may_lose_records() { 1 } else { 2 }).map(move |index| Partition(self, index))
     }
 }
 
@@ -105,11 +114,17 @@ pub struct Records {
     transactions: Vec<Outcome>,
     /// The acknowledged records of the unclean topic, whose offsets may be used again.
     pub unclean: BTreeSet<RecordId>,
+    /// The acknowledged records of the replicated topic that no read has shown to be committed yet, with their offsets.
+    unflushed: Vec<(RecordId, i64)>,
+    /// Those whose offsets were committed before several brokers had crashed.
+    flushed: Vec<(RecordId, i64)>,
 }
 
 impl Records {
     pub fn new(mix: &Mix) -> Records {
-        let partitions = [Topic::Plain, Topic::Mixed, Topic::Unclean].into_iter().flat_map(Topic::partitions);
+        let partitions = [Topic::Plain, Topic::Mixed, Topic::Unclean, Topic::Replicated]
+            .into_iter()
+            .flat_map(Topic::partitions);
         Records {
             mix: mix.clone(),
             tombstone_retention: Duration::from_millis(if one_in(3) { 15_000 } else { 200 }),
@@ -203,6 +218,7 @@ impl Records {
     pub fn acknowledged(&mut self, partition: Partition, ids: &[RecordId], base_offset: i64) {
         match partition.0 {
             Topic::Unclean => self.unclean.extend(ids),
+            Topic::Replicated => self.unflushed.extend(ids.iter().copied().zip(base_offset..)),
             _ => ids.iter().zip(base_offset..).for_each(|(id, offset)| self.locate(partition, *id, offset)),
         }
         let sent = self.records[ids[0]].sent;
@@ -250,9 +266,32 @@ impl Records {
                 || record.is_tombstone && self.is_older(id, self.tombstone_retention))
     }
 
+    /// `ack: replicated` keeps a record unless all in-sync replicas, which are at least two, crash before they have flushed it.
+    fn committed_up_to(&mut self, high_watermark: i64) {
+        let committed: Vec<_> =
+            self.unflushed.extract_if(.., |(_, offset)| *offset < high_watermark).collect();
+        self.flushed
+            .extend(committed.into_iter().filter(|(id, _)| crashed_since(self.records[*id].sent) < 2));
+    }
+
+    /// Checks the whole log of the replicated topic.
+    pub fn check_replicated(&mut self, read: &Read) {
+        self.committed_up_to(i64::MAX);
+        for (id, offset) in &self.flushed {
+            ensure!(
+                read.records.get(offset) == Some(id),
+                "no loss",
+                "the replicated topic lacks record {id} at {offset}"
+            );
+        }
+    }
+
     /// Checks a read from any replica, however far that is behind.
     pub fn check_read(&mut self, partition: Partition, read: &Read) {
         let place = format!("{partition} on broker {}", read.broker);
+        if partition.0 == Topic::Replicated {
+            self.committed_up_to(read.high_watermark);
+        }
         for (&offset, &id) in &read.records {
             self.locate(partition, id, offset);
             if let Some(transaction) = self.records[id].transaction.filter(|_| read.is_read_committed) {
@@ -316,4 +355,9 @@ impl Records {
             }
         }
     }
+}
+
+/// How many brokers have lost their memory since `time`.
+fn crashed_since(time: Duration) -> usize {
+    world(|world| world.hosts.iter().filter(|host| host.ended_at >= Some(time)).count())
 }

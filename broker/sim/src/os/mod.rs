@@ -42,6 +42,8 @@ pub struct Host {
     pub clock_error_ms: i64,
     /// The power fails at the disk operation that counts this down to zero.
     pub operations_left: Option<u64>,
+    /// When its last process has ended, in whichever way.
+    pub ended_at: Option<Duration>,
     is_off: bool,
     is_paused: bool,
     /// Counts its processes; threads of earlier ones never run again.
@@ -189,7 +191,9 @@ impl World {
 
     /// Ends a machine's process at once, like SIGKILL. What it has written stays in the page cache.
     pub fn kill(&mut self, host: HostId) {
+        let now = self.elapsed();
         let machine = &mut self.hosts[host];
+        machine.ended_at = machine.is_running.then_some(now).or(machine.ended_at);
         (machine.process, machine.is_running, machine.is_paused) = (machine.process + 1, false, false);
         let open = self.descriptors.iter().filter(|(_, (owner, _))| *owner == host);
         for fd in open.map(|(fd, _)| *fd).collect::<Vec<_>>() {

@@ -1,6 +1,7 @@
 //! The handle of a partition on this broker's disks.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -45,7 +46,17 @@ async fn produce(
         Acks::Leader => (!early).then_some(Until::Durable),
         Acks::All if Bug::AckBeforeFlush.is_planted() => None,
         Acks::All if Bug::AcksAllAtLeadersFlush.is_planted() => Some(Until::Durable),
-        Acks::All => Some(Until::Committed),
+        Acks::All
+            if Bug::AckBeforeReceipt.is_planted()
+                && settings.topic.wal_profile.ack == AckMode::Replicated =>
+        {
+            None
+        }
+        // A marker may follow at once, and the coordinator must be able to rely on the records before it.
+        Acks::All if batch.header.is_transactional() || !settings.topic.wal_profile.ack.is_early() => {
+            Some(Until::Committed)
+        }
+        Acks::All => Some(Until::Acknowledged),
     };
     let result = partition.append(batch, body, profile.index, until, now_ms);
     if result.as_ref().is_ok_and(|accepted| accepted.queued) {
@@ -53,6 +64,8 @@ async fn produce(
         partition.traffic.produced.add(records, bytes);
         if early {
             profile.metrics.buffered_acks.inc();
+        } else if until == Some(Until::Acknowledged) && partition.acknowledges_early.load(Ordering::Relaxed) {
+            profile.metrics.early_acks.inc();
         }
     }
     Produced { result, waited, metrics: profile.metrics.clone() }
@@ -90,6 +103,10 @@ impl PartitionHandle for Partition {
         Partition::delete_before(&self.arc(), offset)
     }
 
+    fn until_committed(&self, end: Offset) -> Option<Confirmation> {
+        Partition::until_committed(self, end)
+    }
+
     fn copy_anew(&self) -> Result<(), CopyRefused> {
         Partition::copy_anew(self, OwnRecords::GivenUp)
     }
@@ -111,8 +128,9 @@ impl PartitionHandle for Partition {
         let log = &state.log;
         Offsets {
             log_start: log.log_start(),
-            last_stable: log.last_stable_offset(),
-            high_watermark: log.high_watermark(),
+            last_stable: log.stable_up_to(log.readable_end()),
+            high_watermark: log.readable_end(),
+            acknowledged: log.acknowledged_end(),
             log_end: log.log_end(),
             leader_epoch: log.leading().unwrap_or(LeaderEpoch(-1)),
             committed_bytes: state.committed_bytes(),

@@ -61,12 +61,15 @@ pub struct Produced {
     pub metrics: Arc<ProfileMetrics>,
 }
 
-/// The offsets of a partition: `log_start <= last_stable <= high_watermark <= log_end`.
+/// The offsets of a partition: `log_start <= last_stable <= high_watermark <= acknowledged <= log_end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offsets {
     pub log_start: Offset,
     pub last_stable: Offset,
+    /// As consumers see it: with `ack: quorum`, not all in-sync replicas have flushed that far.
     pub high_watermark: Offset,
+    /// The end of what `acks=all` was answered for.
+    pub acknowledged: Offset,
     pub log_end: Offset,
     pub leader_epoch: LeaderEpoch,
     /// The bytes of all batches below the high watermark, counted from an arbitrary start.
@@ -177,6 +180,9 @@ pub trait PartitionHandle: Send + Sync {
     /// # Errors
     /// When `offset` is beyond the high watermark, or the partition is not served.
     fn delete_before(&self, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused>;
+
+    /// The result resolves when the records below `end`, which were acknowledged, are committed. `None` if they already are.
+    fn until_committed(&self, end: Offset) -> Option<Confirmation>;
 
     /// Has this replica leave the ISR, drop its log, and copy the leader's.
     ///

@@ -37,6 +37,8 @@ pub struct ProfileMetrics {
     pub appended_bytes: Counter,
     /// Acknowledgements sent before the flush (`ack: buffered`).
     pub buffered_acks: Counter,
+    /// Batches that `ack: quorum` or `ack: replicated` was in effect for.
+    pub early_acks: Counter,
 }
 
 /// The time that produce requests spend in each stage, in microseconds.
@@ -71,6 +73,7 @@ pub(super) struct Families {
     appended_records: Family<Labels, Counter>,
     appended_bytes: Family<Labels, Counter>,
     buffered_acks: Family<Labels, Counter>,
+    early_acks: Family<Labels, Counter>,
 }
 
 impl Families {
@@ -89,6 +92,7 @@ impl Families {
             appended_records: Family::default(),
             appended_bytes: Family::default(),
             buffered_acks: Family::default(),
+            early_acks: Family::default(),
         };
         for (name, help, counter) in [
             ("wal_groups", "Groups of entries written and flushed", &families.groups),
@@ -99,6 +103,11 @@ impl Families {
                 "wal_buffered_acks",
                 "Acknowledgements sent before the flush, by profile",
                 &families.buffered_acks,
+            ),
+            (
+                "wal_early_acks",
+                "Batches with acks=all that need not wait for all disks, by profile",
+                &families.early_acks,
             ),
         ] {
             registry.register(name, help, counter.clone());
@@ -159,6 +168,7 @@ impl Families {
             appended_records: self.appended_records.get_or_create_owned(&labels),
             appended_bytes: self.appended_bytes.get_or_create_owned(&labels),
             buffered_acks: self.buffered_acks.get_or_create_owned(&labels),
+            early_acks: self.early_acks.get_or_create_owned(&labels),
         }
     }
 }

@@ -18,7 +18,9 @@ use chronik_core::log::{
 };
 use chronik_core::metadata::TopicConfig;
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced};
+use chronik_core::record_batch::{
+    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced, patch_base,
+};
 use chronik_core::wal::commit::ENTRY_BYTES_MAX;
 use chronik_core::wal::format::EntryKind;
 use kafka_protocol::error::ResponseError;
@@ -128,6 +130,8 @@ pub struct Partition {
     pub(super) paused_until_ms: AtomicI64,
     /// Producers are refused, because the disk of a replica that must stay in sync is full.
     pub(super) has_full_replica: AtomicBool,
+    /// [`PartitionLog::acknowledges_early`], for use without the lock.
+    pub(super) acknowledges_early: AtomicBool,
     on_disk: Mutex<OnDisk>,
     pub(super) listeners: Listeners,
     /// Whether the segment writer's list contains this partition, because it has data that is only in the WAL.
@@ -157,6 +161,7 @@ impl Partition {
             assignment: Mutex::default(),
             paused_until_ms: AtomicI64::new(0),
             has_full_replica: AtomicBool::new(false),
+            acknowledges_early: AtomicBool::new(false),
             on_disk: Mutex::new(on_disk),
             listeners: Listeners::default(),
             listed: AtomicBool::new(false),
@@ -275,7 +280,9 @@ impl Partition {
                 free_space::REFUSED
             )));
         }
-        let body = stamped(batch, body)?;
+        let mut body = stamped(batch, body)?;
+        // Followers get it before the write-ahead log has made its copy.
+        let ahead = self.acknowledges_early.load(Ordering::Relaxed).then(|| BytesMut::from(&body[..]));
         let mut state = self.state();
         match state.closed() {
             None => {}
@@ -288,7 +295,7 @@ impl Partition {
             let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
                 return Acknowledge::Now;
             };
-            let for_others = until == Until::Committed && state.log.has_other_replicas();
+            let for_others = until != Until::Durable && state.log.has_other_replicas();
             let (waiter, waiting) = Confirmation::begin(for_others);
             state.wait(last_offset, until, waiter);
             Acknowledge::When(waiting)
@@ -306,6 +313,13 @@ impl Partition {
             }
             Appended::New { base_offset, last_offset, leader_epoch, append_time_ms } => {
                 let acknowledge = wait_for(&mut state, last_offset, until);
+                let is_sent_ahead = ahead.is_some();
+                if let Some(mut copy) = ahead
+                    && patch_base(&mut copy, base_offset, leader_epoch).is_ok()
+                {
+                    body = copy.freeze();
+                    state.log.send_ahead(base_offset, body.clone());
+                }
                 // Submit while the lock is held, so that entries are in the order of their offsets.
                 self.disk.wal.submit(Entry {
                     kind: EntryKind::Append,
@@ -319,9 +333,24 @@ impl Partition {
                     profile,
                     client: self.clone(),
                 });
+                drop(state);
+                if is_sent_ahead {
+                    self.notify_subscribers();
+                }
                 Ok(Accepted { base_offset, append_time_ms, log_start, acknowledge, queued: true })
             }
         }
+    }
+
+    /// The result resolves when the records below `end`, which were acknowledged, are committed. `None` if they already are.
+    pub fn until_committed(&self, end: Offset) -> Option<Confirmation> {
+        let mut state = self.state();
+        let last_offset = end.min(state.log.acknowledged_end()).saturating_sub(1);
+        (!state.has_reached(last_offset, Until::Committed)).then(|| {
+            let (waiter, committed) = Confirmation::begin(true);
+            state.wait(last_offset, Until::Committed, waiter);
+            committed
+        })
     }
 
     /// Deletes all records below `offset` (DeleteRecords). The result resolves when that is committed, like a record. `None` if
@@ -446,7 +475,7 @@ impl Partition {
     /// The state of the producers at the end of the segments, and that end. Both are read under one lock, since a deletion
     /// moves the end.
     pub(super) fn copied(&self) -> (ProducerStateMap, Offset) {
-        // Producers must not wait for the clone. Only the segment writer, which calls this, changes the original.
+        // Only the segment writer, which calls this, changes the original.
         let written = self.on_disk().producers.clone();
         self.state().log.copied_producers(written)
     }
@@ -454,8 +483,8 @@ impl Partition {
     /// Removes the producers that have expired from the state at the end of the segments, which has only the timestamps of records
     /// to go by.
     pub(super) fn forget_expired_producers(&self) {
-        let mut on_disk = self.on_disk();
-        on_disk.producers.forget_all_but(self.state().log.producers());
+        let current = self.state().log.producers().clone();
+        self.on_disk().producers.forget_all_but(&current);
     }
 
     /// The state of the producers at `offset`, including records that were deleted since.

@@ -136,7 +136,9 @@ impl Partition {
         let end = self.flushed_end().await;
         let mut survey = self.survey(found.end, end).await?;
         let this = self.clone();
-        let is_cut = !survey.has_markers && !survey.is_damaged && spawn_blocking(move || this.prepare_cut(found)).await?;
+        let is_cut = !survey.has_markers
+            && !survey.is_damaged
+            && spawn_blocking(move || this.prepare_cut(found)).await?;
         let from = if is_cut { found.end } else { found.common_end };
         if from < found.end {
             survey = self.survey(from, end).await?;
@@ -213,10 +215,11 @@ impl Partition {
         path.parent().map(fs::create_dir_all).transpose()?;
         let file = File::create(path)?;
         let mut writer = self.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
-        let is_damaged = self.salvage(offsets, &mut |_, batch| match self.disk.space.admits(batch.len() as u64) {
-            true => writer.write_all(batch),
-            false => Err(io::Error::other(free_space::REFUSED)),
-        })?;
+        let is_damaged =
+            self.salvage(offsets, &mut |_, batch| match self.disk.space.admits(batch.len() as u64) {
+                true => writer.write_all(batch),
+                false => Err(io::Error::other(free_space::REFUSED)),
+            })?;
         if is_damaged {
             tracing::warn!(partition = self.name(), "damaged records are left out of {}", path.display());
         }

@@ -70,6 +70,7 @@ fn follow(partition: &Partition) -> PartitionImage {
         replicas: vec![BrokerId(1), LEADER],
         isr: vec![LEADER],
         elr: Vec::new(),
+        early_acks: Default::default(),
         leader: LEADER,
         leader_epoch: LeaderEpoch(partition.state().log.epoch().0 + 1),
         partition_epoch: PartitionEpoch(9),
@@ -209,7 +210,8 @@ fn a_damaged_replica_is_replaced_by_its_leaders_records() {
 fn set_aside_values(partition: &Partition) -> Vec<String> {
     let dirs = std::fs::read_dir(partition.disk.data_dir.join("set-aside")).into_iter().flatten();
     let files = dirs.flat_map(|dir| std::fs::read_dir(dir.unwrap().path()).unwrap());
-    let batches = files.flat_map(|file| chronik_client::batches(std::fs::read(file.unwrap().path()).unwrap().into()));
+    let batches =
+        files.flat_map(|file| chronik_client::batches(std::fs::read(file.unwrap().path()).unwrap().into()));
     let records = batches.flat_map(|batch| batch.unwrap().records().unwrap());
     records.map(|record| String::from_utf8(record.value.unwrap().to_vec()).unwrap()).collect()
 }
@@ -228,7 +230,12 @@ fn damaged_after_unclean_election() -> (TestStorage, Arc<Partition>, PartitionIm
         }
     }
     partition.state().log.evict(usize::MAX);
-    overwrite(storage.files().iter().find(|path| path.extension().is_some_and(|e| e == "log")).unwrap(), 1, 30, 9);
+    overwrite(
+        storage.files().iter().find(|path| path.extension().is_some_and(|e| e == "log")).unwrap(),
+        1,
+        30,
+        9,
+    );
     partition.give_up("damaged".to_string());
     let image = follow(&partition);
     (storage, partition, PartitionImage { unclean_epoch: Some(image.leader_epoch), ..image })
@@ -387,6 +394,33 @@ fn a_partition_that_cannot_be_copied_does_not_hold_up_others() {
     }
     assert!(storage.checkpoint(true).unwrap_err().to_string().starts_with("broken-0: "));
     assert_eq!(other.uncopied_bytes(), 0);
+}
+
+/// It stayed queued behind the other one, so that two threads copied it after its next truncation.
+#[test]
+fn a_log_that_is_truncated_twice_beside_a_stuck_one_is_copied_once() {
+    let mut storage = TestStorage::new();
+    let [stuck, other] =
+        ["stuck", "other"].map(|name| storage.create_topic(name)).map(|id| storage.partition(id).unwrap());
+    let _obstacle = Obstacles::at(vec![stuck.on_disk().segments.dir().join(format!("{:020}.log", 0))]);
+    let cut_off_one_of_two = |storage: &mut TestStorage, partition: &Arc<Partition>| {
+        let epoch = follow(partition).leader_epoch;
+        let to = partition.next_fetch(LEADER, true).unwrap();
+        let batches = [batch(to.from, epoch, "k"), batch(to.from + 1, epoch, "x")].concat().into();
+        let found = FetchResult::Records { batches, high_watermark: 0, log_start: 0, held_from: None };
+        partition.fetch_answered(Answer { to, found }).unwrap();
+        storage.settle();
+        follow(partition);
+        let (end, to) = (to.from + 1, partition.next_fetch(LEADER, true).unwrap());
+        partition.fetch_answered(Answer { to, found: FetchResult::Diverges { epoch, end } }).unwrap();
+        storage.settle();
+    };
+    cut_off_one_of_two(&mut storage, &stuck);
+    for kept in 1..=3 {
+        cut_off_one_of_two(&mut storage, &other);
+        storage.checkpoint(false).unwrap_err();
+        assert_eq!(other.size_bytes(), kept * batch(0, LeaderEpoch(0), "k").len() as u64);
+    }
 }
 
 #[test]

@@ -20,8 +20,6 @@ use crate::replica::OwnRecords;
 
 /// What the partitions copy together in one turn. Until its end, their records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
-/// Each turn clones the state of its partition's producers, so it is longer where there are many.
-const TURN_BYTES_PER_PRODUCER: usize = 256;
 /// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
 const THREADS: usize = 16;
 /// For this long, a partition's records may fail to reach its segments before something else is tried.
@@ -49,7 +47,10 @@ impl SegmentWriter {
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
         let mut first_error = None;
         while let Some(&Reverse((oldest, _))) = queue.peek() {
-            let lag = Pressure::of_lag(self.disk.wal.delivered().0.saturating_sub(oldest.0), self.copy_range_bytes());
+            let lag = Pressure::of_lag(
+                self.disk.wal.delivered().0.saturating_sub(oldest.0),
+                self.copy_range_bytes(),
+            );
             let pressure = lag.max(self.urgency());
             let count = if pressure.is_high() { THREADS } else { 1 };
             let next: Vec<usize> =
@@ -146,12 +147,11 @@ impl SegmentWriter {
 
     fn copy_pieces(&self, partition: &Arc<Partition>, turn: Turn) -> io::Result<Copied> {
         let (mut copied, mut started) = (Copied::default(), Instant::now());
-        let turn_bytes = turn.bytes.max(partition.on_disk().producers.len() * TURN_BYTES_PER_PRODUCER);
         let mut copying = (!partition.is_deleted()).then(|| Copying::begin(partition));
         while let Some(mut unfinished) = copying.take() {
             self.disk.space.check_regularly();
             copied.bytes += unfinished.chunk(turn.piece_bytes, self.disk.now_ms())?;
-            if copied.bytes < turn_bytes && unfinished.has_more() {
+            if copied.bytes < turn.bytes && unfinished.has_more() {
                 partition.on_disk().segments.flush()?;
                 copying = Some(unfinished);
             } else {

@@ -140,6 +140,15 @@ mod tests {
     }
 
     #[test]
+    fn the_delay_of_the_log_is_bounded_and_ends_with_its_cause() {
+        let pacer = Pacer::default();
+        pacer.slow_log(Duration::from_millis(100));
+        assert_eq!([1 << 20, 50 << 20].map(|bytes| pacer.group_interval_us(bytes)), [100_000, 500_000]);
+        pacer.slow_log(Duration::ZERO);
+        assert_eq!(pacer.group_interval_us(50 << 20), 0);
+    }
+
+    #[test]
     fn only_a_log_in_use_gets_pauses() {
         let pacer = Pacer::default();
         let rests = |pressure| {

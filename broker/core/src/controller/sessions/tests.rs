@@ -396,6 +396,7 @@ fn a_broker_with_ten_thousand_partitions_is_fenced_in_parts() {
             partition: TopicIdPartition { topic_id: id, partition: 0 },
             leader_epoch: p.leader_epoch,
             partition_epoch: p.partition_epoch,
+            acks: None,
             isr: [1, 2, 3].map(|id| (BrokerId(id), epoch(id))).to_vec(),
         };
         let (refused, _) = change_isrs(&image, BrokerId(1), epoch(1), &[again]).unwrap();
@@ -448,6 +449,7 @@ fn only_partitions_that_changed_are_looked_at() {
         reassignment: None,
         isr: None,
         elr: None,
+        early_acks: None,
         leader: Some(NO_LEADER),
         leader_epoch: crate::ids::LeaderEpoch(p.leader_epoch.0 + 1),
         partition_epoch: crate::ids::PartitionEpoch(p.partition_epoch.0 + 1),
@@ -510,6 +512,7 @@ fn join_all(image: &MetadataImage) -> MetadataImage {
             partition: TopicIdPartition { topic_id: topic.id, partition: 0 },
             leader_epoch: p.leader_epoch,
             partition_epoch: p.partition_epoch,
+            acks: None,
             isr: live.map(|broker| (broker.broker_id, broker.broker_epoch)).collect(),
         };
         let (records, results) = change_isrs(&image, p.leader, leader.broker_epoch, &[change]).unwrap();

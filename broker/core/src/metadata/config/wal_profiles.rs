@@ -196,7 +196,7 @@ fn field_doc(field: &str) -> &'static str {
             "The maximum size of all records waiting for the WAL, in bytes. At the limit, the broker stops reading from the connections that send them."
         }
         "ack" => {
-            "When produce requests with acks=1 are acknowledged: durable after the flush to disk, buffered before it, so that a crash can lose acknowledged records."
+            "What an acknowledgement waits for. durable: the flush, with acks=all of all in-sync replicas. quorum: with acks=all, the flush of a majority. replicated: with acks=all, until all in-sync replicas have the record in memory. buffered: with acks=1, nothing, so that a crash can lose acknowledged records."
         }
         _ => "",
     }

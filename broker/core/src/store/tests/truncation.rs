@@ -62,18 +62,18 @@ impl Disk {
     fn checkpoint(&self) -> PartitionState {
         let log = &self.replica.log;
         let (producers, end) = log.copied_producers(ProducerStateMap::new(0, 10));
-        let state = PartitionState::of(log, (producers.encode(), end), Vec::new(), 0);
+        let state = PartitionState::of(log, producers.reaching(end), Vec::new(), 0);
         // What can be read back is the same.
         let position = WalPosition(0);
         let bytes = Checkpoint { position, partitions: BTreeMap::from([(TP, state.clone())]) }.encode();
-        assert_eq!(Checkpoint::decode(&bytes).unwrap().partitions[&TP], state);
+        assert_eq!(Checkpoint::decode(&bytes, &mut |_| None).unwrap().partitions[&TP], state);
         state
     }
 
     /// The log after a restart with this checkpoint, if the WAL still holds everything.
     fn restarted(&self, state: &PartitionState) -> PartitionLog {
         let partitions = BTreeMap::from([(TP, state.clone())]);
-        let mut replay = Replay::new(Checkpoint { position: WalPosition(0), partitions }, 10).unwrap();
+        let mut replay = Replay::new(Checkpoint { position: WalPosition(0), partitions }, 10);
         for (n, (item, bytes)) in self.wal.iter().enumerate() {
             let header = GroupHeader {
                 generation: 1,

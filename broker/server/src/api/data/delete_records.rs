@@ -7,7 +7,7 @@ use chronik_core::ids::Offset;
 use chronik_core::metadata::MetadataImage;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::partition::DeleteRefused;
-use chronik_storage::waiting::Confirmation;
+use chronik_storage::waiting::{Confirmation, Unconfirmed};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -25,7 +25,7 @@ pub const API: Api =
 
 /// The minimum timeout for the flush.
 const FLUSH_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// In a request: delete all committed records.
+/// In a request: delete all acknowledged records.
 const HIGH_WATERMARK: Offset = -1;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
@@ -38,19 +38,26 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let timeout =
             Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).max(FLUSH_TIMEOUT_MIN);
         let until = Instant::now() + timeout;
-        // All deletions start before the first wait, so that they share a flush.
         let entries = body.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|p| (topic.name.clone(), p.partition_index, p.offset))
         });
         let deletions = group_by_topic(entries).into_iter().map(|(topic, partitions)| {
             let admitted = access.check(Operation::Delete, Resource::Topic(&topic));
-            let start = |(index, offset)| {
-                (index, admitted.and_then(|()| start(&broker, &image, &topic, index, offset)))
+            let prepare = |(index, offset)| {
+                (index, admitted.and_then(|()| prepare(&broker, &image, &topic, index, offset)))
             };
-            let started: Vec<_> = partitions.into_iter().map(start).collect();
-            (topic, started)
+            let prepared: Vec<_> = partitions.into_iter().map(prepare).collect();
+            (topic, prepared)
         });
-        let deletions: Vec<_> = deletions.collect();
+        let mut deletions: Vec<_> = deletions.collect();
+        // All deletions start before the first is waited for, so that they share a flush.
+        for (_, result) in deletions.iter_mut().flat_map(|(_, partitions)| partitions) {
+            if let Ok(deletion) = result
+                && let Err(e) = deletion.start(until).await
+            {
+                *result = Err(e);
+            }
+        }
         let mut topics = Vec::with_capacity(deletions.len());
         for (name, deletions) in deletions {
             let mut partitions = Vec::with_capacity(deletions.len());
@@ -79,24 +86,35 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 struct Deletion {
     partition: std::sync::Arc<dyn PartitionHandle>,
     offset: Offset,
+    /// First that of the records, if they were acknowledged early, then that of the deletion.
     committed: Option<Confirmation>,
 }
 
 impl Deletion {
+    async fn wait(&mut self, until: Instant) -> Result<(), ResponseError> {
+        let Some(committed) = self.committed.take() else { return Ok(()) };
+        let ended = tokio::time::timeout_at(until, committed).await;
+        ended.unwrap_or(Err(Unconfirmed::TimedOut)).map_err(Unconfirmed::response_error)
+    }
+
+    async fn start(&mut self, until: Instant) -> Result<(), ResponseError> {
+        self.wait(until).await?;
+        self.committed = self.partition.delete_before(self.offset).map_err(|e| match e {
+            DeleteRefused::OutOfRange => ResponseError::OffsetOutOfRange,
+            DeleteRefused::NotHere => ResponseError::NotLeaderOrFollower,
+            DeleteRefused::Storage(_) => ResponseError::KafkaStorageError,
+        })?;
+        Ok(())
+    }
+
     /// Waits until the deletion is committed, and returns the log's new start.
-    async fn finish(self, until: Instant) -> Result<Offset, ResponseError> {
-        if let Some(committed) = self.committed {
-            match tokio::time::timeout_at(until, committed).await {
-                Ok(Ok(())) => {}
-                Ok(Err(why)) => return Err(why.response_error()),
-                Err(_) => return Err(ResponseError::RequestTimedOut),
-            }
-        }
+    async fn finish(mut self, until: Instant) -> Result<Offset, ResponseError> {
+        self.wait(until).await?;
         Ok(self.partition.committed_start().max(self.offset))
     }
 }
 
-fn start(
+fn prepare(
     broker: &Broker,
     image: &MetadataImage,
     topic: &str,
@@ -114,15 +132,10 @@ fn start(
     }
     let partition = led.log()?;
     let offset = match offset {
-        HIGH_WATERMARK => partition.offsets().high_watermark,
+        HIGH_WATERMARK => partition.offsets().acknowledged,
         offset => offset,
     };
-    let committed = partition.delete_before(offset).map_err(|e| match e {
-        DeleteRefused::OutOfRange => ResponseError::OffsetOutOfRange,
-        DeleteRefused::NotHere => ResponseError::NotLeaderOrFollower,
-        DeleteRefused::Storage(_) => ResponseError::KafkaStorageError,
-    })?;
-    Ok(Deletion { partition, offset, committed })
+    Ok(Deletion { committed: partition.until_committed(offset), partition, offset })
 }
 
 #[cfg(test)]

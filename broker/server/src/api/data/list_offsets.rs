@@ -1,11 +1,13 @@
 //! ListOffsets (2): returns the first and last offset of a partition, or the offset of a timestamp.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use chronik_core::ids::LeaderEpoch;
 use chronik_core::metadata::MetadataImage;
 use chronik_storage::handle::{FoundOffset, PartitionHandle, ReadError};
+use chronik_storage::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
@@ -39,6 +41,9 @@ const SINCE: [(i64, i16); 6] = [
 
 /// From this version on, clients know OFFSET_NOT_AVAILABLE.
 const NOT_AVAILABLE_FROM: i16 = 5;
+
+/// How long a request waits for records that were acknowledged early. After that, the client has to ask again.
+const COMMIT_WAIT: Duration = Duration::from_secs(1);
 
 /// The result if there is no such offset.
 const NOT_FOUND: FoundOffset = FoundOffset { timestamp: -1, offset: -1, leader_epoch: LeaderEpoch(-1) };
@@ -74,6 +79,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let mut seen = HashSet::new();
         let named = entries.iter().map(|(topic, index, _)| (topic.clone(), *index));
         let twice: HashSet<_> = named.filter(|partition| !seen.insert(partition.clone())).collect();
+        // All waits begin now, so that they end with the same flushes.
+        let until = Instant::now() + COMMIT_WAIT;
+        let mut commits: HashMap<_, _> = entries
+            .iter()
+            .filter(|_| !matches!(visible_end, VisibleEnd::LogEnd))
+            .filter_map(|(topic, index, p)| {
+                Some(((topic.clone(), *index), until_found(&broker, &image, topic, p)?))
+            })
+            .collect();
         let entries = group_by_topic(entries);
         let mut topics = Vec::with_capacity(entries.len());
         for (topic, entries) in entries {
@@ -85,7 +99,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 } else if unknown_level || twice.contains(&(topic.clone(), index)) {
                     Err(ResponseError::InvalidRequest)
                 } else {
-                    look_up(&broker, &image, &topic, &p, version, visible_end).await
+                    let lacks_records = match commits.remove(&(topic.clone(), index)) {
+                        Some(mut committed) => committed.until(until).await.is_err(),
+                        None => false,
+                    };
+                    look_up(&broker, &image, &topic, &p, version, visible_end, lacks_records).await
                 };
                 if let Err(e) = &answer {
                     broker.metrics.error(API.key as i16, e.code());
@@ -112,6 +130,22 @@ fn response(
         .with_leader_epoch(if version >= 4 { found.leader_epoch.0 } else { -1 })
 }
 
+/// Resolves when this request would find all records that were acknowledged before it. `None` if it would now.
+fn until_found(
+    broker: &Broker,
+    image: &MetadataImage,
+    topic: &str,
+    requested: &ListOffsetsPartition,
+) -> Option<Confirmation> {
+    let log = broker.led_partition(image.topic(topic)?, requested.partition_index).ok()?.log().ok()?;
+    let offsets = log.offsets();
+    let is_needed = match requested.timestamp {
+        LATEST => offsets.acknowledged > offsets.high_watermark,
+        timestamp => timestamp >= 0 || timestamp == MAX_TIMESTAMP,
+    };
+    is_needed.then(|| log.until_committed(offsets.acknowledged))?
+}
+
 async fn look_up(
     broker: &Broker,
     image: &MetadataImage,
@@ -119,6 +153,7 @@ async fn look_up(
     requested: &ListOffsetsPartition,
     version: i16,
     visible_end: VisibleEnd,
+    lacks_records: bool,
 ) -> Result<FoundOffset, ResponseError> {
     let timestamp = requested.timestamp;
     if timestamp < 0 && !SINCE.iter().any(|(known, since)| *known == timestamp && version >= *since) {
@@ -128,7 +163,7 @@ async fn look_up(
     let led = broker.led_partition(topic, requested.partition_index)?;
     led.check_leader_epoch(requested.current_leader_epoch)?;
     let log = led.log()?;
-    let is_behind = !matches!(visible_end, VisibleEnd::LogEnd) && is_behind(&*log);
+    let is_behind = lacks_records || !matches!(visible_end, VisibleEnd::LogEnd) && is_behind(&*log);
     let found = find(log, timestamp, visible_end).await.map_err(|e| e.respond(led.id, None))?;
     let may_be_later =
         timestamp == LATEST || found == NOT_FOUND && (timestamp >= 0 || timestamp == MAX_TIMESTAMP);

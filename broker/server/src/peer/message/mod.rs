@@ -9,10 +9,10 @@ pub mod transactions;
 use std::net::SocketAddr;
 
 use chronik_core::controller::{
-    BrokerAnswer, BrokerRequest, ControllerError, Heartbeat, HeartbeatAnswer, Join, Quorum,
+    BrokerAnswer, BrokerRequest, ControllerError, Heartbeat, HeartbeatAnswer, Join, LogReport, Quorum,
 };
 use chronik_core::group::lag::Unread;
-use chronik_core::ids::TopicIdPartition;
+use chronik_core::ids::{LeaderEpoch, TopicIdPartition};
 use chronik_core::security::acl::Standing;
 use chronik_storage::Blob;
 use chronik_storage::repair::{RepairAnswer, RepairRequest};
@@ -52,6 +52,8 @@ pub enum PeerRequest {
     Sizes(Vec<TopicIdPartition>),
     /// A damaged replica asks for records. From feature level 3 on.
     Repair(RepairRequest),
+    /// Asks for the logs of partitions that have no leader in these epochs. From feature level 7 on.
+    LogReports(Vec<(TopicIdPartition, LeaderEpoch)>),
     /// A group coordinator asks a leader what follows committed offsets. From feature level 6 on.
     Unread(Vec<UnreadRequest>),
     /// Asks for the broker's part of the status page. From feature level 6 on.
@@ -77,6 +79,8 @@ pub enum PeerResponse {
     Sizes(Vec<u64>),
     Repair(RepairAnswer),
     /// In the order of the request.
+    LogReports(Vec<Option<LogReport>>),
+    /// In the order of the request.
     Unread(Vec<Option<Unread>>),
     Report(Box<BrokerReport>),
     Snapshot(Blob),
@@ -95,7 +99,7 @@ impl PeerRequest {
             Ping => None,
             Quorum { .. } | Controller(_) | Join(_) | Snapshot { .. } | Voters => Some(Part::Metadata),
             Heartbeat(_) => Some(Part::Controller),
-            Replicate(_) | CatchUp(_) | Repair(_) => Some(Part::Replication),
+            Replicate(_) | CatchUp(_) | Repair(_) | LogReports(_) => Some(Part::Replication),
             Transactions(_) | Sizes(_) | Unread(_) | Report | Relay(_) => Some(Part::Broker),
         }
     }
@@ -113,7 +117,7 @@ impl PeerRequest {
             PeerRequest::Replicate(_) => Purpose::Replication,
             PeerRequest::CatchUp(_) | PeerRequest::Repair(_) => Purpose::CatchUp,
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
-            PeerRequest::Unread(_) | PeerRequest::Report => Purpose::Clients,
+            PeerRequest::Unread(_) | PeerRequest::Report | PeerRequest::LogReports(_) => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

@@ -146,6 +146,7 @@ impl Node {
             log_dir: None,
             start: None,
             is_restored: false,
+            clean_stop: None,
         };
         let registered = store.request(BrokerRequest::Register(registration)).await.unwrap();
         let BrokerAnswer::Registered(epoch) = registered else { panic!("{registered:?}") };

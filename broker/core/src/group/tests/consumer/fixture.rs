@@ -73,6 +73,7 @@ impl Fixture {
                 reassignment: None,
                 isr: vec![BrokerId(1)],
                 elr: Vec::new(),
+                early_acks: Default::default(),
                 leader: BrokerId(1),
                 leader_epoch: LeaderEpoch(0),
                 partition_epoch: PartitionEpoch(0),
