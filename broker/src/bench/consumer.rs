@@ -85,12 +85,15 @@ impl Consumer {
                 for batch in batches(partition.records.unwrap_or_default()) {
                     let batch = batch?;
                     changed.insert(index, batch.next_offset);
-                    let first = batch.records()?.into_iter().next();
-                    let mark = first.and_then(|record| Mark::read(&record.value?));
-                    let Some(mark) = mark.filter(|mark| mark.seed == load.seed) else { continue };
-                    let due_ns = load.due_ns(mark.producer, mark.request).context("the load has no rate")?;
-                    if due_ns >= load.warmup.as_nanos() as u64 {
-                        latency.saturating_record(now_ns.saturating_sub(due_ns));
+                    let marks = batch.records()?.into_iter().filter_map(|record| Mark::read(&record.value?));
+                    for mark in marks
+                        .filter(|mark| mark.seed == load.seed && mark.place % load.records_per_batch == 0)
+                    {
+                        let request = mark.request + mark.place / load.records_per_batch;
+                        let due_ns = load.due_ns(mark.producer, request).context("the load has no rate")?;
+                        if due_ns >= load.warmup.as_nanos() as u64 {
+                            latency.saturating_record(now_ns.saturating_sub(due_ns));
+                        }
                     }
                 }
             }

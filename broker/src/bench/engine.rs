@@ -14,7 +14,7 @@ use rustix::time::{
 };
 
 use super::dial::Dialer;
-use super::frame::{Frame, Layout, Request};
+use super::frame::{Frames, Layout, Request};
 use super::ledger::Ledger;
 use super::plan::Plan;
 use super::producer::{self, Pending, Producer};
@@ -40,6 +40,8 @@ pub struct Load {
     pub duration: Duration,
     /// The total number of records per second; `None` to send as fast as responses arrive.
     pub rate: Option<u64>,
+    /// With a fixed rate: how many requests that are due may be sent as one.
+    pub accumulate: u32,
     /// The seed for the contents of the records.
     pub seed: u64,
     /// Whether to record every acknowledgement, for verification.
@@ -99,7 +101,7 @@ pub struct Engine<'a> {
     plan: &'a Plan,
     load: &'a Load,
     dialer: Dialer<'a>,
-    frame: Frame,
+    frames: Frames<'a>,
     poll: OwnedFd,
     producers: Vec<Producer>,
     stats: Stats,
@@ -141,7 +143,7 @@ impl<'a> Engine<'a> {
             plan,
             load,
             dialer,
-            frame: Frame::new(&layout),
+            frames: Frames::new(layout),
             poll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             producers: Vec::new(),
             stats: Stats::new(),
@@ -314,7 +316,10 @@ impl<'a> Engine<'a> {
         }
         producer.pending.pop_front();
         self.stats.duplicates += u64::from(duplicate);
-        self.stats.acknowledged(now.saturating_sub(entry.since_ns), measured);
+        for request in entry.request..entry.request + entry.count {
+            let since_ns = self.load.due_ns(producer.number, request).unwrap_or(entry.since_ns);
+            self.stats.acknowledged(now.saturating_sub(since_ns), measured);
+        }
         if self.load.keep_ledger {
             let start = self.plan.targets[entry.target as usize].start_offset;
             let offset = (!duplicate && result.base_offset >= 0).then(|| result.base_offset - start);
@@ -344,21 +349,23 @@ impl<'a> Engine<'a> {
         let now = self.now_ns();
         let producer = &mut self.producers[index];
         let since_ns = self.load.due_ns(producer.number, producer.requests).unwrap_or(now);
+        let overdue = producer.due.saturating_sub(producer.requests.into());
+        let count = overdue.clamp(1, self.load.accumulate.into()) as u32;
         let target = producer.targets[producer.next_target];
         let sequence = producer.sequences.get_mut(producer.next_target).map_or(-1, |sequence| {
             let taken = *sequence;
             // Sequences wrap to 0 after the largest.
-            *sequence =
-                (i64::from(taken) + i64::from(self.load.records_per_batch)).rem_euclid(1 << 31) as i32;
+            *sequence = (i64::from(taken) + i64::from(self.load.records_per_batch * count))
+                .rem_euclid(1 << 31) as i32;
             taken
         });
         producer.next_target = (producer.next_target + 1) % producer.targets.len();
         let request = producer.requests;
-        producer.requests += 1;
+        producer.requests += count;
         if self.load.keep_ledger {
             self.ledger.open(producer.number);
         }
-        let entry = Pending { correlation: 0, request, target, sequence, since_ns };
+        let entry = Pending { correlation: 0, request, count, target, sequence, since_ns };
         self.send(index, entry, now)
     }
 
@@ -377,12 +384,12 @@ impl<'a> Engine<'a> {
         };
         if self.load.acks == Acks::None {
             // There will be no response, so count the request when it is sent.
-            self.stats.acknowledged(0, measured);
+            (0..entry.count).for_each(|_| self.stats.acknowledged(0, measured));
         } else {
             producer.pending.push_back(entry);
         }
         match &mut producer.wire {
-            Some(wire) => wire.send(self.frame.patch(&request)),
+            Some(wire) => wire.send(self.frames.of(entry.count).patch(&request)),
             None => Ok(()),
         }
     }

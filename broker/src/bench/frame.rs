@@ -1,5 +1,7 @@
 //! Produce requests with minimal cost: a frame is built once, and only the differences are patched for each request.
 
+use std::collections::BTreeMap;
+
 use bytes::BufMut;
 use chronik_client::{Acks, Producer, batch_header as batch};
 use uuid::Uuid;
@@ -61,6 +63,23 @@ pub struct Frame {
     values: Vec<usize>,
     record_bytes: usize,
     seed: u64,
+}
+
+/// The frames of a run, by the number of requests that one stands for.
+pub struct Frames<'a> {
+    layout: Layout<'a>,
+    built: BTreeMap<u32, Frame>,
+}
+
+impl<'a> Frames<'a> {
+    pub fn new(layout: Layout<'a>) -> Self {
+        Frames { layout, built: BTreeMap::new() }
+    }
+
+    pub fn of(&mut self, requests: u32) -> &mut Frame {
+        let records_per_batch = self.layout.records_per_batch * requests;
+        self.built.entry(requests).or_insert_with(|| Frame::new(&Layout { records_per_batch, ..self.layout }))
+    }
 }
 
 const CORRELATION_AT: usize = 8;

@@ -130,6 +130,10 @@ struct LoadArgs {
     /// scheduled time [default: as fast as responses arrive]
     #[arg(long, value_name = "RECORDS", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
+    /// With --rate: when a producer has fallen behind, send the records of up to this many requests as one batch, as Kafka's
+    /// producer would
+    #[arg(long, value_name = "REQUESTS", default_value = "1", requires = "rate", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    accumulate: u32,
     /// Duration of the measurement, in seconds
     #[arg(long, default_value = "10", value_parser = seconds)]
     duration: Duration,
@@ -168,6 +172,11 @@ impl LoadArgs {
             batch_bytes <= BATCH_BYTES_MAX,
             "--record-bytes times --records-per-batch is {batch_bytes}; the maximum is {BATCH_BYTES_MAX}"
         );
+        ensure!(
+            self.accumulate == 1
+                || !keep_ledger && batch_bytes * u64::from(self.accumulate) <= BATCH_BYTES_MAX,
+            "--accumulate cannot be combined with --verify, nor lead to batches of more than {BATCH_BYTES_MAX} bytes"
+        );
         ensure!(!self.duration.is_zero(), "--duration must not be zero");
         let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Load {
@@ -179,6 +188,7 @@ impl LoadArgs {
             warmup: self.warmup,
             duration: self.duration,
             rate: self.rate,
+            accumulate: self.accumulate,
             seed: self.seed.unwrap_or(clock.as_nanos() as u64),
             keep_ledger,
         })

@@ -14,6 +14,8 @@ use super::wire::Wire;
 pub(super) struct Pending {
     pub(super) correlation: i32,
     pub(super) request: u32,
+    /// How many requests it stands for, from `request` on.
+    pub(super) count: u32,
     /// Index into the plan's targets.
     pub(super) target: u32,
     pub(super) sequence: i32,
@@ -122,6 +124,7 @@ mod tests {
             warmup: Duration::ZERO,
             duration: Duration::from_secs(1),
             rate: None,
+            accumulate: 1,
             seed: 1,
             keep_ledger: false,
         };

@@ -34,7 +34,7 @@ use rows::{Load, Measured, ROWS, Row, Target};
 use verdict::Results;
 
 /// With `--cluster`, no round begins that would take longer than this in all.
-const CLUSTER_LIMIT: Duration = Duration::from_secs(8 * 60);
+const CLUSTER_LIMIT: Duration = Duration::from_secs(12 * 60);
 /// The same with `--security`.
 const SECURITY_LIMIT: Duration = Duration::from_secs(400);
 
@@ -47,7 +47,7 @@ pub struct Args {
     /// One short round, to check that everything works. The results are not meaningful.
     #[arg(long)]
     quick: bool,
-    /// Measured duration of each run, in seconds [default: 8, with --latency 60].
+    /// Measured duration of each run, in seconds [default: 8, with --latency 30].
     #[arg(long)]
     duration: Option<f64>,
     /// Warm-up before each run, in seconds.
@@ -58,13 +58,13 @@ pub struct Args {
     /// Also benchmark this `chronik` program of another version, in the same rounds.
     #[arg(long, value_name = "PROGRAM")]
     previous: Option<PathBuf>,
-    /// Benchmark three brokers with three replicas of each partition and `acks=all`, instead of one; at most 8 minutes.
+    /// Benchmark three brokers with three replicas of each partition and `acks=all`, instead of one; at most 12 minutes.
     #[arg(long)]
     cluster: bool,
     /// Benchmark producers over TLS, new connections with SCRAM, and the memory of idle connections; at most 7 minutes.
     #[arg(long, conflicts_with_all = ["cluster", "previous"])]
     security: bool,
-    /// Measure percentiles of the latency under even loads, and a saturated broker; about 10 minutes.
+    /// Measure percentiles of the latency under even loads, and a saturated broker; about 20 minutes.
     #[arg(long, conflicts_with_all = ["cluster", "security", "rows", "rounds"])]
     latency: bool,
     /// Do not benchmark Kafka.
@@ -103,9 +103,11 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     };
     if args.latency {
         println!("{}", machine(&disk));
-        let seconds = args.duration.unwrap_or(if args.quick { 3.0 } else { 60.0 });
+        let seconds = args.duration.unwrap_or(if args.quick { 2.0 } else { 30.0 });
         let (previous, jars, settings) = (args.previous.as_deref(), jars.as_deref(), &args.place.set);
-        latency::Comparison { program: &program, previous, jars, settings, dir: &dir, seconds }.run(&out)?;
+        let warmup = if args.quick { 0.5 } else { args.warmup };
+        latency::Comparison { program: &program, previous, jars, settings, dir: &dir, seconds, warmup }
+            .run(&out)?;
         return Ok(fs::remove_dir_all(&dir)?);
     }
 

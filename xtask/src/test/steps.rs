@@ -199,7 +199,8 @@ fn failover(shell: &Shell<'_>) -> Result<()> {
 /// No figure is judged, only that everything that measures runs, and that all acknowledged records are read back.
 fn bench(shell: &Shell<'_>) -> Result<()> {
     let short = ["--quick", "--no-kafka", "--no-life", "--rows", "fixed,pipelined,floor"];
-    with_broker(shell, "bench", &short, "--program")
+    with_broker(shell, "bench", &short, "--program")?;
+    with_broker(shell, "bench", &["--quick", "--no-kafka", "--latency", "--duration", "1"], "--program")
 }
 
 /// Two minutes of Chronik alone. Records, memory, descriptors and the disk are judged; times are not.

@@ -15,7 +15,8 @@ big batches, reading: values of 1 KiB, by kafka-producer-perf-test and kafka-con
 pub fn table(results: &Results) -> String {
     let mut lines = vec![COLUMNS.map(str::to_owned).to_vec()];
     for row in &results.rows {
-        let load = row.key.trim_end_matches("-previous").trim_end_matches("-kafka");
+        let servers = ["-previous", "-kafka", "-quorum", "-replicated"];
+        let load = servers.iter().fold(row.key, |key, server| key.trim_end_matches(server));
         lines.push(vec![
             row.title.to_owned(),
             cell(results.ratio(row.key, &format!("{load}-kafka")), |ratio| format!("{ratio:.2}")),

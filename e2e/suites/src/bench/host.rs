@@ -1,5 +1,6 @@
 //! Information about the machine of a benchmark, and the counters of its disk.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::linux::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -143,6 +144,20 @@ pub fn processor_s(pid: u32) -> f64 {
     let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     rest.split_ascii_whitespace().skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>()
         / TICKS
+}
+
+/// The CPU time of a process since its start in microseconds, by the names of its threads. That of threads that have ended is under `ended`.
+pub fn threads_us(pid: u32) -> BTreeMap<String, f64> {
+    let mut all = BTreeMap::new();
+    for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+        let read = |name: &str| std::fs::read_to_string(task.path().join(name)).unwrap_or_default();
+        let ns: f64 = read("schedstat").split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0.0);
+        let name = read("comm").trim_end_matches(|c: char| !c.is_alphabetic()).to_owned();
+        *all.entry(name).or_default() += ns / 1e3;
+    }
+    let ended = (processor_s(pid) * 1e6 - all.values().sum::<f64>()).max(0.0);
+    all.insert("ended".to_owned(), ended);
+    all
 }
 
 #[cfg(test)]

@@ -4,7 +4,10 @@
 
 mod plot;
 mod probe;
+mod slow_disk;
+mod tables;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -14,24 +17,36 @@ use chronik_rig::process::Run;
 use chronik_rig::server::{Server, chronik_cluster};
 use serde::{Deserialize, Serialize};
 
-use super::rows::CLUSTER;
-use super::verdict::{cell, columns, grouped, ms};
+use super::host::threads_us;
+use super::rows::{self, CLUSTER};
+use super::verdict::{grouped, ms};
 use probe::Probe;
 
 /// Records per second, of 1 KiB each.
 const RATES: [u64; 2] = [1_000, 10_000];
 const KAFKA: &str = "Kafka";
+const BIG_BATCHES: &str = "--partitions 6 --producers 32 --record-bytes 1024 --records-per-batch 64";
+const SMALL_REQUESTS: &str = "--partitions 6 --producers 128";
 const LEGEND: &str = "\
-3 brokers, 100 partitions, acks=all, one record of 1 KiB per request; all times in ms, from when a record was due
+3 brokers, 100 partitions, acks=all, records of 1 KiB; all times in ms, from when a record was due
 in brackets: divided by the figure of Kafka, which does not flush
 disk p99, disk max: of a bare flush every 10 ms beside the load
 ";
 
-/// What is compared.
+/// A name in the tables, and the setting of the topic that makes the difference.
+type Variant = (&'static str, Option<&'static str>);
+
+const DURABLE: Variant = ("Chronik", None);
+const QUORUM: Variant = ("Chronik, quorum", Some("chronik.wal.profile=quorum"));
+const REPLICATED: Variant = ("Chronik, replicated", Some("chronik.wal.profile=replicated"));
+const KAFKA_VARIANTS: [Variant; 2] = [(KAFKA, None), ("Kafka, flushing", Some("flush.messages=1"))];
+
 #[derive(Clone, Copy)]
-enum Subject<'a> {
-    Chronik { name: &'static str, program: &'a Path },
-    Kafka { jars: &'a Path, flushes: bool },
+enum Program<'a> {
+    Current,
+    Previous(&'a Path),
+    /// Its jars.
+    Kafka(&'a Path),
 }
 
 /// The programs, and the place and length of the runs.
@@ -42,6 +57,7 @@ pub(super) struct Comparison<'a> {
     pub settings: &'a [String],
     pub dir: &'a Path,
     pub seconds: f64,
+    pub warmup: f64,
 }
 
 /// In microseconds.
@@ -61,6 +77,8 @@ struct Report {
     records_per_second: f64,
     megabytes_per_second: f64,
     records_by_second: Vec<u64>,
+    /// With the warm-up.
+    requests_all: f64,
     latency: Latency,
     end_to_end: Option<Latency>,
 }
@@ -70,169 +88,109 @@ struct Measured {
     server: &'static str,
     report: Report,
     disk: probe::Flushes,
+    /// The CPU time of the first broker, by the names of its threads.
+    threads_us: BTreeMap<String, f64>,
 }
 
-impl Subject<'_> {
-    fn name(self) -> &'static str {
-        match self {
-            Subject::Chronik { name, .. } => name,
-            Subject::Kafka { flushes: false, .. } => KAFKA,
-            Subject::Kafka { flushes: true, .. } => "Kafka, flushing",
-        }
-    }
+/// Like Kafka's producer, one that falls behind sends what is due as one batch. Kafka works on one request of a connection at a time,
+/// and could not keep up otherwise.
+fn even_load(rate: u64) -> String {
+    format!(
+        "--rate {rate} --end-to-end --partitions 100 --replication-factor 3 --topic-config min.insync.replicas=2 --producers 12 --accumulate 500 --record-bytes 1024"
+    )
 }
 
 impl Comparison<'_> {
     /// Measures, prints the tables, and writes `latency.json` and `latency.svg` into `out`.
     pub fn run(&self, out: &Path) -> Result<()> {
-        let mut subjects = vec![Subject::Chronik { name: "Chronik", program: self.program }];
-        subjects.extend(self.previous.map(|program| Subject::Chronik { name: "previous Chronik", program }));
-        subjects.extend(
-            self.jars
-                .into_iter()
-                .flat_map(|jars| [false, true].map(|flushes| Subject::Kafka { jars, flushes })),
-        );
+        let mut subjects: Vec<(Program<'_>, &[Variant])> = vec![
+            (Program::Current, &[DURABLE]),
+            (Program::Current, &[QUORUM]),
+            (Program::Current, &[REPLICATED]),
+        ];
+        subjects
+            .extend(self.previous.map(|path| (Program::Previous(path), &[("previous Chronik", None)][..])));
+        subjects.extend(self.jars.map(|jars| (Program::Kafka(jars), &KAFKA_VARIANTS[..])));
+        let disk_rate = probe::megabytes_per_second(&self.dir.join("probe"), self.seconds.min(5.0))?;
         let (mut even, mut saturated) = (Vec::new(), Vec::new());
-        for subject in subjects {
-            even.extend(self.with_brokers(subject, CLUSTER, |brokers| self.even_loads(subject, brokers))?);
-            saturated.push(self.with_brokers(subject, 1, |brokers| self.saturate(subject, brokers))?);
+        // Longer runs could fill the disk.
+        let short = Comparison { seconds: self.seconds.min(20.0), ..*self };
+        for (program, variants) in subjects {
+            even.extend(
+                self.with_brokers(program, CLUSTER, |brokers| self.even_loads(program, variants, brokers))?,
+            );
+            // A single broker has no early acknowledgements.
+            for variant in variants.iter().filter(|variant| ![QUORUM, REPLICATED].contains(variant)) {
+                saturated
+                    .push(self.with_brokers(program, 1, |one| short.measure(*variant, one, BIG_BATCHES))?);
+            }
         }
         even.sort_by_key(|measured| measured.report.rate);
-        println!("\n{}{LEGEND}\n{}", even_table(&even), saturated_table(&saturated));
-        let json = serde_json::json!({ "even": even, "saturated": saturated });
+        let small =
+            self.with_brokers(Program::Current, 1, |one| short.measure(DURABLE, one, SMALL_REQUESTS))?;
+        let slow_disk = short.with_a_slow_disk()?;
+        println!("\n{}{LEGEND}\n{}", tables::even(&even), tables::saturated(&saturated, disk_rate));
+        println!("{}\n{}", tables::slow_disk(&slow_disk), tables::threads(&small, &saturated[0]));
+        let json = serde_json::json!({ "even": even, "saturated": saturated, "slow_disk": slow_disk, "small": small });
         fs::write(out.join("latency.json"), serde_json::to_string_pretty(&json)?)?;
         plot::draw(&even, &out.join("latency.svg"))?;
         println!("written to {0}/latency.json and {0}/latency.svg", out.display());
         Ok(())
     }
 
+    fn start(&self, program: Program<'_>, dir: &Path, count: usize) -> Result<Vec<Server>> {
+        match program {
+            Program::Current => {
+                chronik_cluster(self.program, dir, &[&rows::profiles(), self.settings].concat(), count)
+            }
+            Program::Previous(program) => chronik_cluster(program, dir, self.settings, count),
+            Program::Kafka(jars) => kafka::cluster(jars, dir, count),
+        }
+    }
+
     fn with_brokers<T>(
         &self,
-        subject: Subject<'_>,
+        program: Program<'_>,
         count: usize,
         measure: impl FnOnce(&[Server]) -> Result<T>,
     ) -> Result<T> {
         let dir = self.dir.join("brokers");
-        let brokers = match subject {
-            Subject::Chronik { program, .. } => chronik_cluster(program, &dir, self.settings, count),
-            Subject::Kafka { jars, .. } => kafka::cluster(jars, &dir, count),
-        };
-        let measured = brokers.and_then(|brokers| measure(&brokers)).context(subject.name())?;
+        let measured = measure(&self.start(program, &dir, count)?)?;
         fs::remove_dir_all(&dir)?;
         rustix::fs::syncfs(fs::File::open(self.dir)?)?;
         Ok(measured)
     }
 
-    fn even_loads(&self, subject: Subject<'_>, brokers: &[Server]) -> Result<Vec<Measured>> {
-        let load = |rate: u64| {
-            format!(
-                "--rate {rate} --end-to-end --partitions 100 --replication-factor 3 --topic-config min.insync.replicas=2 --producers 12 --in-flight 100 --record-bytes 1024"
-            )
-        };
-        if let Subject::Kafka { jars, .. } = subject {
+    fn even_loads(
+        &self,
+        program: Program<'_>,
+        variants: &[Variant],
+        brokers: &[Server],
+    ) -> Result<Vec<Measured>> {
+        if let Program::Kafka(_) = program {
             // Java compiles its hot code first. Chronik is measured from its start.
-            self.measure(Subject::Kafka { jars, flushes: false }, brokers, &load(RATES[1] / 2))?;
+            let long = Comparison { seconds: 4.0 * self.seconds, ..*self };
+            long.measure(("Kafka, warming up", None), brokers, &even_load(RATES[1] / 2))?;
         }
-        RATES.iter().map(|rate| self.measure(subject, brokers, &load(*rate))).collect()
+        let runs = variants.iter().flat_map(|variant| RATES.map(|rate| (*variant, rate)));
+        runs.map(|(variant, rate)| self.measure(variant, brokers, &even_load(rate))).collect()
     }
 
-    fn saturate(&self, subject: Subject<'_>, brokers: &[Server]) -> Result<Measured> {
-        let load = "--partitions 6 --producers 32 --record-bytes 1024 --records-per-batch 64";
-        // Longer runs could fill the disk.
-        let short = Comparison { seconds: self.seconds.min(20.0), ..*self };
-        short.measure(subject, brokers, load)
-    }
-
-    fn measure(&self, subject: Subject<'_>, brokers: &[Server], load: &str) -> Result<Measured> {
-        let bootstrap = &brokers.first().context("no broker")?.bootstrap;
-        let flushes = matches!(subject, Subject::Kafka { flushes: true, .. });
+    fn measure(&self, (server, setting): Variant, brokers: &[Server], load: &str) -> Result<Measured> {
+        let first = brokers.first().context("no broker")?;
         // Deleting the topic would disturb the next run.
         let run = Run::new(self.program)
-            .args([
-                "bench",
-                "--quiet",
-                "--json",
-                "-",
-                "--keep-topic",
-                "--acks",
-                "all",
-                "--bootstrap",
-                bootstrap,
-            ])
-            .args(["--duration", &self.seconds.to_string()])
-            .args(load.split(' ').chain(flushes.then_some("--topic-config=flush.messages=1")))
+            .args("bench --quiet --json - --keep-topic --acks all".split(' '))
+            .args(["--bootstrap", &first.bootstrap])
+            .args(["--duration", &self.seconds.to_string(), "--warmup", &self.warmup.to_string()])
+            .args(load.split(' ').chain(setting.into_iter().flat_map(|setting| ["--topic-config", setting])))
             .limit(std::time::Duration::from_secs_f64(self.seconds + 180.0));
         let probe = Probe::start(&self.dir.join("probe"))?;
         let output = run.output();
         let disk = probe.finish()?;
-        let report: Report = serde_json::from_slice(&output?.stdout)?;
-        let (server, rate, p99) =
-            (subject.name(), grouped(report.records_per_second), ms(report.latency.p99_us));
+        let report: Report = serde_json::from_slice(&output.context(server)?.stdout)?;
+        let (rate, p99) = (grouped(report.records_per_second), ms(report.latency.p99_us));
         eprintln!("{server:<20} {rate:>9} records/s, p99 {p99} ms");
-        Ok(Measured { server, report, disk })
+        Ok(Measured { server, report, disk, threads_us: threads_us(first.pid()) })
     }
-}
-
-fn header(names: &str) -> Vec<Vec<String>> {
-    vec![names.split(',').map(str::to_owned).collect()]
-}
-
-/// A figure, and its relation to that of Kafka under the same load.
-fn compared(
-    all: &[Measured],
-    one: &Measured,
-    figure: impl Fn(&Report) -> Option<f64>,
-    show: fn(f64) -> String,
-) -> String {
-    let kafka =
-        all.iter().find(|it| it.server == KAFKA && one.server != KAFKA && it.report.rate == one.report.rate);
-    cell(figure(&one.report), |value| match kafka.and_then(|kafka| figure(&kafka.report)) {
-        Some(kafka) => format!("{} ({:.2})", show(value), value / kafka),
-        None => show(value),
-    })
-}
-
-fn even_table(all: &[Measured]) -> String {
-    let mut lines =
-        header(",offered/s,records/s,p50,p99,p99.9,p99.99,end to end p50,p99,p99.9,p99.99,disk p99,disk max");
-    for one in all {
-        let mut line = vec![one.server.to_owned(), cell(one.report.rate.map(|rate| rate as f64), grouped)];
-        line.push(grouped(one.report.records_per_second));
-        let kinds: [fn(&Report) -> Option<&Latency>; 2] =
-            [|it| Some(&it.latency), |it| it.end_to_end.as_ref()];
-        let percentiles: [fn(&Latency) -> f64; 4] =
-            [|it| it.p50_us, |it| it.p99_us, |it| it.p999_us, |it| it.p9999_us];
-        for kind in kinds {
-            line.extend(
-                percentiles.map(|percentile| compared(all, one, |report| kind(report).map(percentile), ms)),
-            );
-        }
-        line.extend([one.disk.p99_us, one.disk.max_us].map(ms));
-        lines.push(line);
-    }
-    columns(&lines)
-}
-
-fn saturated_table(all: &[Measured]) -> String {
-    let mut lines = header(",MB/s,worst second,p50,p99,p99.9,disk p99,disk max");
-    for one in all {
-        let worst = one
-            .report
-            .records_by_second
-            .iter()
-            .min()
-            .map(|worst| *worst as f64 / one.report.records_per_second);
-        lines.push(vec![
-            one.server.to_owned(),
-            compared(all, one, |report| Some(report.megabytes_per_second), grouped),
-            cell(worst, |part| format!("{part:.2}")),
-            compared(all, one, |report| Some(report.latency.p50_us), ms),
-            compared(all, one, |report| Some(report.latency.p99_us), ms),
-            compared(all, one, |report| Some(report.latency.p999_us), ms),
-            ms(one.disk.p99_us),
-            ms(one.disk.max_us),
-        ]);
-    }
-    columns(&lines)
-        + "1 broker, 6 partitions, 32 producers with one batch of 64 KiB in flight; the worst second as a part of the mean\n"
 }

@@ -65,7 +65,7 @@ const fn secured(key: &'static str, title: &'static str, target: Target, load: L
 pub const CLUSTER: usize = 3;
 
 /// All rows, in the order in which they run in a round.
-pub const ROWS: [Row; 33] = [
+pub const ROWS: [Row; 37] = [
     row("pipelined", "Chronik, pipelined (profile high)", Target::Chronik("high"), 128, 3),
     row("previous", "previous Chronik, pipelined", Target::Previous("high"), 128, 3),
     row("kafka", "Kafka 4.4.0 as it ships (no flush)", Target::Kafka(false), 128, 3),
@@ -82,9 +82,23 @@ pub const ROWS: [Row; 33] = [
     row("lone-previous", "previous Chronik, one producer", Target::Previous("high"), 1, 1),
     row("lone-floor", "floor, one producer", Target::Floor, 1, 1),
     cluster("cluster", "128 producers: Chronik", Target::Chronik("high"), Load::Loop(128)),
+    cluster("cluster-quorum", "128 producers: Chronik, quorum", Target::Chronik("quorum"), Load::Loop(128)),
+    cluster(
+        "cluster-replicated",
+        "128 producers: Chronik, replicated",
+        Target::Chronik("replicated"),
+        Load::Loop(128),
+    ),
     cluster("cluster-previous", "128 producers: previous Chronik", Target::Previous("high"), Load::Loop(128)),
     cluster("cluster-kafka", "128 producers: Kafka 4.4.0", Target::Kafka(false), Load::Loop(128)),
     cluster("cluster-lone", "one producer: Chronik", Target::Chronik("high"), Load::Loop(1)),
+    cluster("cluster-lone-quorum", "one producer: Chronik, quorum", Target::Chronik("quorum"), Load::Loop(1)),
+    cluster(
+        "cluster-lone-replicated",
+        "one producer: Chronik, replicated",
+        Target::Chronik("replicated"),
+        Load::Loop(1),
+    ),
     cluster(
         "cluster-lone-previous",
         "one producer: previous Chronik",
@@ -111,6 +125,9 @@ pub const ROWS: [Row; 33] = [
     secured("scram-kafka", "connections: Kafka 4.4.0", Target::Kafka(false), Load::Connections),
 ];
 
+/// The values of `ack` that have a profile of their name.
+pub const EARLY_ACKS: [&str; 2] = ["quorum", "replicated"];
+
 /// Settings for Chronik that define the WAL profiles of the rows.
 pub fn profiles() -> Vec<String> {
     let policies = [
@@ -119,7 +136,7 @@ pub fn profiles() -> Vec<String> {
         ("bench-adaptive", "adaptive"),
         ("bench-thresholds", "adaptive-thresholds"),
     ];
-    let mut settings = Vec::new();
+    let mut settings = EARLY_ACKS.map(|ack| format!("chronik.wal.profile.{ack}.ack={ack}")).to_vec();
     for (name, policy) in policies {
         settings.push(format!("chronik.wal.profile.{name}.policy={policy}"));
         settings.push(format!("chronik.wal.profile.{name}.max.delay.us=100000"));

@@ -7,8 +7,14 @@ use plotters::prelude::*;
 
 use super::{Measured, RATES, grouped};
 
-const COLORS: [RGBColor; 4] =
-    [RGBColor(0, 114, 178), RGBColor(213, 94, 0), RGBColor(0, 158, 115), RGBColor(204, 121, 167)];
+const COLORS: [RGBColor; 6] = [
+    RGBColor(0, 114, 178),
+    RGBColor(0, 158, 115),
+    RGBColor(86, 180, 233),
+    RGBColor(213, 94, 0),
+    RGBColor(204, 121, 167),
+    BLACK,
+];
 const FONT: (&str, u32) = ("sans-serif", 16);
 
 pub fn draw(all: &[Measured], path: &Path) -> Result<()> {
