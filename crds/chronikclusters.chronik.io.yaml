@@ -2536,11 +2536,14 @@ spec:
                   properties:
                     ack:
                       description: |-
-                        When producers with `acks=1` and without idempotence get their acknowledgement: after the flush (`durable`), or
-                        before it (`buffered`: a crash can lose acknowledged records).
+                        What an acknowledgement waits for. `durable`: the flush, with `acks=all` of all in-sync replicas. `quorum`: with `acks=all`,
+                        the flush of a majority. `replicated`: with `acks=all`, until all in-sync replicas have the record in memory; if they crash
+                        together, it can be lost. `buffered`: with `acks=1` and without idempotence, nothing; a crash can lose the record.
                       enum:
                       - durable
                       - buffered
+                      - quorum
+                      - replicated
                       - null
                       nullable: true
                       type: string

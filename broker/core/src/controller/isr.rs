@@ -116,7 +116,7 @@ fn change_isr(
     }
     let next = match change.acks {
         None => with_isr(topic, p, isr),
-        Some(_) if isr != p.isr => {
+        Some(_) if isr.len() != p.isr.len() || !isr.iter().all(|id| p.isr.contains(id)) => {
             return reject(
                 ResponseError::InvalidRequest,
                 "The ISR and the rule for acks cannot change together.",

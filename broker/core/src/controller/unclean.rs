@@ -10,7 +10,7 @@ use super::{ControllerError, IsrResults};
 use crate::ids::{BrokerId, TopicIdPartition};
 use crate::metadata::image::NO_LEADER;
 use crate::metadata::record::SAFE_DEFAULTS_LEVEL;
-use crate::metadata::{EarlyAcks, MetadataImage, MetadataRecord, PartitionImage};
+use crate::metadata::{EarlyAcks, Kept, MetadataImage, MetadataRecord, PartitionImage};
 
 /// The replica that probably lacks least, of those that `may_lead`. One that is only being added has less than one that fell behind.
 pub(super) fn best_replica(p: &PartitionImage, may_lead: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
@@ -30,8 +30,13 @@ pub(super) fn elect_uncleanly(
     mut p: PartitionImage,
     leader: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    if current.is_candidate(leader) && !current.is_eligible(leader) {
-        return compare_running(image, (topic, number, current));
+    let is_keeper = current.early_acks.keepers().any(|id| id == leader);
+    if is_keeper
+        && (current.is_candidate(leader) || current.reassignment.is_none())
+        && !current.is_eligible(leader)
+    {
+        let away = current.early_acks.keepers().filter(|id| !is_active(image, *id));
+        return compare_without(image, (topic, number, current), away);
     }
     // The move would count as complete, and delete the records that the leader lacks.
     if !p.is_candidate(leader) && p.removing().any(|id| p.is_candidate(id)) {
@@ -45,20 +50,30 @@ pub(super) fn elect_uncleanly(
     Ok(unclean.into_iter().chain(partition_change(topic, number, current, next, false)?).collect())
 }
 
-/// The records that let a comparison of logs go on without the brokers that are away; none if it needs none of them.
-fn compare_running(
+/// The records that have the logs compared without those of some brokers that are away; none if they are not needed.
+fn compare_without(
     image: &MetadataImage,
     located: Located<'_>,
+    away: impl IntoIterator<Item = BrokerId>,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, number, p) = located;
-    if p.are_enough_to_compare(|id| is_active(image, id)) {
+    if can_compare(image, p) {
         return Ok(Vec::new());
     }
-    let next = p.early_acks.keepers().filter(|id| !is_active(image, *id)).fold(p.clone(), without_copy);
+    let mut next = away.into_iter().fold(p.clone(), without_copy);
+    if !next.elr.iter().any(|id| is_active(image, *id)) {
+        // The best of the others has to do.
+        next.elr = next.early_acks.keepers().collect();
+        next.elr.iter().for_each(|id| next.early_acks.reduce(*id, Kept::Flushed));
+    }
     Ok(unclean_election(image, located)
         .into_iter()
         .chain(partition_change(topic, number, p, next, false)?)
         .collect())
+}
+
+fn can_compare(image: &MetadataImage, p: &PartitionImage) -> bool {
+    p.awaits_comparison() && p.are_enough_to_compare(|id| is_active(image, id))
 }
 
 /// Elects a replica that `may_lead` for those of these partitions that have no leader, and whose topics allow it. To be called when no
@@ -76,9 +91,7 @@ pub(super) fn elect_where_enabled<'a>(
     // A replica that is being added may have next to nothing. Only a person chooses that.
     let best = |p: &PartitionImage| best_replica(p, |id| may_lead(id) && kept_replicas(p).contains(&id));
     let elected = offline.filter_map(|located| Some((located, best(located.2)?)));
-    let can_compare =
-        |p: &PartitionImage| p.awaits_comparison() && p.are_enough_to_compare(|id| is_active(image, id));
-    for (located, leader) in elected.filter(|(located, _)| !can_compare(located.2)).take(PART / 2) {
+    for (located, leader) in elected.filter(|(located, _)| !can_compare(image, located.2)).take(PART / 2) {
         records.extend(elect_uncleanly(image, located, located.2.clone(), leader)?);
     }
     Ok(records)
@@ -108,14 +121,24 @@ fn give_up_one<'a>(
     if p.leader != NO_LEADER {
         return reject(ResponseError::ElectionNotNeeded, format!("Broker {} leads it.", p.leader));
     }
-    let is_awaited =
-        |other: &&BrokerId| lost.is_some_and(|lost| lost != **other) && !is_active(image, **other);
-    if let Some(other) = p.isr.iter().chain(&p.elr).find(is_awaited) {
-        let why =
-            format!("Broker {other} has all its records. Start it, or give the partition up by its topic.");
-        return reject(ResponseError::ElectionNotNeeded, why);
+    let is_awaited = |other: &BrokerId| lost.is_some_and(|lost| lost != *other) && !is_active(image, *other);
+    let refuse = |other: BrokerId, has: &str| {
+        let why = format!("Broker {other} {has}. Start it, or give the partition up by its topic.");
+        reject(ResponseError::ElectionNotNeeded, why)
+    };
+    if let Some(other) = p.isr.iter().chain(&p.elr).copied().find(|id| is_awaited(id) && p.is_eligible(*id)) {
+        return refuse(other, "has all its records");
     }
     let located = (topic, id.partition, p);
+    if let Some(lost) = lost.filter(|lost| !is_active(image, *lost) && p.awaits_comparison()) {
+        let rest = without_copy(p.clone(), lost);
+        if can_compare(image, &rest) {
+            return compare_without(image, located, [lost]);
+        }
+        if let Some(other) = rest.early_acks.keepers().find(is_awaited) {
+            return refuse(other, "may have acknowledged records, too");
+        }
+    }
     if let Some(leader) = best_replica(p, |id| is_active(image, id)) {
         return elect_uncleanly(image, located, p.clone(), leader);
     }

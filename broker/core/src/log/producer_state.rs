@@ -188,9 +188,17 @@ impl ProducerStateMap {
         if self.producers.ptr_eq(&base.producers) {
             return (changes, Vec::new());
         }
-        let changed = self.producers.iter().filter(|(id, producer)| base.producers.get(id) != Some(producer));
-        let gone = base.producers.keys().filter(|id| !self.producers.contains_key(id));
-        (changes.with(changed.map(|(id, producer)| (*id, producer.clone()))), gone.copied().collect())
+        let (mut changed, mut gone, mut old) = (Vec::new(), Vec::new(), base.producers.iter().peekable());
+        for (id, producer) in &self.producers {
+            gone.extend(std::iter::from_fn(|| old.next_if(|(other, _)| *other < id)).map(|(id, _)| *id));
+            // Most entries are shared.
+            let is_same = |(_, before): (_, &Producer)| std::ptr::eq(before, producer) || before == producer;
+            if !old.next_if(|(other, _)| *other == id).is_some_and(is_same) {
+                changed.push((*id, producer.clone()));
+            }
+        }
+        gone.extend(old.map(|(id, _)| *id));
+        (changes.with(changed), gone)
     }
 
     /// The reverse of [`ProducerStateMap::changes_since`].

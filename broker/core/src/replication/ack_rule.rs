@@ -48,10 +48,10 @@ impl AckRules {
     }
 
     /// What to propose, if the whole ISR has flushed up to `flushed`.
-    pub fn change(&self, flushed: Offset, can_commit: bool, log: &PartitionLog) -> Option<AckChange> {
-        // With too few replicas in sync, only a stronger rule is of use: it may need fewer, and lets a move end.
-        let is_due = self.is_unsettled() && (can_commit || self.wanted < self.recorded);
+    pub fn change(&self, flushed: Offset, log: &PartitionLog) -> Option<AckChange> {
         let are_committed = log.high_watermark() >= self.changed_at;
+        // Otherwise the ELR is lost. Only a stronger rule is worth that: it may need fewer replicas in sync, and lets a move end.
+        let is_due = self.is_unsettled() && (are_committed || self.wanted < self.recorded);
         (is_due && flushed >= self.changed_at).then_some(AckChange { rule: self.wanted, are_committed })
     }
 }

@@ -365,7 +365,7 @@ impl Leader {
                 joining.in_sync_ms = now_ms;
             }
             let flushed = self.lowest(|progress| progress.flushed).min(log.durable_end());
-            let acks = self.ack_rules.change(flushed, self.can_commit(), log).filter(|_| wanted == self.isr);
+            let acks = self.ack_rules.change(flushed, log).filter(|_| wanted == self.isr);
             let (leader_epoch, partition_epoch) = (self.epoch, self.partition_epoch);
             let is_change = wanted != self.isr || acks.is_some();
             self.proposed =

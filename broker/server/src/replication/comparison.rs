@@ -64,7 +64,7 @@ fn warn_of(image: &MetadataImage, blocked: &[Waiting<'_>]) {
     tracing::warn!(
         partitions = blocked.len(),
         "partitions with ack=quorum or ack=replicated have no leader until these brokers are back, which may have acknowledged records that the \
-         others lack: {}. `chronik cluster give-up --broker ID` continues without one",
+         others lack: {}. `chronik cluster give-up` continues without them",
         away.join(", ")
     );
 }

@@ -18,11 +18,12 @@ use tokio::task::spawn_blocking;
 use super::{Links, Role};
 use crate::free_space;
 use crate::partition::Partition;
+use crate::wal::files::sync_dir;
 
 /// Below the data directory.
 const DIRECTORY: &str = "set-aside";
 /// With partition, topic id and label, this fits into the name of a directory.
-const TOPIC_CHARS_MAX: usize = 180;
+const TOPIC_CHARS_MAX: usize = 170;
 const FLUSH_POLL: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(30);
 
@@ -173,14 +174,20 @@ impl Partition {
         let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
         // The id tells topics of the same name apart.
         let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", self.id.topic_id);
-        let path = self.disk.data_dir.join(DIRECTORY).join(name).join(format!("{from:020}.log"));
-        let this = self.clone();
-        spawn_blocking(move || match this.write(from..end, &path) {
-            Ok(()) => Ok(path),
-            Err(e) => {
-                let _ = fs::remove_file(path);
-                Err(e)
+        let (this, root) = (self.clone(), self.disk.data_dir.join(DIRECTORY));
+        spawn_blocking(move || {
+            // An earlier file may be the only copy of other records.
+            let mut path = root.join(&name).join(format!("{from:020}.log"));
+            for number in 2.. {
+                if !path.try_exists()? {
+                    break;
+                }
+                path = root.join(format!("{name}-{number}")).join(format!("{from:020}.log"));
             }
+            let unfinished = path.with_extension("tmp");
+            this.write(from..end, &unfinished).inspect_err(|_| _ = fs::remove_file(&unfinished))?;
+            fs::rename(unfinished, &path)?;
+            path.ancestors().skip(1).take(3).try_for_each(sync_dir).map(|()| path.clone())
         })
         .await?
     }
@@ -221,9 +228,11 @@ impl Partition {
                 false => Err(io::Error::other(free_space::REFUSED)),
             })?;
         if is_damaged {
-            tracing::warn!(partition = self.name(), "damaged records are left out of {}", path.display());
+            tracing::warn!(
+                partition = self.name(),
+                "some of the records that are set aside are damaged, and are left out"
+            );
         }
-        writer.flush()?;
-        path.ancestors().skip(1).take(3).try_for_each(|dir| File::open(dir)?.sync_all())
+        writer.flush()
     }
 }

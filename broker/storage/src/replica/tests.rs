@@ -264,6 +264,13 @@ fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leade
 }
 
 #[test]
+fn a_file_that_was_set_aside_is_not_replaced() {
+    let (storage, partition, _) = damaged_after_unclean_election();
+    (0..2).for_each(|_| _ = storage.runtime.block_on(partition.save_whole("same")).unwrap());
+    assert_eq!(set_aside_values(&partition).concat(), "acdeacde");
+}
+
+#[test]
 fn a_damaged_replica_that_moves_away_is_kept_until_its_intact_records_are_saved() {
     let (mut storage, partition, image) = damaged_after_unclean_election();
     let image = PartitionImage { replicas: vec![LEADER], ..image };

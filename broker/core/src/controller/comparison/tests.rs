@@ -147,13 +147,31 @@ fn an_administrator_can_go_on_without_a_broker() {
 }
 
 #[test]
+fn giving_up_one_broker_does_not_give_up_another() {
+    let image = crashed(&stopped(&stopped(&three(AckRule::Replicated), 1), 2), &[2, 3]);
+    let image = stopped(&image, 2);
+    let refused = give_up(&image, &[id_of(&image)], Some(BrokerId(1))).1.remove(0).unwrap_err();
+    assert!(refused.message.starts_with("Broker 2 may have"), "{refused}");
+    let image = apply(&image, &give_up(&image, &[id_of(&image)], None).0);
+    assert_eq!(leader_of(&image, &[(3, 9)]), Some(3));
+}
+
+#[test]
+fn without_the_last_replica_in_sync_the_longest_of_the_others_leads() {
+    let image = settled(&replicated(&brokers(3), "t", &[1, 2, 3], 1), AckRule::Replicated, true);
+    let image = stopped(&crashed(&image, &[1, 2]), 3);
+    let image = apply(&image, &give_up(&image, &[id_of(&image)], Some(BrokerId(3))).0);
+    assert_eq!(leader_of(&image, &[(1, 8), (2, 9)]), Some(2));
+}
+
+#[test]
 fn replicas_are_removed_only_when_the_others_have_flushed() {
-    let moving = reassigned(&three(AckRule::Quorum), &[1, 2]);
-    assert_eq!(shown(&moving), "on 123 moving, in sync 123, led by 1");
+    let moving = reassigned(&three(AckRule::Quorum), &[2, 1]);
+    assert_eq!(shown(&moving), "on 213 moving, in sync 123, led by 1");
     let image = settled(&moving, AckRule::Durable, true);
     let p =
         crate::controller::reassignments::completed(image.topic("t").unwrap(), partition(&image), |_| true);
-    assert_eq!(p.unwrap().replicas, broker_ids(&[1, 2]));
+    assert_eq!(p.unwrap().replicas, broker_ids(&[2, 1]));
 }
 
 #[test]

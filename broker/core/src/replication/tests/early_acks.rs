@@ -138,6 +138,17 @@ fn a_stronger_rule_and_fewer_replicas_are_recorded_only_after_the_flush() {
     }
 }
 
+/// Otherwise its next crash would need the others, although they have nothing more.
+#[test]
+fn a_leader_alone_reports_that_all_is_committed() {
+    let mut at = Leading::new(AckRule::Replicated, AckRule::Replicated, &[1, 2]);
+    at.report(2, 2, 2);
+    at.image.early_acks.former.insert(BrokerId(2), Kept::Everything);
+    (at.image.partition_epoch, at.image.isr) = (PartitionEpoch(2), vec![BrokerId(1)]);
+    at.want(AckRule::Replicated);
+    assert_eq!(at.proposal(), Some((1, Some(AckChange { rule: AckRule::Replicated, are_committed: true }))));
+}
+
 #[test]
 fn a_replica_joins_only_with_all_that_was_acknowledged() {
     let mut at = Leading::new(AckRule::Replicated, AckRule::Replicated, &[1, 2]);

@@ -137,7 +137,9 @@ fn until_found(
     topic: &str,
     requested: &ListOffsetsPartition,
 ) -> Option<Confirmation> {
-    let log = broker.led_partition(image.topic(topic)?, requested.partition_index).ok()?.log().ok()?;
+    let led = broker.led_partition(image.topic(topic)?, requested.partition_index).ok()?;
+    // With too few replicas in sync, the wait would not end.
+    let log = led.log().ok().filter(|_| led.can_commit())?;
     let offsets = log.offsets();
     let is_needed = match requested.timestamp {
         LATEST => offsets.acknowledged > offsets.high_watermark,
