@@ -180,9 +180,11 @@ impl Cleaner {
         let last_of: HashMap<ProducerId, Offset> =
             partition.producers_at(partition.high_watermark()).last_offsets().collect();
         let delete_retention_ms = partition.settings().topic.compaction.delete_retention_ms;
+        let cleaned_to = partition.on_disk().cleaned_to;
         let mut pass = Pass {
             keys: &keys,
             keys_end,
+            cleaned_to,
             now: self.disk.now(),
             delete_retention_ms: if Bug::DropTombstonesEarly.is_planted() { 0 } else { delete_retention_ms },
             transactions,

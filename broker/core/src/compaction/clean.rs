@@ -3,7 +3,8 @@
 //! - The newest record of each key is kept. Records without a key are removed: a compacted topic accepts
 //!   none, but they may date from before the topic was compacted.
 //! - A tombstone (a record without a value) is kept for `delete.retention.ms` after a cleaner first saw it,
-//!   so that a consumer that reads the log from its start cannot miss it.
+//!   so that a consumer that reads the log from its start cannot miss it. The cleaner of another replica does not count: this
+//!   log may still have had the deleted value since.
 //! - Records of aborted transactions are removed, and do not supersede other records of their key. A
 //!   transaction's marker is kept until all of its records are removed, and then for `delete.retention.ms`,
 //!   like a tombstone. Other control batches are kept unchanged.
@@ -47,6 +48,8 @@ pub struct Pass<'a> {
     pub keys: &'a KeyOffsets,
     /// The offset up to which `keys` is complete. Nothing is known about keys from here on.
     pub keys_end: Offset,
+    /// How far earlier passes over this log have got.
+    pub cleaned_to: Offset,
     pub now: Now,
     /// `delete.retention.ms`.
     pub delete_retention_ms: i64,
@@ -86,7 +89,8 @@ impl Pass<'_> {
             return Ok(Cleaned::Kept);
         }
         let aborted = self.transactions.is_aborted(header);
-        let tombstones_stay = header.delete_horizon_ms().is_none_or(|horizon| !self.is_over(header, horizon));
+        let own_horizon = header.delete_horizon_ms().filter(|_| header.base_offset < self.cleaned_to);
+        let tombstones_stay = own_horizon.is_none_or(|horizon| !self.is_over(header, horizon));
         let (keys, keys_end) = (self.keys, self.keys_end);
         let is_newest = |record: &Record<'_>| {
             let is_latest =
@@ -105,7 +109,7 @@ impl Pass<'_> {
             some_stay |= stay;
             tombstones |= stay && record.value.is_none();
         }
-        let horizon = (tombstones && header.delete_horizon_ms().is_none())
+        let horizon = (tombstones && own_horizon.is_none())
             .then(|| self.now.clock_ms.saturating_add(self.delete_retention_ms));
         if !some_stay && !must_stay {
             return Ok(Cleaned::Removed);

@@ -68,6 +68,7 @@ fn cleaned_without(
     let mut pass = Pass {
         keys: &keys,
         keys_end,
+        cleaned_to: keys_end,
         now: now_ms.into(),
         delete_retention_ms: 100,
         transactions,
@@ -129,6 +130,27 @@ fn the_newest_of_each_key_stays_at_its_offset() {
     assert_eq!((headers[0].base_offset, headers[0].last_offset()), (0, 1), "the numbers stay used");
     assert_eq!(headers[0].leader_epoch, LeaderEpoch(3));
     assert_eq!(cleaned(&after, 100, 0, none_must_stay), after, "cleaning again changes nothing");
+}
+
+/// A follower that was away has the old value, and gets the tombstone after its leader's cleaner has seen it.
+#[test]
+fn a_copied_tombstone_outlasts_the_value_that_it_deletes() {
+    let copied = cleaned(&batch(1, &[("a", None)]), 100, 0, none_must_stay);
+    let (header, bytes) = each(&copied).next().unwrap();
+    let mut pass = Pass {
+        keys: &KeyOffsets::new(1 << 20, 1),
+        keys_end: 2,
+        cleaned_to: 1,
+        now: 5_000.into(),
+        delete_retention_ms: 100,
+        transactions: Transactions::new([]),
+        hold: Hold::NOTHING,
+        removed_below: None,
+    };
+    let Ok(Cleaned::Rewritten(rewriter)) = pass.clean(&header, &bytes[HEADER_LEN..], false) else { panic!() };
+    let after = rewriter.finish(rewriter.records());
+    assert_eq!(records(&after), records(&copied));
+    assert_eq!(BatchHeader::parse(&after).unwrap().delete_horizon_ms(), Some(5_100));
 }
 
 #[test]
