@@ -14,6 +14,11 @@ pub struct ControllerError {
 }
 
 impl ControllerError {
+    /// Whether the next controller may accept the request: this one is not active, or stops because its disk has failed.
+    pub fn is_for_next_controller(&self) -> bool {
+        matches!(self.code, ResponseError::NotController | ResponseError::KafkaStorageError)
+    }
+
     pub fn new(code: ResponseError, message: impl Into<String>) -> ControllerError {
         ControllerError { code, message: message.into() }
     }

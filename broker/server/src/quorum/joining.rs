@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use chronik_core::controller::{BrokerAnswer, Join};
 use chronik_storage::handle::BoxFuture;
-use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 use tokio::time::timeout;
 
@@ -70,7 +69,7 @@ pub async fn join_cluster(
                         return Ok((cluster_id, generation));
                     }
                 }
-                Ok((_, PeerResponse::Controller(Err(e)))) if e.code != ResponseError::NotController => {
+                Ok((_, PeerResponse::Controller(Err(e)))) if !e.is_for_next_controller() => {
                     return Err(refused(e.message));
                 }
                 Ok((_, PeerResponse::Controller(Err(e)))) => reasons.push(format!("{seed}: {}", e.message)),

@@ -403,7 +403,7 @@ impl MetadataStore {
             let mut waiting = Waiting::new();
             loop {
                 let e = match self.ask_controller(request).await {
-                    Err(e) if e.code == ResponseError::NotController => e,
+                    Err(e) if e.is_for_next_controller() => e,
                     answer => return answer,
                 };
                 if let Some(peers) = &self.peers {
