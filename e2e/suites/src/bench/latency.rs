@@ -26,7 +26,8 @@ use probe::Probe;
 const RATES: [u64; 2] = [1_000, 10_000];
 const KAFKA: &str = "Kafka";
 const BIG_BATCHES: &str = "--partitions 6 --producers 32 --record-bytes 1024 --records-per-batch 64";
-const SMALL_REQUESTS: &str = "--partitions 6 --producers 128";
+/// So many that the cost of a flush hardly counts.
+const SMALL_REQUESTS: &str = "--partitions 6 --producers 32 --in-flight 64";
 const LEGEND: &str = "\
 3 brokers, 100 partitions, acks=all, records of 1 KiB; all times in ms, from when a record was due
 in brackets: divided by the figure of Kafka, which does not flush
