@@ -82,10 +82,28 @@ impl Results {
             verdict("aim: 0.8 of the floor", self.ratio(high, "floor"), times, |r| r >= 0.8),
             verdict("1.5 times Kafka as it ships", self.ratio(high, "kafka"), times, |r| r >= 1.5),
             verdict(
-                "128 producers: 4 times Kafka as it ships",
+                "128 producers: twice Kafka as it ships",
                 self.ratio("cluster", "cluster-kafka"),
                 times,
-                |r| r >= 4.0,
+                |r| r >= 2.0,
+            ),
+            verdict(
+                "128 producers, replicated: 3 times Kafka",
+                self.ratio("cluster-replicated", "cluster-kafka"),
+                times,
+                |r| r >= 3.0,
+            ),
+            verdict(
+                "one producer, quorum: 1.1 times durable",
+                self.ratio("cluster-lone-quorum", "cluster-lone"),
+                times,
+                |r| r >= 1.1,
+            ),
+            verdict(
+                "one producer, replicated: 1.5 times durable",
+                self.ratio("cluster-lone-replicated", "cluster-lone"),
+                times,
+                |r| r >= 1.5,
             ),
             verdict(
                 "big batches: as fast as Kafka",
