@@ -18,7 +18,7 @@ const COLORS: [RGBColor; 6] = [
 const FONT: (&str, u32) = ("sans-serif", 16);
 
 pub fn draw(all: &[Measured], path: &Path) -> Result<()> {
-    let image = SVGBackend::new(path, (960, 380)).into_drawing_area();
+    let image = SVGBackend::new(path, (960, 480)).into_drawing_area();
     image.fill(&WHITE)?;
     let slowest_ms = all.iter().map(|one| one.report.latency.p9999_us / 1e3).fold(10.0, f64::max);
     for (area, rate) in image.split_evenly((1, RATES.len())).iter().zip(RATES) {
