@@ -321,6 +321,9 @@ mod tests {
                 measured("floor", &[120_000.0], 1_000.0),
                 measured("lone", &[5_000.0], 199.0),
                 measured("lone-floor", &[9_000.0], 100.0),
+                measured("cluster-lone", &[1_000.0], 900.0),
+                measured("cluster-lone-quorum", &[1_200.0], 800.0),
+                measured("cluster-lone-replicated", &[1_400.0], 700.0),
             ],
             ..Results::default()
         };
@@ -330,7 +333,9 @@ mod tests {
         assert_eq!(of("aim: pipelined"), "FALLS SHORT");
         assert_eq!(of("aim: 0.8"), "met");
         assert_eq!(of("1.5 times"), "FALLS SHORT");
-        assert_eq!(of("one producer"), "met");
+        assert_eq!(of("one producer: p50"), "met");
+        assert_eq!(of("one producer, quorum"), "met");
+        assert_eq!(of("one producer, replicated"), "FALLS SHORT");
         assert_eq!(of("10 times"), "not measured");
         assert_eq!(of("1, 3, 100"), "not measured");
         let table = results.table();
