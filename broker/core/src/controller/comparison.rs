@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::check_epoch;
-use super::isr::{decide_each, reject};
+use super::isr::{decide_each, locate_in_epoch, reject};
 use super::replicas::{is_active, partition_change};
 use super::{ControllerError, IsrResults};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
@@ -84,14 +84,7 @@ pub fn elect_longest(image: &MetadataImage, comparisons: &[Comparison]) -> (Vec<
 }
 
 fn elect(image: &MetadataImage, comparison: &Comparison) -> Result<Option<MetadataRecord>, ControllerError> {
-    let TopicIdPartition { topic_id, partition: number } = comparison.partition;
-    let topic = image.topic_by_id(topic_id);
-    let Some((topic, p)) = topic.and_then(|topic| Some((topic, topic.partition(number)?))) else {
-        return reject(ResponseError::UnknownTopicOrPartition, "The partition does not exist.");
-    };
-    if comparison.leader_epoch != p.leader_epoch {
-        return reject(ResponseError::FencedLeaderEpoch, "The partition has another leader epoch.");
-    }
+    let (topic, number, p) = locate_in_epoch(image, comparison.partition, comparison.leader_epoch)?;
     for report in &comparison.reports {
         check_epoch(image, report.broker_id, report.broker_epoch)?;
     }

@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::check_epoch;
-use super::replicas::{partition_change, with_isr};
+use super::replicas::{Located, partition_change, with_isr};
 use super::{ControllerError, require_level};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
 use crate::metadata::record::EARLY_ACKS_LEVEL;
@@ -74,6 +74,28 @@ pub(super) fn decide_each<T, R: IntoIterator<Item = MetadataRecord>>(
 
 pub(super) fn reject<T>(code: ResponseError, message: impl Into<String>) -> Result<T, ControllerError> {
     Err(ControllerError::new(code, message))
+}
+
+/// The partition that a request names.
+pub(super) fn locate(image: &MetadataImage, id: TopicIdPartition) -> Result<Located<'_>, ControllerError> {
+    let topic = image.topic_by_id(id.topic_id);
+    match topic.and_then(|topic| Some((&**topic, id.partition, topic.partition(id.partition)?))) {
+        Some(located) => Ok(located),
+        None => reject(ResponseError::UnknownTopicOrPartition, "The partition does not exist."),
+    }
+}
+
+/// The same for a request that is valid in one leader epoch only.
+pub(super) fn locate_in_epoch(
+    image: &MetadataImage,
+    id: TopicIdPartition,
+    leader_epoch: LeaderEpoch,
+) -> Result<Located<'_>, ControllerError> {
+    let (topic, number, p) = locate(image, id)?;
+    if leader_epoch != p.leader_epoch {
+        return reject(ResponseError::FencedLeaderEpoch, "The partition has another leader epoch.");
+    }
+    Ok((topic, number, p))
 }
 
 fn change_isr(

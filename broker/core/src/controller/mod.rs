@@ -58,6 +58,7 @@ pub use probes::Probes;
 pub use producer_ids::{PRODUCER_ID_BLOCK, ProducerIdBlock, allocate_producer_ids};
 pub use reassignments::{Reassign, reassign};
 pub use recovery::{LogEnd, RecoveredPartition, Recovery, Survival, Survivors, recover};
+pub use replicas::is_active;
 pub use requests::{BrokerAnswer, BrokerRequest, decide};
 pub use restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,

@@ -47,9 +47,7 @@ pub(super) fn with_leader(p: PartitionImage, may_lead: impl Fn(BrokerId) -> bool
     if p.isr.contains(&p.leader) && may_lead(p.leader) {
         return p;
     }
-    let first = |among: &[BrokerId]| {
-        p.replicas.iter().copied().find(|id| among.contains(id) && p.is_eligible(*id) && may_lead(*id))
-    };
+    let first = |among: &[BrokerId]| first_eligible(&p, among, &may_lead);
     if let Some(leader) = first(&p.isr) {
         return PartitionImage { leader, ..p };
     }
@@ -60,7 +58,16 @@ pub(super) fn with_leader(p: PartitionImage, may_lead: impl Fn(BrokerId) -> bool
     PartitionImage { leader, isr: vec![leader], elr, ..p }
 }
 
-pub(super) fn is_active(image: &MetadataImage, id: BrokerId) -> bool {
+/// The first of these replicas, in the order of preference, that has all acknowledged records and `may_lead`.
+pub(super) fn first_eligible(
+    p: &PartitionImage,
+    among: &[BrokerId],
+    may_lead: impl Fn(BrokerId) -> bool,
+) -> Option<BrokerId> {
+    p.replicas.iter().copied().find(|id| among.contains(id) && p.is_eligible(*id) && may_lead(*id))
+}
+
+pub fn is_active(image: &MetadataImage, id: BrokerId) -> bool {
     image.broker(id).is_some_and(|broker| broker.is_active())
 }
 

@@ -22,8 +22,8 @@ use super::maintenance::{evacuate, without_drained};
 use super::reach::Reach;
 use super::reassignments::completed;
 use super::replicas::{
-    Located, PART, all_partitions, is_active, is_in_service, partition_changes, some_partitions, with_isr,
-    with_leader,
+    Located, PART, all_partitions, first_eligible, is_active, is_in_service, partition_changes,
+    some_partitions, with_isr, with_leader,
 };
 use super::unclean::elect_where_enabled;
 use crate::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
@@ -574,9 +574,7 @@ fn replace_leader(
     p: &PartitionImage,
     is_suitable: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionImage> {
-    let first = |among: &[BrokerId]| {
-        p.replicas.iter().copied().find(|id| among.contains(id) && p.is_eligible(*id) && is_suitable(*id))
-    };
+    let first = |among: &[BrokerId]| first_eligible(p, among, &is_suitable);
     match first(&p.isr) {
         Some(leader) => {
             let others: Vec<BrokerId> = p.isr.iter().copied().filter(|id| *id != p.leader).collect();

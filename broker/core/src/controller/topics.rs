@@ -213,7 +213,7 @@ struct NewPartition {
 impl NewPartition {
     /// Fenced brokers are in no ISR (invariant 8). `None` when all replicas are fenced, so that there is no leader.
     fn new(image: &MetadataImage, replicas: Vec<BrokerId>) -> Option<NewPartition> {
-        let usable = |id: &&BrokerId| image.broker(**id).is_some_and(|b| b.is_active());
+        let usable = |id: &&BrokerId| super::is_active(image, **id);
         let isr: Vec<BrokerId> = replicas.iter().filter(usable).copied().collect();
         (!isr.is_empty()).then_some(NewPartition { replicas, isr })
     }

@@ -2,7 +2,7 @@
 
 use kafka_protocol::error::ResponseError;
 
-use super::isr::{decide_each, reject};
+use super::isr::{decide_each, locate, reject};
 use super::layout::Layout;
 use super::maintenance::layout;
 use super::replicas::{Located, PART, is_active, partition_change, unclean_election, without_copy};
@@ -114,10 +114,7 @@ fn give_up_one<'a>(
     id: TopicIdPartition,
     lost: Option<BrokerId>,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let topic = image.topic_by_id(id.topic_id);
-    let Some((topic, p)) = topic.and_then(|topic| Some((&**topic, topic.partition(id.partition)?))) else {
-        return reject(ResponseError::UnknownTopicOrPartition, "The partition does not exist.");
-    };
+    let (topic, _, p) = locate(image, id)?;
     if p.leader != NO_LEADER {
         return reject(ResponseError::ElectionNotNeeded, format!("Broker {} leads it.", p.leader));
     }

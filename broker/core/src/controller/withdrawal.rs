@@ -8,7 +8,7 @@ use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::check_epoch;
-use super::isr::{decide_each, reject};
+use super::isr::{decide_each, locate_in_epoch, reject};
 use super::replicas::{is_active, partition_change, with_isr, with_leader, without_copy};
 use super::{ControllerError, IsrResults};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
@@ -44,14 +44,7 @@ fn withdraw_one(
     id: BrokerId,
     withdrawal: &Withdrawal,
 ) -> Result<Option<MetadataRecord>, ControllerError> {
-    let TopicIdPartition { topic_id, partition: number } = withdrawal.partition;
-    let topic = image.topic_by_id(topic_id);
-    let Some((topic, p)) = topic.and_then(|topic| Some((topic, topic.partition(number)?))) else {
-        return reject(ResponseError::UnknownTopicOrPartition, "The partition does not exist.");
-    };
-    if withdrawal.leader_epoch != p.leader_epoch {
-        return reject(ResponseError::FencedLeaderEpoch, "The partition has another leader epoch.");
-    }
+    let (topic, number, p) = locate_in_epoch(image, withdrawal.partition, withdrawal.leader_epoch)?;
     let next = match withdrawal.successor {
         Some(_) if p.leader != id => {
             return reject(ResponseError::NotLeaderOrFollower, "Only the leader can name a successor.");

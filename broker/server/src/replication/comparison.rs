@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::controller::{BrokerAnswer, BrokerRequest, Comparison, LogReport, Longest, longest_log};
+use chronik_core::controller::{
+    BrokerAnswer, BrokerRequest, Comparison, LogReport, Longest, is_active, longest_log,
+};
 use chronik_core::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use chronik_core::metadata::{MetadataImage, PartitionImage};
 use futures::future::join_all;
@@ -51,10 +53,6 @@ pub async fn run(replication: Arc<Replication>) {
             ids.retain(|id| replication.logs.get(*id).is_some_and(|partition| partition.awaits_comparison()));
         }
     }
-}
-
-fn is_active(image: &MetadataImage, id: BrokerId) -> bool {
-    image.broker(id).is_some_and(|broker| broker.is_active())
 }
 
 fn warn_of(image: &MetadataImage, blocked: &[Waiting<'_>]) {
