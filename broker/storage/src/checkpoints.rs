@@ -41,10 +41,10 @@ pub(crate) struct CheckpointWriter {
     base: Option<Base>,
     /// The size of the last whole checkpoint.
     whole_bytes: usize,
-    /// What all checkpoints with the current base have taken.
+    /// The total size of the checkpoints that were written with the current base.
     change_bytes: usize,
     /// Whether no other base is left, also of earlier runs.
-    is_tidy: bool,
+    are_old_bases_removed: bool,
 }
 
 impl CheckpointWriter {
@@ -59,7 +59,8 @@ impl CheckpointWriter {
         {
             tracing::debug!("cannot reserve space for the next checkpoint: {e}");
         }
-        self.is_tidy = self.is_tidy || self.remove_old_bases(&disk.data_dir).is_ok();
+        self.are_old_bases_removed =
+            self.are_old_bases_removed || self.remove_old_bases(&disk.data_dir).is_ok();
         Ok(bytes.len())
     }
 
@@ -70,7 +71,7 @@ impl CheckpointWriter {
         }
         let whole = checkpoint.encode();
         (self.whole_bytes, self.change_bytes) = (whole.len(), 0);
-        self.is_tidy &= self.base.take().is_none();
+        self.are_old_bases_removed &= self.base.take().is_none();
         let is_large = whole.len() as u64 * WAL_BYTES_PER_WHOLE_BYTE > disk.wal.capacity();
         if !is_large
             || disk.live.load().feature_level < EARLY_ACKS_LEVEL
@@ -79,7 +80,7 @@ impl CheckpointWriter {
             return whole;
         }
         let base = Base::new(checkpoint.clone(), &whole);
-        self.is_tidy = false;
+        self.are_old_bases_removed = false;
         match durable::replace_on_full_disk(
             &disk.data_dir,
             &base.file_name(),
@@ -90,7 +91,7 @@ impl CheckpointWriter {
             Ok(()) => checkpoint.encode_changes(self.base.insert(base)),
             Err(e) => {
                 tracing::debug!("cannot write a base for checkpoints: {e}");
-                // What it has taken may be needed now.
+                // The checkpoint may need the space of the unfinished file.
                 let _ = std::fs::remove_file(durable::temporary(&disk.data_dir, &base.file_name()));
                 whole
             }

@@ -64,7 +64,7 @@ pub struct Args {
     /// Benchmark producers over TLS, new connections with SCRAM, and the memory of idle connections; at most 7 minutes.
     #[arg(long, conflicts_with_all = ["cluster", "previous"])]
     security: bool,
-    /// Measure percentiles of the latency under even loads, and a saturated broker; about 20 minutes.
+    /// Measure percentiles of the latency under even loads, and a saturated broker; about 12 minutes.
     #[arg(long, conflicts_with_all = ["cluster", "security", "rows", "rounds"])]
     latency: bool,
     /// Do not benchmark Kafka.

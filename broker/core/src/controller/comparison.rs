@@ -20,7 +20,7 @@ pub struct LogReport {
     pub broker_epoch: BrokerEpoch,
     pub log_start: Offset,
     pub end: Offset,
-    /// From that of the last record that it knows to be committed on.
+    /// Its leader epochs, beginning with that of the last record that it knows to be committed.
     pub epochs: Vec<EpochStart>,
 }
 
@@ -68,7 +68,9 @@ pub fn longest_log(p: &PartitionImage, reports: &[LogReport]) -> Option<Longest>
     // counts only if it continues theirs.
     let candidates = || p.elr.iter().filter_map(|id| report_of(*id));
     let base = candidates().max_by_key(|report| report.end)?;
-    let counts = |id: &&BrokerId| p.is_candidate(**id) || p.early_acks.keepers().any(|keeper| keeper == **id);
+    let counts = |id: &&BrokerId| {
+        p.is_candidate(**id) || p.early_acks.former_with_records().any(|former| former == **id)
+    };
     // Of equal ones, this takes the last: the preferred leader.
     let others = p.replicas.iter().rev().filter(counts).filter_map(|id| report_of(*id));
     let best = others.filter(|report| report.contains(base)).max_by_key(|report| {

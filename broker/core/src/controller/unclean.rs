@@ -30,12 +30,12 @@ pub(super) fn elect_uncleanly(
     mut p: PartitionImage,
     leader: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let is_keeper = current.early_acks.keepers().any(|id| id == leader);
-    if is_keeper
+    let is_former_with_records = current.early_acks.former_with_records().any(|id| id == leader);
+    if is_former_with_records
         && (current.is_candidate(leader) || current.reassignment.is_none())
         && !current.is_eligible(leader)
     {
-        let away = current.early_acks.keepers().filter(|id| !is_active(image, *id));
+        let away = current.early_acks.former_with_records().filter(|id| !is_active(image, *id));
         return compare_without(image, (topic, number, current), away);
     }
     // The move would count as complete, and delete the records that the leader lacks.
@@ -62,8 +62,8 @@ fn compare_without(
     }
     let mut next = away.into_iter().fold(p.clone(), without_copy);
     if !next.elr.iter().any(|id| is_active(image, *id)) {
-        // The best of the others has to do.
-        next.elr = next.early_acks.keepers().collect();
+        // No candidate is running, so the other former members become candidates.
+        next.elr = next.early_acks.former_with_records().collect();
         next.elr.iter().for_each(|id| next.early_acks.reduce(*id, Kept::Flushed));
     }
     Ok(unclean_election(image, located)
@@ -132,7 +132,7 @@ fn give_up_one<'a>(
         if can_compare(image, &rest) {
             return compare_without(image, located, [lost]);
         }
-        if let Some(other) = rest.early_acks.keepers().find(is_awaited) {
+        if let Some(other) = rest.early_acks.former_with_records().find(is_awaited) {
             return refuse(other, "may have acknowledged records, too");
         }
     }

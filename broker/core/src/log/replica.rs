@@ -264,7 +264,7 @@ impl<W> Replica<W> {
     /// An entry of this partition was sent to the device. Returns whether followers have something new to fetch.
     pub fn sealed(&mut self, item: &Item, position: WalPosition, bytes: Bytes) -> bool {
         let is_replicated = item.kind == EntryKind::Append && self.log.has_other_replicas();
-        let is_news = is_replicated && item.last >= self.log.sealed_end();
+        let has_new_records = is_replicated && item.last >= self.log.sealed_end();
         if is_replicated && self.closed.is_none() {
             self.log.sealed(Run {
                 base_offset: item.first,
@@ -274,7 +274,7 @@ impl<W> Replica<W> {
                 bytes: Some(bytes),
             });
         }
-        is_news && self.log.leading().is_some()
+        has_new_records && self.log.leading().is_some()
     }
 
     /// An entry of this partition has become durable, as have all before it. `bytes` is its body as written.

@@ -65,11 +65,11 @@ impl EarlyAcks {
     }
 
     /// The former members of the ISR whose logs count in an election.
-    pub fn keepers(&self) -> impl Iterator<Item = BrokerId> {
+    pub fn former_with_records(&self) -> impl Iterator<Item = BrokerId> {
         self.former.iter().filter(|(_, kept)| **kept != Kept::Nothing).map(|(id, _)| *id)
     }
 
-    /// A replica has no more than this any longer.
+    /// Notes that a former member has kept at most this much.
     pub fn reduce(&mut self, id: BrokerId, to: Kept) {
         self.former.entry(id).and_modify(|kept| *kept = to.max(*kept));
     }
@@ -93,14 +93,14 @@ impl PartitionImage {
 
     /// Whether the longest log of these replicas has all acknowledged records that are left.
     pub fn are_enough_to_compare(&self, is_among: impl Fn(BrokerId) -> bool) -> bool {
-        let keepers = || self.early_acks.keepers();
+        let former = || self.early_acks.former_with_records();
         let needed = match self.early_acks.rule {
             // One more than may lack a record.
             AckRule::Quorum => (self.early_acks.former.len() + 1).saturating_sub(self.majority()),
             AckRule::Durable | AckRule::Replicated => usize::MAX,
         };
         let needed = if Bug::FirstLogLeads.is_planted() { 1 } else { needed };
-        keepers().filter(|id| is_among(*id)).count() >= needed.min(keepers().count())
+        former().filter(|id| is_among(*id)).count() >= needed.min(former().count())
             && self.elr.iter().any(|id| is_among(*id))
     }
 }

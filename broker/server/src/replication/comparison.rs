@@ -56,8 +56,8 @@ pub async fn run(replication: Arc<Replication>) {
 }
 
 fn warn_of(image: &MetadataImage, blocked: &[Waiting<'_>]) {
-    let keepers = blocked.iter().flat_map(|(_, p)| p.early_acks.keepers());
-    let away: BTreeSet<BrokerId> = keepers.filter(|id| !is_active(image, *id)).collect();
+    let former = blocked.iter().flat_map(|(_, p)| p.early_acks.former_with_records());
+    let away: BTreeSet<BrokerId> = former.filter(|id| !is_active(image, *id)).collect();
     let away: Vec<String> = away.iter().map(ToString::to_string).collect();
     tracing::warn!(
         partitions = blocked.len(),

@@ -9,7 +9,7 @@ use chronik_core::metadata::image::NO_LEADER;
 use super::{Assignment, answer, is_flushed};
 use crate::partition::{Partition, State};
 
-/// Whether the log stays as it is until there is a leader, and has all that it seems to have.
+/// Whether the log stays as it is until there is a leader, and is complete and flushed.
 fn is_final(assignment: &Assignment, state: &State, epoch: LeaderEpoch) -> bool {
     let (image, log) = (&assignment.image, &state.log);
     let is_whole = state.closed().is_none() && !log.is_incomplete() && !log.is_truncating();
@@ -23,7 +23,7 @@ impl Partition {
         self.assignment().as_ref().is_some_and(|assignment| assignment.image.awaits_comparison())
     }
 
-    /// `None` unless this broker knows that the partition has no leader in `epoch`, and can vouch for its log.
+    /// `None` unless this broker knows that the partition has no leader in `epoch`, and its log is complete and flushed.
     pub fn log_report(&self, broker_epoch: BrokerEpoch, epoch: LeaderEpoch) -> Option<LogReport> {
         let assignment = self.assignment();
         let (assignment, state) = (assignment.as_ref()?, self.state());
