@@ -139,23 +139,43 @@ pub fn resident_mib(pid: u32) -> Result<f64> {
 
 /// The user and system time that a process has used, in seconds.
 pub fn processor_s(pid: u32) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The second field is the name of the program in brackets, which may contain spaces.
-    let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    rest.split_ascii_whitespace().skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>()
-        / TICKS
+    let CpuTime { user_us, kernel_us } = CpuTime::of(&PathBuf::from(format!("/proc/{pid}")));
+    (user_us + kernel_us) / 1e6
 }
 
-/// The CPU time of a process since its start in microseconds, by the names of its threads. That of threads that have ended is under `ended`.
-pub fn threads_us(pid: u32) -> BTreeMap<String, f64> {
-    let mut all = BTreeMap::new();
-    for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
-        let read = |name: &str| std::fs::read_to_string(task.path().join(name)).unwrap_or_default();
-        let ns: f64 = read("schedstat").split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0.0);
-        let name = read("comm").trim_end_matches(|c: char| !c.is_alphabetic()).to_owned();
-        *all.entry(name).or_default() += ns / 1e3;
+/// CPU time in microseconds.
+#[derive(Clone, Copy, Default, Serialize)]
+pub struct CpuTime {
+    /// In the program itself.
+    pub user_us: f64,
+    /// In the kernel.
+    pub kernel_us: f64,
+}
+
+impl CpuTime {
+    /// Of the process or thread with this directory in `/proc`.
+    fn of(dir: &Path) -> CpuTime {
+        let stat = fs::read_to_string(dir.join("stat")).unwrap_or_default();
+        // The second field is the name of the program in brackets, which may contain spaces.
+        let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
+        let mut times = rest.split_ascii_whitespace().skip(11).filter_map(|ticks| ticks.parse::<f64>().ok());
+        let [user_us, kernel_us] = [(); 2].map(|()| times.next().unwrap_or(0.0) / TICKS * 1e6);
+        CpuTime { user_us, kernel_us }
     }
-    let ended = (processor_s(pid) * 1e6 - all.values().sum::<f64>()).max(0.0);
+}
+
+/// The CPU time of a process since its start, by the names of its threads. That of threads that have ended is under `ended`.
+pub fn thread_times(pid: u32) -> BTreeMap<String, CpuTime> {
+    let dir = PathBuf::from(format!("/proc/{pid}"));
+    let (mut all, mut ended) = (BTreeMap::<String, CpuTime>::new(), CpuTime::of(&dir));
+    for task in fs::read_dir(dir.join("task")).into_iter().flatten().flatten() {
+        let name = fs::read_to_string(task.path().join("comm")).unwrap_or_default();
+        let sum = all.entry(name.trim_end_matches(|c: char| !c.is_alphabetic()).to_owned()).or_default();
+        let CpuTime { user_us, kernel_us } = CpuTime::of(&task.path());
+        (sum.user_us, sum.kernel_us) = (sum.user_us + user_us, sum.kernel_us + kernel_us);
+        ended.user_us = (ended.user_us - user_us).max(0.0);
+        ended.kernel_us = (ended.kernel_us - kernel_us).max(0.0);
+    }
     all.insert("ended".to_owned(), ended);
     all
 }

@@ -17,7 +17,7 @@ use chronik_rig::process::Run;
 use chronik_rig::server::{Server, chronik_cluster};
 use serde::{Deserialize, Serialize};
 
-use super::host::threads_us;
+use super::host::{CpuTime, thread_times};
 use super::rows::{self, CLUSTER};
 use super::verdict::{grouped, ms};
 use probe::Probe;
@@ -26,7 +26,7 @@ use probe::Probe;
 const RATES: [u64; 2] = [1_000, 10_000];
 const KAFKA: &str = "Kafka";
 const BIG_BATCHES: &str = "--partitions 6 --producers 32 --record-bytes 1024 --records-per-batch 64";
-/// So many that the cost of a flush hardly counts.
+/// So many that the broker is never idle.
 const SMALL_REQUESTS: &str = "--partitions 6 --producers 32 --in-flight 64";
 const LEGEND: &str = "\
 3 brokers, 100 partitions, acks=all, records of 1 KiB; all times in ms, from when a record was due
@@ -90,7 +90,7 @@ struct Measured {
     report: Report,
     disk: probe::Flushes,
     /// The CPU time of the first broker, by the names of its threads.
-    threads_us: BTreeMap<String, f64>,
+    threads: BTreeMap<String, CpuTime>,
 }
 
 /// Like Kafka's producer, one that falls behind sends what is due as one batch. Kafka works on one request of a connection at a time,
@@ -192,6 +192,6 @@ impl Comparison<'_> {
         let report: Report = serde_json::from_slice(&output.context(server)?.stdout)?;
         let (rate, p99) = (grouped(report.records_per_second), ms(report.latency.p99_us));
         eprintln!("{server:<20} {rate:>9} records/s, p99 {p99} ms");
-        Ok(Measured { server, report, disk, threads_us: threads_us(first.pid()) })
+        Ok(Measured { server, report, disk, threads: thread_times(first.pid()) })
     }
 }

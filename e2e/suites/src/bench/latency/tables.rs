@@ -1,5 +1,6 @@
 //! The tables of the latency benchmark.
 
+use super::super::host::CpuTime;
 use super::super::verdict::{cell, columns, grouped, ms};
 use super::{KAFKA, Latency, Measured, Report};
 
@@ -93,15 +94,18 @@ pub fn slow_disk(all: &[(Measured, Measured)]) -> String {
 
 /// What each kind of thread has used of a processor, for small requests and for big batches.
 pub fn threads(small: &Measured, big: &Measured) -> String {
-    let mut lines = header("thread,us for a small request,us for a MB");
-    for (name, us) in &big.threads_us {
-        let per_request = small.threads_us.get(name).map(|us| us / small.report.requests_all);
-        let megabytes = big.report.requests_all * 64.0 * 1024.0 / 1e6;
-        if us / megabytes >= 1.0 || per_request >= Some(0.01) {
+    let mut lines = header("thread,us for a small request,of that in the kernel,us for a MB");
+    let total = |time: &CpuTime| time.user_us + time.kernel_us;
+    let per_request = |us: f64| format!("{:.2}", us / small.report.requests_all);
+    let megabytes = big.report.requests_all * 64.0 * 1024.0 / 1e6;
+    for (name, time) in &big.threads {
+        let of_small = small.threads.get(name).copied().unwrap_or_default();
+        if total(time) / megabytes >= 1.0 || total(&of_small) / small.report.requests_all >= 0.01 {
             lines.push(vec![
                 name.clone(),
-                cell(per_request, |us| format!("{us:.2}")),
-                grouped(us / megabytes),
+                per_request(total(&of_small)),
+                per_request(of_small.kernel_us),
+                grouped(total(time) / megabytes),
             ]);
         }
     }
