@@ -2,17 +2,17 @@
 //! of their own. So gigabytes delay neither the records of replicas that are in sync, nor heartbeats, and a leader that does not
 //! answer delays no other.
 //!
-//! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. For all others,
-//! this broker works half of the time at most, not counting round trips, and keeps to its [`Throttle`]s. Of several partitions,
+//! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. All others
+//! share the pacer with the broker's background work, not counting round trips, and keep to the [`Throttle`]s. Of several partitions,
 //! the leader completes those first that lack the least.
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::replication::{Answer, Fetch, Throttle, Window};
+use chronik_core::wal::pacing::Pressure;
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::replica::Appended;
@@ -29,7 +29,8 @@ const PARTITIONS_MIN: usize = 50;
 const PARTITIONS_MAX: usize = 2_000;
 /// How long to wait for the flush of what was fetched, which holds back everything else that is behind.
 const FLUSH_LIMIT: Duration = Duration::from_secs(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses as long as the work: a replica must be copied faster than it grows.
+const PRESSURE: Pressure = Pressure(1.0 / 3.0);
 /// How often a throttle that is used up is checked.
 const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
 
@@ -48,25 +49,20 @@ pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
         Limits { partitions: PARTITIONS_MIN, window: Window::default(), round_trip: Duration::ZERO };
     loop {
         behind.any().await;
-        let started = Instant::now();
-        let leaders = replication.catching_up.fetch_add(1, Ordering::Relaxed) + 1;
-        if !replication.fetch_behind(leader, &behind, &mut limits).await {
-            // The tasks of all leaders share that half of the time.
-            let worked = started.elapsed().saturating_sub(limits.round_trip);
-            sleep((worked * (2 * leaders - 1)).min(PAUSE_MAX)).await;
+        if let Some(worked) = replication.fetch_behind(leader, &behind, &mut limits).await {
+            sleep(replication.logs.disk.wal.pacer().pause_after(worked, PRESSURE)).await;
         }
-        replication.catching_up.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Replication {
-    /// Fetches some records. Returns whether producers wait for them.
+    /// Fetches some records. Returns the time that needs a pause: none if producers wait for them.
     async fn fetch_behind(
         &self,
         leader: BrokerId,
         behind: &Arc<ChangedPartitions>,
         limits: &mut Limits,
-    ) -> bool {
+    ) -> Option<Duration> {
         let image = self.metadata.image();
         let throttles = {
             let mut throttles = lock(&self.throttles);
@@ -81,12 +77,12 @@ impl Replication {
         };
         let mut waiting: Vec<_> = behind.take().into_iter().filter_map(lacking).collect();
         waiting.sort_unstable();
-        let Some((first_rank, _)) = waiting.first().copied() else { return true };
+        let (first_rank, _) = *waiting.first()?;
         let (can_wait, is_used_up, throttle) = first_rank;
         if is_used_up {
             waiting.into_iter().for_each(|(_, id)| behind.add(id));
             sleep(THROTTLED_PAUSE).await;
-            return false;
+            return None;
         }
         let (mut fetches, mut asked) = (Vec::new(), HashSet::new());
         for (rank, id) in waiting {
@@ -100,8 +96,9 @@ impl Replication {
             }
         }
         if fetches.is_empty() {
-            return true;
+            return None;
         }
+        let started = Instant::now();
         let answers = self.ask_behind(leader, fetches, limits).await.unwrap_or_else(|why| {
             // A lost connection is in the log already.
             tracing::debug!("replicas cannot catch up with broker {leader}: {why}");
@@ -129,7 +126,7 @@ impl Replication {
         asked.into_iter().for_each(|id| if is_answered { behind.add(id) } else { behind.add_later(id) });
         let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
         let _ = timeout(FLUSH_LIMIT, flushed).await;
-        !can_wait
+        (can_wait && is_answered).then(|| started.elapsed().saturating_sub(limits.round_trip))
     }
 
     async fn ask_behind(

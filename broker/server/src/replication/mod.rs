@@ -29,7 +29,6 @@ mod service;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -64,8 +63,6 @@ pub struct Replication {
     brokers_changed: Notify,
     throttles: Mutex<Throttles>,
     round_trips: RoundTrips,
-    /// From how many leaders replicas are catching up.
-    catching_up: AtomicU32,
     tasks: Mutex<Tasks>,
 }
 
@@ -115,7 +112,6 @@ impl Replication {
             brokers_changed: Notify::new(),
             throttles: Mutex::default(),
             round_trips: RoundTrips::default(),
-            catching_up: AtomicU32::new(0),
             tasks: Mutex::default(),
         });
         peers.services().register(Part::Replication, &replication);

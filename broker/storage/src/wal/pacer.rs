@@ -51,16 +51,18 @@ impl Pacer {
 
     /// Pauses after a piece of work that began at `started`.
     pub fn rest(&self, started: Instant, pressure: Pressure) {
+        std::thread::sleep(self.pause_after(started.elapsed(), pressure));
+    }
+
+    /// The pause after a piece of work that has just ended, for a caller that must not block.
+    pub fn pause_after(&self, worked: Duration, pressure: Pressure) -> Duration {
         if pressure.is_high() || self.now_us() >= self.idle_at_us.load(Ordering::Relaxed) {
-            return;
+            return Duration::ZERO;
         }
-        let (now, worked) = (Instant::now(), started.elapsed());
-        let until = {
-            let mut rested_at = self.rested_at.lock().unwrap_or_else(PoisonError::into_inner);
-            *rested_at = (started.max(*rested_at) + worked + pressure.pause(worked)).min(now + PAUSE_MAX);
-            *rested_at
-        };
-        std::thread::sleep(until.saturating_duration_since(now));
+        let now = Instant::now();
+        let mut rested_at = self.rested_at.lock().unwrap_or_else(PoisonError::into_inner);
+        *rested_at = (now.max(*rested_at + worked) + pressure.pause(worked)).min(now + PAUSE_MAX);
+        rested_at.saturating_duration_since(now)
     }
 
     /// Makes the log take at least this long for each MiB, until the next call.
@@ -146,6 +148,17 @@ mod tests {
         assert_eq!([1 << 20, 50 << 20].map(|bytes| pacer.group_interval_us(bytes)), [100_000, 500_000]);
         pacer.slow_log(Duration::ZERO);
         assert_eq!(pacer.group_interval_us(50 << 20), 0);
+    }
+
+    #[test]
+    fn pieces_that_ran_together_pause_as_if_they_had_taken_turns() {
+        let pacer = Pacer::default();
+        pacer.idle_at_us.store(u64::MAX, Ordering::Relaxed);
+        let worked = Duration::from_millis(10);
+        pacer.pause_after(worked, Pressure::NONE);
+        let first = *pacer.rested_at.lock().unwrap();
+        pacer.pause_after(worked, Pressure::NONE);
+        assert!(*pacer.rested_at.lock().unwrap() >= first + 4 * worked);
     }
 
     #[test]
