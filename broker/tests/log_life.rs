@@ -9,6 +9,7 @@ use chronik_client::{Acks, BatchBuilder, Client, NewRecord, Position, Record};
 use chronik_rig::server::Server;
 
 use crate::common::TIMEOUT;
+use crate::common::cluster::eventually;
 use crate::logs::{self, Plain, client, now_ms, produce, read, segment_files, topic};
 
 fn start(dir: &Path) -> Result<Server> {
@@ -123,6 +124,12 @@ async fn retention_bytes_limits_the_log_and_deletes_files() -> Result<()> {
     };
     let offsets: Vec<i64> = records.iter().map(|r| r.offset).collect();
     ensure!(offsets == (start..120).collect::<Vec<_>>(), "{offsets:?}");
+    eventually(async || {
+        let left = std::fs::read_dir(dir.path().join("data/trash")).map_or(0, Iterator::count);
+        ensure!(left == 0, "{left} files are still in the trash");
+        Ok(())
+    })
+    .await?;
     drop(c);
 
     let mut broker = kill_and_restart(broker, dir.path())?;

@@ -24,6 +24,7 @@ use crate::readers::Readers;
 use crate::repair::Repairs;
 use crate::tail_cache::TailCache;
 use crate::throttle::StopSignal;
+use crate::trash::Trash;
 use crate::wal::{GroupFacts, LoggedRun, Wal, WalObserver};
 
 /// Broker settings that can change while the broker runs.
@@ -80,6 +81,7 @@ pub struct Disk {
     pub live: ArcSwap<LiveSettings>,
     pub(super) cleaner_stop: StopSignal,
     pub(super) scrub_stop: StopSignal,
+    pub(super) trash: Trash,
     pub(super) repairs: Repairs,
     pub(super) tails: TailCache,
     tail_bytes_max: usize,
@@ -105,6 +107,7 @@ impl Disk {
             wal,
             profiles: observer.profiles.clone(),
             queue: observer.queue.clone(),
+            trash: Trash::new(&data_dir),
             data_dir,
             wal_dir,
             work: observer.work.clone(),

@@ -74,6 +74,11 @@ impl FreeSpace {
         u64::try_from(self.room.load(Ordering::Relaxed)).is_ok_and(|room| room / 5 * 4 >= bytes)
     }
 
+    /// Whether producers are refused, or have less room left than the size of the reserve.
+    pub fn is_short(&self) -> bool {
+        !self.has_room_for(self.reserve_bytes) || self.full.load(Ordering::Relaxed)
+    }
+
     /// Whether a replica that others depend on may write this much, from the reserve.
     pub fn admits_from_reserve(&self, bytes: u64) -> bool {
         let usable = self.reserve_bytes - LAST_BYTES.min(self.reserve_bytes / 2);

@@ -37,6 +37,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod trash;
 pub mod waiting;
 pub mod wal;
 

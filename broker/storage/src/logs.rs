@@ -34,6 +34,7 @@ use crate::replica::Links;
 use crate::scrub::Scrub;
 use crate::segment_writer::SegmentWriter;
 use crate::segments::{Chunk, Limits, ROOTS, Segments};
+use crate::trash;
 use crate::wal::{self, Entry, LoggedRun, Recovering, WalClient, WalError, WalOptions};
 
 pub type PartitionMap = ArcSwap<HashMap<TopicIdPartition, Arc<Partition>>>;
@@ -135,12 +136,12 @@ pub struct LogManager {
     pub(super) partitions: Arc<PartitionMap>,
     pub(super) scrub_metrics: ScrubMetrics,
     writer: Mutex<Option<std::thread::JoinHandle<()>>>,
-    /// The threads of the cleaners and the scrub.
+    /// The threads of the cleaners, the scrub and the trash.
     upkeep: Mutex<Vec<std::thread::JoinHandle<()>>>,
 }
 
 impl LogManager {
-    /// Opens the partitions, and starts the threads of the segment writer, the cleaner and the scrub.
+    /// Opens the partitions, and starts the threads that maintain their files.
     pub fn start(
         broker_id: BrokerId,
         disk: Arc<Disk>,
@@ -155,6 +156,7 @@ impl LogManager {
             cleaner(|topic| !INTERNAL_TOPICS.contains(&topic)),
             cleaner(|topic| INTERNAL_TOPICS.contains(&topic)),
             Scrub::start(disk.clone(), manager.partitions.clone(), metrics.scrub.clone()),
+            trash::start(disk.clone()),
         ];
         *manager.upkeep.lock().unwrap_or_else(PoisonError::into_inner) =
             upkeep.into_iter().collect::<io::Result<_>>().map_err(OpenError::Thread)?;
@@ -199,7 +201,7 @@ impl LogManager {
         }
         for id in replayed.keys() {
             let mut deleted = Segments::of(&manager.disk.data_dir, *id, Vec::new());
-            if let Err(e) = deleted.remove() {
+            if let Err(e) = deleted.remove(&|path| manager.disk.remove_file(path)) {
                 tracing::warn!(dir = %deleted.dir().display(), "cannot remove the files of a deleted topic: {e}");
             }
         }
@@ -464,6 +466,7 @@ impl LogManager {
     pub fn stop(&self) {
         self.disk.cleaner_stop.stop();
         self.disk.scrub_stop.stop();
+        self.disk.trash.stop.stop();
         for thread in std::mem::take(&mut *self.upkeep.lock().unwrap_or_else(PoisonError::into_inner)) {
             let _ = thread.join();
         }

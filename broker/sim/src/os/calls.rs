@@ -240,7 +240,7 @@ replace! {
         let mut found: libc::statx = mem::zeroed();
         found.stx_mode = (attr.mode | if attr.directory { libc::S_IFDIR } else { libc::S_IFREG }) as u16;
         (found.stx_ino, found.stx_size, found.stx_blocks) = (attr.ino, attr.size, attr.sectors);
-        (found.stx_mask, found.stx_dev_minor) = (libc::STATX_BASIC_STATS, disk as u32);
+        (found.stx_mask, found.stx_dev_minor, found.stx_nlink) = (libc::STATX_BASIC_STATS, disk as u32, 1);
         out.write(found);
         Ok(0)
     };

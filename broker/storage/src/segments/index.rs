@@ -16,6 +16,7 @@ use chronik_core::ids::Offset;
 use chronik_core::record_batch::{BatchHeader, HEADER_LEN, NO_TIMESTAMP};
 
 use super::named;
+use super::read::fill;
 
 /// The minimum distance between two entries, in bytes.
 pub const INDEX_EVERY: u64 = 64 * 1024;
@@ -237,7 +238,7 @@ fn walk_headers(log: &Path, from: u64, end: u64, each: &mut dyn FnMut(&BatchHead
     let mut buf = Vec::new();
     while at + HEADER_LEN as u64 <= end {
         buf.resize(WALK_BYTES.min(end - at) as usize, 0);
-        file.read_exact_at(&mut buf, at).map_err(|e| named(log, e))?;
+        fill(&file, &mut buf, at).map_err(|e| named(log, e))?;
         let mut seen = 0_usize;
         while let Some(bytes) = buf.get(seen..seen.saturating_add(HEADER_LEN)) {
             // The damage is reported when the batches themselves are read.

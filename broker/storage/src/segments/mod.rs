@@ -36,6 +36,9 @@ pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 /// The directories below the data directory with one for each topic: the usual one, and the fallback.
 pub const ROOTS: [&str; 2] = ["topics", "fallback"];
 
+/// Removes a file, if it exists.
+pub type RemoveFile<'a> = &'a dyn Fn(&Path) -> io::Result<()>;
+
 fn file_name(base_offset: Offset, revision: u32) -> String {
     match revision {
         0 => format!("{base_offset:020}.log"),
@@ -343,12 +346,10 @@ impl Segments {
     }
 
     /// Removes the files of which [`Segments::cut`] has left nothing.
-    pub fn remove_cut(&mut self) -> io::Result<()> {
+    pub fn remove_cut(&mut self, remove_file: RemoveFile<'_>) -> io::Result<()> {
         while let Some(path) = self.cut.last() {
-            match std::fs::remove_file(path) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(named(path, e)),
-                _ => _ = self.cut.pop(),
-            }
+            remove_file(path).map_err(|e| named(path, e))?;
+            self.cut.pop();
         }
         // A damaged log keeps all its files at the start, also those of a repair that no checkpoint has. Once it is
         // discarded, nothing needs them.
@@ -584,9 +585,12 @@ impl Segments {
     }
 
     /// Removes the partition's directories.
-    pub fn remove(&mut self) -> io::Result<()> {
+    pub fn remove(&mut self, remove_file: RemoveFile<'_>) -> io::Result<()> {
         self.abandon();
-        self.segments.clear();
+        for segment in std::mem::take(&mut self.segments).into_values() {
+            // After an error, the file is removed with its directory.
+            let _ = remove_file(&self.path_of(&segment.state));
+        }
         self.bytes = 0;
         let [usual, fallback] = self.dirs().map(|dir| match std::fs::remove_dir_all(dir) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),

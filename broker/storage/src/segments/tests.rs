@@ -42,7 +42,7 @@ fn a_damaged_log_that_is_discarded_leaves_no_files() {
     std::fs::rename(segments.dir().join(file_name(0, 0)), &repaired).unwrap();
     assert!(segments.check().is_err() && repaired.exists());
     segments.cut(0, None);
-    segments.remove_cut().unwrap();
+    segments.remove_cut(&|path| std::fs::remove_file(path).or(Ok(()))).unwrap();
     assert_eq!(std::fs::read_dir(segments.dir()).unwrap().count(), 0);
 }
 
