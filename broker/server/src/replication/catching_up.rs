@@ -3,7 +3,7 @@
 //! answer delays no other.
 //!
 //! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. All others
-//! share the pacer with the broker's background work, not counting round trips, and keep to the [`Throttle`]s. Of several partitions,
+//! are written through the pacer, like the broker's background work, and keep to the [`Throttle`]s. Of several partitions,
 //! the leader completes those first that lack the least.
 
 use std::collections::HashSet;
@@ -16,7 +16,7 @@ use chronik_core::wal::pacing::Pressure;
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::replica::Appended;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::error::ReplicationError;
 use super::{Replication, lock};
@@ -29,7 +29,7 @@ const PARTITIONS_MIN: usize = 50;
 const PARTITIONS_MAX: usize = 2_000;
 /// How long to wait for the flush of what was fetched, which holds back everything else that is behind.
 const FLUSH_LIMIT: Duration = Duration::from_secs(10);
-/// Pauses as long as the work: a replica must be copied faster than it grows.
+/// Pauses as long as the writes: a replica must be copied faster than it grows.
 const PRESSURE: Pressure = Pressure(1.0 / 3.0);
 /// How often a throttle that is used up is checked.
 const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
@@ -38,31 +38,24 @@ const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
 struct Limits {
     partitions: usize,
     window: Window,
-    /// As last measured for the window.
-    round_trip: Duration,
+    /// The end of the pacer's pause. The next records are fetched during it, and written after it.
+    write_after: Instant,
 }
 
 /// Runs until it is aborted.
 pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
     let behind = replication.logs.links.behind(leader);
     let mut limits =
-        Limits { partitions: PARTITIONS_MIN, window: Window::default(), round_trip: Duration::ZERO };
+        Limits { partitions: PARTITIONS_MIN, window: Window::default(), write_after: Instant::now() };
     loop {
         behind.any().await;
-        if let Some(worked) = replication.fetch_behind(leader, &behind, &mut limits).await {
-            sleep(replication.logs.disk.wal.pacer().pause_after(worked, PRESSURE)).await;
-        }
+        replication.fetch_behind(leader, &behind, &mut limits).await;
     }
 }
 
 impl Replication {
-    /// Fetches some records. Returns the time that needs a pause: none if producers wait for them.
-    async fn fetch_behind(
-        &self,
-        leader: BrokerId,
-        behind: &Arc<ChangedPartitions>,
-        limits: &mut Limits,
-    ) -> Option<Duration> {
+    /// Fetches some records, and waits until they are flushed.
+    async fn fetch_behind(&self, leader: BrokerId, behind: &Arc<ChangedPartitions>, limits: &mut Limits) {
         let image = self.metadata.image();
         let throttles = {
             let mut throttles = lock(&self.throttles);
@@ -77,12 +70,12 @@ impl Replication {
         };
         let mut waiting: Vec<_> = behind.take().into_iter().filter_map(lacking).collect();
         waiting.sort_unstable();
-        let (first_rank, _) = *waiting.first()?;
+        let Some((first_rank, _)) = waiting.first().copied() else { return };
         let (can_wait, is_used_up, throttle) = first_rank;
         if is_used_up {
             waiting.into_iter().for_each(|(_, id)| behind.add(id));
             sleep(THROTTLED_PAUSE).await;
-            return None;
+            return;
         }
         let (mut fetches, mut asked) = (Vec::new(), HashSet::new());
         for (rank, id) in waiting {
@@ -96,14 +89,17 @@ impl Replication {
             }
         }
         if fetches.is_empty() {
-            return None;
+            return;
         }
-        let started = Instant::now();
         let answers = self.ask_behind(leader, fetches, limits).await.unwrap_or_else(|why| {
             // A lost connection is in the log already.
             tracing::debug!("replicas cannot catch up with broker {leader}: {why}");
             Vec::new()
         });
+        if can_wait && limits.write_after > Instant::now() {
+            sleep_until(limits.write_after).await;
+        }
+        let started = Instant::now();
         let (mut written, is_answered) = (Vec::new(), !answers.is_empty());
         for (id, _, answer) in answers {
             asked.remove(&id);
@@ -126,7 +122,10 @@ impl Replication {
         asked.into_iter().for_each(|id| if is_answered { behind.add(id) } else { behind.add_later(id) });
         let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
         let _ = timeout(FLUSH_LIMIT, flushed).await;
-        (can_wait && is_answered).then(|| started.elapsed().saturating_sub(limits.round_trip))
+        if can_wait && !written.is_empty() {
+            let pause = self.logs.disk.wal.pacer().pause_after(started.elapsed(), PRESSURE);
+            limits.write_after = Instant::now() + pause;
+        }
     }
 
     async fn ask_behind(
@@ -144,10 +143,7 @@ impl Replication {
         else {
             return Err(PeerError::UnexpectedAnswer.into());
         };
-        window.answered(answers.record_bytes(), asked.elapsed(), || {
-            limits.round_trip = self.round_trips.to(leader, &self.peers);
-            limits.round_trip
-        });
+        window.answered(answers.record_bytes(), asked.elapsed(), || self.round_trips.to(leader, &self.peers));
         limits.window = window;
         Ok(answers.answers)
     }
