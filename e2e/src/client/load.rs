@@ -85,17 +85,18 @@ pub async fn run(plan: Plan) -> Result<Ledger> {
     let run = Arc::new(Run { plan, generator, waiting: AtomicUsize::new(0), ledger: Mutex::new(ledger) });
 
     let mut queues = Vec::new();
-    let mut producers = Vec::new();
+    // They end with this task, even if it is aborted.
+    let mut producers = tokio::task::JoinSet::new();
     for partition in 0..partitions {
         // `waiting_max` limits the total length of all queues.
         let (queue, due) = mpsc::unbounded_channel();
         queues.push(queue);
-        producers.push(tokio::spawn(produce(run.clone(), partition, due)));
+        producers.spawn(produce(run.clone(), partition, due));
     }
     run.schedule(&queues).await;
     drop(queues);
-    for producer in producers {
-        producer.await?;
+    while let Some(producer) = producers.join_next().await {
+        producer?;
     }
     let mut ledger = run.lock().clone();
     ledger.head.ended_us = run.now_us();

@@ -228,7 +228,12 @@ impl Cluster {
             );
             for topic in known.topics {
                 for p in topic.partitions {
-                    let is_complete = p.isr.len() == self.replicas && p.replicas.len() == self.replicas;
+                    // Internal topics get replicas as brokers join.
+                    let replicas = match topic.name.starts_with("__") {
+                        true => p.replicas.len().min(REPLICAS).max(self.replicas),
+                        false => self.replicas,
+                    };
+                    let is_complete = p.isr.len() == replicas && p.replicas.len() == replicas;
                     ensure!(p.leader.is_some() && is_complete, "broker {id} says of {}: {p:?}", topic.name);
                 }
             }
