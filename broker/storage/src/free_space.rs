@@ -74,7 +74,7 @@ impl FreeSpace {
         u64::try_from(self.room.load(Ordering::Relaxed)).is_ok_and(|room| room / 5 * 4 >= bytes)
     }
 
-    /// Whether producers are refused, or have less room left than the size of the reserve.
+    /// Whether producers are refused, or have about the size of the reserve left, or less.
     pub fn is_short(&self) -> bool {
         !self.has_room_for(self.reserve_bytes) || self.full.load(Ordering::Relaxed)
     }

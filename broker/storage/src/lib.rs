@@ -37,7 +37,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod throttle;
-mod trash;
+pub mod trash;
 pub mod waiting;
 pub mod wal;
 

@@ -201,7 +201,7 @@ impl LogManager {
         }
         for id in replayed.keys() {
             let mut deleted = Segments::of(&manager.disk.data_dir, *id, Vec::new());
-            if let Err(e) = deleted.remove(&|path| manager.disk.remove_file(path)) {
+            if let Err(e) = deleted.remove(&|path| manager.disk.discard_file(path)) {
                 tracing::warn!(dir = %deleted.dir().display(), "cannot remove the files of a deleted topic: {e}");
             }
         }

@@ -201,7 +201,7 @@ impl SegmentWriter {
         let now = Instant::now();
         for (path, _) in self.obsolete.extract_if(.., |(_, due)| *due <= now).collect::<Vec<_>>() {
             let started = Instant::now();
-            match self.disk.remove_file(&path) {
+            match self.disk.discard_file(&path) {
                 Err(e) => {
                     tracing::warn!(file = %path.display(), "cannot remove the file of a deleted segment: {e}");
                 }
@@ -435,7 +435,7 @@ fn closing_age_ms(config: &TopicConfig) -> i64 {
 /// Removes the files of deleted partitions.
 pub(super) fn remove(partitions: &[Arc<Partition>]) {
     for partition in partitions {
-        if let Err(e) = partition.on_disk().segments.remove(&|path| partition.disk.remove_file(path)) {
+        if let Err(e) = partition.on_disk().segments.remove(&|path| partition.disk.discard_file(path)) {
             tracing::warn!(partition = partition.name(), "cannot remove the files of a deleted topic: {e}");
         }
     }

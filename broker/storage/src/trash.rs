@@ -6,6 +6,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,9 +18,11 @@ use chronik_core::wal::pacing::{PIECE_BYTES_MAX, PIECE_BYTES_MIN, Pressure};
 use crate::disk::Disk;
 use crate::throttle::StopSignal;
 
+const DIR: &str = "trash";
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// The pressure is full when the trash has not been empty for this long.
-const FULL_PRESSURE_AFTER: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// The pauses get shorter, and end when the trash has not been empty for this long.
+const PAUSES_END_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) struct Trash {
     dir: PathBuf,
@@ -29,11 +32,7 @@ pub(super) struct Trash {
 
 impl Trash {
     pub fn new(data_dir: &Path) -> Trash {
-        Trash {
-            dir: data_dir.join("trash"),
-            may_have_files: AtomicBool::new(true),
-            stop: StopSignal::default(),
-        }
+        Trash { dir: data_dir.join(DIR), may_have_files: AtomicBool::new(false), stop: StopSignal::default() }
     }
 
     fn add(&self, path: &Path, inode: u64) -> io::Result<()> {
@@ -44,18 +43,30 @@ impl Trash {
     }
 }
 
+/// Removes what the last run has left. To be called before the write-ahead log is opened, which may need the space.
+pub fn clear(data_dir: &Path) {
+    let dir = data_dir.join(DIR);
+    if let Err(e) = unless_missing(fs::remove_dir_all(&dir)) {
+        tracing::warn!(dir = %dir.display(), "cannot remove the files of deleted segments: {e}");
+    }
+}
+
 /// Starts the thread that empties the trash.
 pub(super) fn start(disk: Arc<Disk>) -> io::Result<std::thread::JoinHandle<()>> {
     std::thread::Builder::new().name("trash".to_string()).spawn(move || {
         while !disk.trash.stop.wait(CHECK_EVERY) {
-            disk.empty_trash();
+            if let Err(e) = disk.empty_trash() {
+                tracing::warn!(dir = %disk.trash.dir.display(), "cannot remove the files of deleted segments yet: {e}");
+                disk.trash.may_have_files.store(true, Ordering::SeqCst);
+                disk.trash.stop.wait(RETRY_AFTER);
+            }
         }
     })
 }
 
 impl Disk {
     /// Removes a file of a segment, if it exists. Its space may be freed later.
-    pub(super) fn remove_file(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn discard_file(&self, path: &Path) -> io::Result<()> {
         let large = fs::symlink_metadata(path)
             .ok()
             .filter(|file| file.len() > PIECE_BYTES_MIN as u64 && file.nlink() == 1);
@@ -63,24 +74,22 @@ impl Disk {
         if large.is_some_and(|file| !self.space.is_short() && self.trash.add(path, file.ino()).is_ok()) {
             return Ok(());
         }
-        match fs::remove_file(path) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
+        unless_missing(fs::remove_file(path))
     }
 
-    fn empty_trash(&self) {
-        let began = Instant::now();
+    /// Continues after a file that cannot be removed, and returns the first error.
+    fn empty_trash(&self) -> io::Result<()> {
+        let (began, mut result) = (Instant::now(), Ok(()));
         while self.trash.may_have_files.swap(false, Ordering::SeqCst) {
-            for file in fs::read_dir(&self.trash.dir).into_iter().flatten().flatten() {
-                if self.trash.stop.wait(Duration::ZERO) {
-                    return;
-                }
-                if let Err(e) = self.free(&file.path(), began) {
-                    tracing::warn!(file = %file.path().display(), "cannot remove the file of a deleted segment: {e}");
-                }
+            let files = match fs::read_dir(&self.trash.dir) {
+                Ok(files) => files,
+                Err(e) => return unless_missing(Err(e)),
+            };
+            for file in files.take_while(|_| !self.trash.stop.wait(Duration::ZERO)) {
+                result = result.and(unless_missing(file.and_then(|file| self.free(&file.path(), began))));
             }
         }
+        result
     }
 
     /// Whatever is left of the file is freed when it is closed.
@@ -88,32 +97,48 @@ impl Disk {
         let is_regular = fs::symlink_metadata(path)?.is_file();
         let file = is_regular.then(|| File::options().write(true).open(path).ok()).flatten();
         fs::remove_file(path)?;
-        // It shrinks only without any name: a backup may have a hard link, and readers recognize a removed file by that.
-        let Some(file) = file.filter(is_removed) else { return Ok(()) };
+        let Some(file) = file.filter(is_unreachable) else { return Ok(()) };
         let mut len = file.metadata()?.len();
         while len > 0 && !self.space.is_short() && !self.trash.stop.wait(Duration::ZERO) {
             let started = Instant::now();
             len = len.saturating_sub(PIECE_BYTES_MAX as u64);
             file.set_len(len)?;
             file.sync_data()?;
-            self.wal.pacer().rest(started, Pressure(began.elapsed().div_duration_f64(FULL_PRESSURE_AFTER)));
+            self.wal
+                .pacer()
+                .rest(started, Pressure(began.elapsed().div_duration_f64(PAUSES_END_AFTER) / 2.0));
         }
         Ok(())
     }
 }
 
-/// Whether an open file has no name any more. Then it may be shorter than its segment was.
-pub(super) fn is_removed(file: &File) -> bool {
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|e| if e.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(e) })
+}
+
+/// Whether a file has no name, and nobody else has it open. A reader, or a backup with a hard link, must find it whole.
+#[allow(unsafe_code)]
+fn is_unreachable(file: &File) -> bool {
+    /// Missing in the crate `libc`.
+    const F_SETSIG: libc::c_int = 10;
+    // SAFETY: the descriptor is open, and these commands take an integer.
+    let set = |command: libc::c_int, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) } == 0;
+    // Linux grants a write lease only for a file that is not open elsewhere. If somebody opens it before the lease is returned,
+    // the process gets a signal, which has to be a harmless one.
     file.metadata().is_ok_and(|file| file.nlink() == 0)
+        && set(F_SETSIG, libc::SIGURG)
+        && set(libc::F_SETLEASE, libc::F_WRLCK)
+        && set(libc::F_SETLEASE, libc::F_UNLCK)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::OpenOptionsExt;
+
     use bytes::Bytes;
     use chronik_core::record_batch::BatchBuilder;
 
     use super::*;
-    use crate::segments::{Cursor, walk_part};
     use crate::testing::TestStorage;
 
     /// The disk of a storage with the topic `t`, and its segment files, of which each has one batch of 600 KiB.
@@ -139,20 +164,23 @@ mod tests {
     }
 
     #[test]
-    fn large_files_of_a_deleted_topic_shrink_later_unless_a_backup_links_to_them() {
+    fn large_files_of_a_deleted_topic_shrink_later_unless_somebody_else_has_them() {
         let mut storage = TestStorage::new();
-        let (disk, files) = with_segments(&mut storage, 3);
-        let open: Vec<File> = files.iter().map(|path| File::open(path).unwrap()).collect();
-        let lens = || open.iter().map(|file| file.metadata().unwrap().len()).collect::<Vec<_>>();
+        let (disk, files) = with_segments(&mut storage, 4);
+        // Such a descriptor does not count as having the file open.
+        let watch = |path| File::options().read(true).custom_flags(libc::O_PATH).open(path).unwrap();
+        let watched: Vec<File> = files.iter().map(watch).collect();
+        let lens = || watched.iter().map(|file| file.metadata().unwrap().len()).collect::<Vec<_>>();
         let before = lens();
         fs::hard_link(&files[0], disk.data_dir.join("linked before")).unwrap();
+        let _reader = File::open(&files[2]).unwrap();
         storage.delete_topic("t");
         storage.checkpoint(true).unwrap();
-        assert_eq!((storage.files().len(), in_trash(&disk), lens()), (0, 2, before.clone()));
-        let moved = disk.trash.dir.join(open[1].metadata().unwrap().ino().to_string());
+        assert_eq!((storage.files().len(), in_trash(&disk), lens()), (0, 3, before.clone()));
+        let moved = disk.trash.dir.join(watched[1].metadata().unwrap().ino().to_string());
         fs::hard_link(moved, disk.data_dir.join("linked after")).unwrap();
-        disk.empty_trash();
-        assert_eq!((in_trash(&disk), lens()), (0, vec![before[0], before[1], 0]));
+        disk.empty_trash().unwrap();
+        assert_eq!((in_trash(&disk), lens()), (0, vec![before[0], before[1], before[2], 0]));
     }
 
     #[test]
@@ -161,7 +189,7 @@ mod tests {
         let (disk, files) = with_segments(&mut storage, 1);
         disk.fill(true);
         disk.space.check_now();
-        disk.remove_file(&files[0]).unwrap();
+        disk.discard_file(&files[0]).unwrap();
         assert_eq!((files[0].exists(), in_trash(&disk)), (false, 0));
     }
 
@@ -172,27 +200,17 @@ mod tests {
         storage.delete_topic("t");
         storage.checkpoint(true).unwrap();
         assert_eq!(in_trash(&disk), 1);
-        drop(disk);
-        storage.restart();
-        let id = storage.create_topic("u");
-        let disk = storage.partition(id).unwrap().disk.clone();
-        disk.empty_trash();
+        clear(&disk.data_dir);
         assert_eq!(in_trash(&disk), 0);
     }
 
     #[test]
-    fn a_file_that_shrinks_while_it_is_read_is_missing_and_not_damaged() {
+    fn what_cannot_be_removed_is_reported_and_holds_up_nothing_else() {
         let mut storage = TestStorage::new();
-        let (disk, mut files) = with_segments(&mut storage, 3);
-        files.sort();
-        let bytes: Vec<u8> = files.iter().flat_map(|path| fs::read(path).unwrap()).collect();
-        fs::write(&files[0], &bytes).unwrap();
-        let whole = Cursor { at: 0, next: 0, end: bytes.len() as u64, end_offset: 3, is_dense: true };
-        let walked = walk_part(&files[0], whole, &mut |_, _, _| {
-            disk.remove_file(&files[0])?;
-            disk.empty_trash();
-            Ok::<_, io::Error>(true)
-        });
-        assert_eq!(walked.unwrap_err().kind(), io::ErrorKind::NotFound);
+        let (disk, files) = with_segments(&mut storage, 2);
+        files.iter().for_each(|path| disk.discard_file(path).unwrap());
+        fs::create_dir(disk.trash.dir.join("0")).unwrap();
+        assert!(disk.empty_trash().is_err());
+        assert_eq!(in_trash(&disk), 1);
     }
 }

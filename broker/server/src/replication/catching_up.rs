@@ -29,12 +29,12 @@ const PARTITIONS_MIN: usize = 50;
 const PARTITIONS_MAX: usize = 2_000;
 /// How long to wait for the flush of what was fetched, which holds back everything else that is behind.
 const FLUSH_LIMIT: Duration = Duration::from_secs(10);
-/// Pauses as long as the writes: a replica must be copied faster than it grows.
+/// With this pressure, the pacer's pause is as long as the work before it.
 const PRESSURE: Pressure = Pressure(1.0 / 3.0);
 /// How often a throttle that is used up is checked.
 const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
 
-/// How much to ask of one leader at once.
+/// How much to ask of one leader at once, and when to write it.
 struct Limits {
     partitions: usize,
     window: Window,
@@ -123,7 +123,9 @@ impl Replication {
         let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
         let _ = timeout(FLUSH_LIMIT, flushed).await;
         if can_wait && !written.is_empty() {
-            let pause = self.logs.disk.wal.pacer().pause_after(started.elapsed(), PRESSURE);
+            let worked = started.elapsed();
+            // It does not wait for the pauses of other work: a replica must be copied faster than it grows.
+            let pause = self.logs.disk.wal.pacer().pause_after(worked, PRESSURE).min(worked);
             limits.write_after = Instant::now() + pause;
         }
     }

@@ -94,6 +94,7 @@ pub(super) async fn open(
     }
     let (mut data_id, mut wal_id) =
         identity::open(&config.data_dir, &config.wal_dir, config.cluster_id.as_deref(), config.broker_id)?;
+    chronik_storage::trash::clear(&config.data_dir);
     let clock = Arc::new(SystemClock::open(&config.data_dir));
     let listeners = bind_all(&config).await?;
     let peers = listen_to_peers(&config, peer_connections, &data_id, metrics).await?;

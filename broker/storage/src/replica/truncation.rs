@@ -79,7 +79,7 @@ impl Partition {
             return Ok(());
         }
         // Files with the same names may be created from here on.
-        self.on_disk().segments.remove_cut(&|path| self.disk.remove_file(path))?;
+        self.on_disk().segments.remove_cut(&|path| self.disk.discard_file(path))?;
         self.state().checkpointed(truncated_at);
         self.take_role_again();
         Ok(())

@@ -587,9 +587,10 @@ impl Segments {
     /// Removes the partition's directories.
     pub fn remove(&mut self, remove_file: RemoveFile<'_>) -> io::Result<()> {
         self.abandon();
-        for segment in std::mem::take(&mut self.segments).into_values() {
-            // After an error, the file is removed with its directory.
-            let _ = remove_file(&self.path_of(&segment.state));
+        self.segments.clear();
+        // Also files that wait for their removal. After an error, a file is removed with its directory.
+        for file in self.dirs().iter().flat_map(std::fs::read_dir).flatten().flatten() {
+            let _ = remove_file(&file.path());
         }
         self.bytes = 0;
         let [usual, fallback] = self.dirs().map(|dir| match std::fs::remove_dir_all(dir) {

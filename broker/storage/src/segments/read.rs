@@ -13,7 +13,6 @@ use chronik_core::record_batch::{BatchError, BatchHeader, Batches, Crc, HEADER_L
 use super::index::INDEX_EVERY;
 use super::walk::{Damage, is_damage, may_be_long};
 use super::{Place, named};
-use crate::trash::is_removed;
 
 /// The maximum size of one read request. The log's flushes go to the same device, and have to wait for earlier requests.
 const STEP_BYTES: usize = 256 << 10;
@@ -29,10 +28,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 /// Fills `buf` from `at` on, in steps.
 pub(super) fn fill(file: &File, buf: &mut [u8], mut at: u64) -> io::Result<()> {
     for step in buf.chunks_mut(STEP_BYTES) {
-        file.read_exact_at(step, at).map_err(|e| match is_removed(file) {
-            true => io::Error::new(io::ErrorKind::NotFound, "the file was removed while it was read"),
-            false => e,
-        })?;
+        file.read_exact_at(step, at)?;
         at += step.len() as u64;
     }
     Ok(())
