@@ -2446,6 +2446,12 @@ spec:
                 required:
                 - requestedAt
                 type: object
+              restoreFrom:
+                description: The id of a cluster in the tier, whose topics, records, users and offsets this one gets. It has an effect only on a new cluster.
+                maxLength: 64
+                nullable: true
+                pattern: ^[-A-Za-z0-9_.]+$
+                type: string
               rollout:
                 default:
                   unavoidable: Proceed
@@ -2530,6 +2536,69 @@ spec:
                 description: Annotations of the brokers' ServiceAccount.
                 maxProperties: 32
                 type: object
+              tier:
+                description: An object store for older records, and for backups.
+                nullable: true
+                properties:
+                  allTopics:
+                    description: Whether all topics use the tier, so that it is a backup of the cluster. Applied without a restart.
+                    type: boolean
+                  azureAccount:
+                    description: The storage account of an Azure container.
+                    maxLength: 64
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  caSecretName:
+                    description: 'A Secret whose `ca.crt` signs the store''s certificate. Default: the usual authorities.'
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^[a-z0-9][-a-z0-9.]*$
+                    type: string
+                  endpoint:
+                    description: The address of the store, if it is not the cloud's usual one.
+                    maxLength: 1024
+                    nullable: true
+                    pattern: ^https?://[^@?]+$
+                    type: string
+                  identity:
+                    description: 'Instead of keys: the workload identity of the brokers'' ServiceAccount (see `serviceAccountAnnotations`), or the role of the Node.'
+                    enum:
+                    - ServiceAccount
+                    - Node
+                    - null
+                    nullable: true
+                    type: string
+                  pathStyle:
+                    description: 'Whether requests have the bucket in their path instead of their host name. Default: with an endpoint.'
+                    nullable: true
+                    type: boolean
+                  region:
+                    maxLength: 64
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  secretName:
+                    description: A Secret with the keys, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. New keys need no restart.
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^[a-z0-9][-a-z0-9.]*$
+                    type: string
+                  url:
+                    description: '`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Clusters may share it.'
+                    maxLength: 1024
+                    pattern: ^(s3|gs|az)://[-A-Za-z0-9._]+(/[^?#]*)?$
+                    type: string
+                required:
+                - url
+                type: object
+                x-kubernetes-validations:
+                - message: set either secretName or identity
+                  rule: has(self.secretName) != has(self.identity)
+                - message: azureAccount must be set for az://, and only for it
+                  rule: self.url.startsWith('az://') == has(self.azureAccount)
+                - message: region and pathStyle can only be set for s3://
+                  rule: self.url.startsWith('s3://') || !(has(self.region) || has(self.pathStyle))
               walProfiles:
                 additionalProperties:
                   description: A WAL profile. Unset fields have the values of `high` or, for a built-in profile, its own defaults.
@@ -2621,6 +2690,8 @@ spec:
             - fieldPath: .config
               message: 'authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener'
               rule: (!has(dyn(self).config) || ['chronik.peer.tls'].all(k, !dyn(self).config[?k].hasValue())) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')
+            - message: restoreFrom needs tier, with the store of that cluster
+              rule: '!has(self.restoreFrom) || has(self.tier)'
           status:
             default:
               observedGeneration: -1

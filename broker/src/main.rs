@@ -19,6 +19,7 @@ use chronik_broker::cli::produce::{self, ProduceArgs};
 use chronik_broker::cli::quorum::{self, QuorumArgs};
 use chronik_broker::cli::quotas::{self, QuotasArgs};
 use chronik_broker::cli::segment::{self, SegmentArgs};
+use chronik_broker::cli::tier::{self, TierArgs};
 use chronik_broker::cli::topics::{self, TopicsArgs};
 use chronik_broker::cli::transactions::{self, TransactionsArgs};
 use chronik_broker::cli::users::{self, UsersArgs};
@@ -73,6 +74,8 @@ enum Command {
     Cluster(ClusterArgs),
     /// Inspect the disks of stopped brokers, and recover a cluster that has lost most of its voters
     Quorum(QuorumArgs),
+    /// Show what is in the tier, bring deleted topics back, and list and verify backups
+    Tier(TierArgs),
     /// Show and alter settings of brokers and topics, and log levels
     Configs(ConfigsArgs),
     /// Show the disk space used by each partition
@@ -128,6 +131,7 @@ fn main() {
         Some(Command::Transactions(args)) => transactions::run(args),
         Some(Command::Cluster(args)) => cluster::run(args),
         Some(Command::Quorum(args)) => quorum::run(args),
+        Some(Command::Tier(args)) => tier::run(args),
         Some(Command::Configs(args)) => configs::run(args),
         Some(Command::LogDirs(args)) => log_dirs::run(args),
         Some(Command::Users(args)) => users::run(args),

@@ -29,6 +29,7 @@ mod replication;
 mod sasl;
 mod scrub;
 mod stalled_disk;
+mod tier;
 mod tls;
 mod tools;
 mod transactions;

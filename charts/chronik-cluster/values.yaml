@@ -115,6 +115,12 @@ authorization: {}
 # -- The certificates that the operator issues: `validityDays`, `keyOverlapSeconds`.
 certificates: {}
 
+# -- An object store for older records and backups, unless it is empty: `{url: "s3://bucket/prefix", secretName: keys, allTopics: true}`.
+# Also `identity`, `endpoint`, `region`, `pathStyle`, `azureAccount`, `caSecretName`.
+tier: {}
+# -- The id of a cluster in the tier, from which this one is restored when it is installed.
+restoreFrom: ""
+
 # -- Broker settings, Kafka's and Chronik's own. Live settings are applied without a restart, all others
 # restart the brokers.
 config: {}
@@ -145,8 +151,8 @@ networkPolicy:
   metricsFrom: {}
 
 # -- Topics, by name. The name also becomes part of the ChronikTopic's name. Fields are those of its `spec`:
-# `topicName`, `partitions`, `replicas`, `minInSyncReplicas`, `walProfile`, `config`, `deletionPolicy`, `deletionProtection`,
-# `adoptionPolicy`.
+# `topicName`, `partitions`, `replicas`, `minInSyncReplicas`, `walProfile`, `tiered`, `config`, `deletionPolicy`,
+# `deletionProtection`, `adoptionPolicy`.
 topics: {}
 
 # -- Users, by name. The ChronikUser and its Secret are named `CLUSTER-NAME`. Fields are those of its `spec`: `userName`,

@@ -70,6 +70,10 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         prepare_old(root, args, &old)?;
         run.arg("--old").arg(old);
     }
+    if args.scenarios.iter().any(|name| name == "restore") || (args.full && args.scenarios.is_empty()) {
+        // The tests have no network.
+        chronik_rig::s3::install(root)?;
+    }
     for (given, flag) in [(args.full, "--full"), (args.keep, "--keep")] {
         if given {
             run.arg(flag);

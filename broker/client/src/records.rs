@@ -193,6 +193,15 @@ impl Client {
         Ok(result.offset)
     }
 
+    /// The first offset that the leader has on its own disk. Earlier records may be in the tier.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn local_start(&mut self, topic: &str, partition: i32) -> Result<i64, ClientError> {
+        const EARLIEST_LOCAL: i64 = -4;
+        self.list_offset(topic, partition, Position::Time(EARLIEST_LOCAL)).await
+    }
+
     /// Deletes the records before an offset. Returns the first offset of the partition.
     ///
     /// # Errors

@@ -21,6 +21,7 @@ pub mod scrub;
 pub mod security;
 pub mod store;
 pub mod telemetry;
+pub mod tier;
 pub mod txn;
 pub mod wal;
 pub mod wire;

@@ -116,6 +116,16 @@ bugs! {
     QuorumOfOne,
     /// With `ack: replicated`, the leader does not wait until the followers have the records.
     AckBeforeReceipt,
+    /// Local retention deletes records whose upload to the tier is not committed.
+    DeletedBeforeUpload,
+    /// Reads from the tier get the aborted transactions of the local log only.
+    AbortedFromLocalLog,
+    /// A replica that begins at the tier's end does not know the producers.
+    TieredReplicaWithoutProducers,
+    /// The sweep deletes the object that contains the start of the log.
+    LiveObjectSwept,
+    /// A leader whose log ends below the tier's end uses these offsets again.
+    TierEndIgnored,
 }
 
 impl Bug {

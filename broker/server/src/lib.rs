@@ -20,6 +20,7 @@ pub mod controller;
 pub mod coordinator;
 pub mod replication;
 pub mod sasl;
+pub mod tier;
 
 pub mod config;
 pub mod group;

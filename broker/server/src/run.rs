@@ -185,6 +185,14 @@ async fn serve(
         incarnation,
     } = opened;
     let _ = admin.broker.set(broker.clone());
+    tokio::select! {
+        () = until_restored(&broker, &health) => {}
+        why = broker.metadata.failed() => bail!("the metadata quorum failed: {why}"),
+        () = &mut stop => {
+            tracing::info!("stopped during the restore, which continues at the next start");
+            return Ok(());
+        }
+    }
     let probes = disk_probe::DiskProbe::start_all(&broker.config)?;
 
     certificates::watch_listeners(&broker).await;
@@ -245,6 +253,7 @@ async fn serve(
     broker.txn.stop();
     connections.stop(limit / CLIENTS_PART).await;
     controller.leave().await;
+    broker.tier.iter().for_each(|tier| tier.stop());
     if let Some(replication) = replication {
         replication.stop();
     }
@@ -272,6 +281,26 @@ async fn serve(
     }
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Waits until a cluster that is being restored has all its topics. Clients could create them before.
+async fn until_restored(broker: &Broker, health: &Health) {
+    let mut last = None;
+    while let Some(progress) = broker.tier.as_ref().and_then(|tier| tier.restore_progress()) {
+        if last.replace(progress.clone()).as_ref() != Some(&progress) {
+            tracing::info!("waiting for the restore: {progress}");
+            health.unmet("restored", progress);
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    health.met("restored");
+    let image = broker.metadata.image();
+    let source = image.tier().restore.as_ref().map(|restore| &restore.cluster_id);
+    if broker.config.restore_from.as_ref().is_some_and(|wanted| source != Some(wanted)) {
+        tracing::warn!(
+            "chronik.restore.from has no effect: only a new cluster can be restored, and this one has data of its own"
+        );
+    }
 }
 
 /// Removes the state of inactive idempotent producers. Runs until dropped.
@@ -335,6 +364,9 @@ fn log_startup_summary(
         absolute(&config.data_dir),
         absolute(&config.wal_dir)
     );
+    if let Some(location) = &config.tier.location {
+        tracing::info!("tier in {location}");
+    }
     tracing::info!("WAL engine {}: {}", wal.engine, wal.engine_reason);
     if let Some(name) = needs_space_to_overwrite(&config.wal_dir) {
         tracing::warn!(

@@ -1,6 +1,6 @@
 //! The brokers. Broker N runs on machine N, and is started again whenever it has ended, as by a service manager.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -23,6 +23,7 @@ use crate::os::{self, Disk, HostId, address_of, world};
 use crate::random::{number, one_in, pause, pick};
 use crate::report::{count_feature, ensure};
 use crate::run::{PATIENCE, now};
+use crate::store;
 
 pub const BROKERS_MAX: usize = 4;
 pub const CLIENT_PORT: u16 = 9092;
@@ -30,6 +31,7 @@ const PEER_PORT: u16 = 9093;
 pub const ADMIN_PORT: u16 = 9644;
 pub const TOKEN: &str = "simulated";
 const TOKEN_FILE: &str = "/0/token";
+const KEY_FILES: [&str; 2] = ["/0/AWS_ACCESS_KEY_ID", "/0/AWS_SECRET_ACCESS_KEY"];
 /// Below the root of disk 0.
 pub const DATA_DIR: &str = "data";
 /// After this many failures in a row, a broker with damaged disks gets new ones.
@@ -86,6 +88,8 @@ pub struct Cluster {
     pub has_wal_disk: bool,
     settings: Vec<(&'static str, String)>,
     has_tiny_logs: bool,
+    /// The cluster that has had these machines before.
+    restored_from: OnceCell<String>,
 }
 
 impl Cluster {
@@ -100,6 +104,18 @@ impl Cluster {
             ("chronik.wal.flush.mode", one_of(&["dsync", "fdatasync"])),
             ("chronik.wal.in.flight", one_of(&["1", "1", "4"])),
         ]);
+        if mix.has(Feature::Tier) {
+            settings.extend([
+                ("chronik.tier.url", store::URL.to_string()),
+                ("chronik.tier.endpoint", format!("http://{}", store::ADDRESS)),
+                ("chronik.tier.credentials", "/0".to_string()),
+                ("chronik.tier.all.topics", "true".to_string()),
+                ("chronik.tier.memory.bytes", one_of(&["1048576", "67108864"])),
+                ("chronik.tier.upload.interval.ms", one_of(&["300", "1000", "4000"])),
+                ("chronik.tier.grace.period.ms", one_of(&["0", "0", "4000"])),
+                ("log.local.retention.ms", one_of(&["0", "0", "3000"])),
+            ]);
+        }
         for feature in
             [Feature::SingleBroker, Feature::TinyLogs].into_iter().filter(|feature| mix.has(*feature))
         {
@@ -112,6 +128,7 @@ impl Cluster {
             has_wal_disk,
             settings,
             has_tiny_logs: mix.has(Feature::TinyLogs),
+            restored_from: OnceCell::new(),
         };
         cluster.brokers().for_each(replace_disks);
         cluster
@@ -125,12 +142,19 @@ impl Cluster {
         &self.brokers[id - 1]
     }
 
+    pub fn is_restored(&self) -> bool {
+        self.restored_from.get().is_some()
+    }
+
     fn config(&self, id: HostId, founds: bool) -> Config {
         let peer = |id: HostId| format!("{}:{PEER_PORT}", address_of(id));
         let seeds: Vec<String> = self.brokers().filter(|other| *other != id).map(peer).collect();
         let mut settings = self.settings.clone();
         settings.push(("chronik.admin.listen", format!("{}:{ADMIN_PORT}", address_of(id))));
         settings.push(("broker.id", id.to_string()));
+        settings.extend(self.restored_from.get().map(|source| ("chronik.restore.from", source.clone())));
+        // No disk is lost after a restore.
+        let founds = founds || id == 1 && self.restored_from.get().is_some();
         settings.push(("listeners", format!("PLAINTEXT://{}:{CLIENT_PORT}", address_of(id))));
         if !seeds.is_empty() {
             settings.push(("chronik.peer.listener", peer(id)));
@@ -161,6 +185,15 @@ impl Cluster {
             os::spawn_process(id, move || {
                 // If the disk refuses it, operators use another broker.
                 let _ = std::fs::write(TOKEN_FILE, TOKEN);
+                if config.tier.location.is_some() {
+                    provide_keys();
+                    std::thread::spawn(|| {
+                        loop {
+                            std::thread::sleep(Duration::from_secs(5));
+                            provide_keys();
+                        }
+                    });
+                }
                 let runtime = runtime(&config).expect("a runtime");
                 let result = runtime.block_on(run_until(config, async { _ = stopped.await }));
                 *reported.lock().unwrap_or_else(PoisonError::into_inner) = result.err();
@@ -187,6 +220,26 @@ impl Cluster {
             while self.broker(id).stays_down.get() {
                 sleep(Duration::from_millis(100)).await;
             }
+        }
+    }
+
+    /// Ends all brokers, and replaces their disks.
+    pub async fn destroy(&self) {
+        for id in self.brokers() {
+            self.broker(id).stays_down.set(true);
+            world(|world| world.cut_power(id));
+        }
+        pause(200..=200).await;
+        self.brokers().for_each(replace_disks);
+    }
+
+    /// Starts a new cluster from the backup of the destroyed one.
+    pub fn found_again(&self, source: String) {
+        let _ = self.restored_from.set(source);
+        for broker in &self.brokers {
+            // The founder ends if it cannot read the store.
+            broker.may_fail.set(true);
+            broker.stays_down.set(false);
         }
     }
 
@@ -246,6 +299,15 @@ impl Cluster {
             }
         }
         Ok(metadata)
+    }
+}
+
+/// Writes the keys for the store, like a kubelet: again, if the disk has refused or damaged them.
+fn provide_keys() {
+    for file in KEY_FILES.iter().filter(|file| !std::fs::read(file).is_ok_and(|key| key == TOKEN.as_bytes()))
+    {
+        let _ = std::fs::remove_file(file);
+        let _ = std::fs::write(file, TOKEN);
     }
 }
 

@@ -14,6 +14,7 @@ use crate::os::{Cut, Disk, HostId, world};
 use crate::random::{number, one_in, pause, pick};
 use crate::report::{count_fault, ensure};
 use crate::run::{Run, now};
+use crate::store::Trouble;
 
 /// How long new faults begin.
 pub const STORM: Duration = Duration::from_secs(20);
@@ -41,6 +42,19 @@ pub async fn inject(run: &Run) {
     outlast(run).await;
 }
 
+/// Injects a few faults that destroy nothing, while a new cluster starts.
+pub async fn disturb_restore(run: &Run) {
+    let is_harmless = |fault: &&Fault| matches!(fault, Fault::Kill | Fault::PowerLoss | Fault::FailingStore);
+    for _ in 0..number(0..=3) {
+        pause(0..=1500).await;
+        if let Some((&fault, id)) =
+            pick(run.mix.faults.iter().filter(is_harmless)).zip(pick(run.cluster.brokers()))
+        {
+            suffer(run, id, fault, pause(0..=2000)).await;
+        }
+    }
+}
+
 fn duration_ms(fault: Fault) -> RangeInclusive<u64> {
     match fault {
         Fault::LongAbsence => 10_000..=20_000,
@@ -53,7 +67,7 @@ fn duration_ms(fault: Fault) -> RangeInclusive<u64> {
 /// Checks that the topic without cleanup is writable while one broker has a fault.
 async fn outlast(run: &Run) {
     let is_tolerated = |fault: &&Fault| match fault {
-        Fault::UnwritableDirectory => true,
+        Fault::UnwritableDirectory | Fault::FailingStore => true,
         Fault::HungDisk | Fault::FullDisk | Fault::CutLinks | Fault::Pause => {
             !run.mix.has(Feature::SingleBroker)
         }
@@ -162,6 +176,11 @@ async fn suffer(run: &Run, id: HostId, fault: Fault, meanwhile: impl Future<Outp
             }
             meanwhile.await;
             with_disks(id, |disk| disk.make_unwritable(None));
+        }
+        Fault::FailingStore => {
+            run.store.content().trouble = pick([Trouble::Slow, Trouble::Refusing, Trouble::LosingAnswers]);
+            meanwhile.await;
+            run.store.content().trouble = None;
         }
         Fault::FlippedBit | Fault::UnreadableBlock => unreachable!("damage does not end"),
         Fault::OldDisk => restore_backup(run, id, meanwhile).await,

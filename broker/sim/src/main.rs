@@ -14,7 +14,9 @@ mod os;
 mod planted;
 mod random;
 mod report;
+mod restore;
 mod run;
+mod store;
 
 use std::process::ExitCode;
 

@@ -40,6 +40,10 @@ listed! {
         QuorumAcks,
         /// A topic changes between `ack: replicated` and the others.
         ReplicatedAcks,
+        /// All topics are uploaded to an object store, and the brokers keep little.
+        Tier,
+        /// At the end, a new cluster is restored from a copy of that store.
+        Restore,
         /// Write-ahead logs and caches of a few groups, and frequent snapshots of the metadata.
         TinyLogs,
         /// One broker instead of a cluster.
@@ -71,6 +75,8 @@ listed! {
         WipedDisk,
         /// The disks are replaced by a backup.
         OldDisk,
+        /// The tier's store is slow, refuses requests, or reports failures of requests that have their effect.
+        FailingStore,
     }
 }
 
@@ -119,10 +125,14 @@ impl Mix {
             features: Feature::ALL.iter().copied().filter(is_drawn).collect(),
             faults: BTreeSet::new(),
         };
+        let has_tier = mix.has(Feature::Tier);
+        mix.features.retain(|feature| has_tier || *feature != Feature::Restore);
+        let is_drawn = |fault: &&Fault| match fault {
+            Fault::FailingStore => has_tier && one_in(2),
+            fault => one_in(4) && !(is_single && fault.needs_replicas()),
+        };
         while mix.faults.is_empty() {
-            mix.faults.extend(
-                Fault::ALL.iter().filter(|fault| one_in(4) && !(is_single && fault.needs_replicas())),
-            );
+            mix.faults.extend(Fault::ALL.iter().filter(is_drawn));
         }
         mix
     }
@@ -137,9 +147,10 @@ impl Mix {
 
     /// Whether a broker may still act as a leader or coordinator after it was replaced.
     pub fn has_stale_brokers(&self) -> bool {
-        use Fault::{Blackout, ClockStep, Kill, LongAbsence, PowerLoss};
-        let ends_at_once =
-            |fault: &Fault| matches!(fault, Kill | PowerLoss | Blackout | LongAbsence | ClockStep);
+        use Fault::{Blackout, ClockStep, FailingStore, Kill, LongAbsence, PowerLoss};
+        let ends_at_once = |fault: &Fault| {
+            matches!(fault, Kill | PowerLoss | Blackout | LongAbsence | ClockStep | FailingStore)
+        };
         let has_planned_changes = self.has(Feature::Moves) || self.has(Feature::Drains);
         !self.has(Feature::SingleBroker) && (has_planned_changes || !self.faults.iter().all(ends_at_once))
     }

@@ -72,6 +72,11 @@ pub fn mix_for(bug: Bug) -> Mix {
             (&[QuorumAcks], &[Blackout, HungDisk])
         }
         Bug::AckBeforeReceipt => (&[ReplicatedAcks], &[CutLinks]),
+        Bug::DeletedBeforeUpload => (&[SingleBroker, Tier], &[FailingStore, Kill]),
+        Bug::AbortedFromLocalLog => (&[SingleBroker, Tier, Transactions], &[Kill]),
+        Bug::TieredReplicaWithoutProducers => (&[Tier, Moves], &[WipedDisk, Kill]),
+        Bug::LiveObjectSwept => (&[SingleBroker, Tier, DeleteRecords], &[Kill]),
+        Bug::TierEndIgnored => (&[SingleBroker, Tier, Restore], &[Kill]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
     Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }

@@ -18,10 +18,11 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::cluster::{BROKERS_MAX, Cluster};
-use crate::mix::Mix;
+use crate::mix::{Feature, Mix};
 use crate::oracle::{Groups, Records};
 use crate::report::{self, NO_PANIC, ensure};
-use crate::{clients, faults, os, planted};
+use crate::store::Store;
+use crate::{clients, faults, os, planted, restore};
 
 /// How long anything may take while there is no fault.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -39,6 +40,7 @@ pub struct Plan {
 pub struct Run {
     pub mix: Mix,
     pub cluster: Cluster,
+    pub store: Store,
     pub records: RefCell<Records>,
     pub groups: RefCell<Groups>,
     /// Clients finish what they have begun.
@@ -99,12 +101,16 @@ async fn simulate(mix: Mix) {
     tracing::info!("{mix:?}");
     let run = Rc::new(Run {
         cluster: Cluster::new(&mix),
+        store: Store::default(),
         records: RefCell::new(Records::new(&mix)),
         groups: RefCell::default(),
         is_ending: Cell::new(false),
         running_clients: RefCell::default(),
         mix,
     });
+    if run.mix.has(Feature::Tier) {
+        spawn_local(run.store.clone().serve());
+    }
     for broker in run.cluster.brokers() {
         let run = run.clone();
         spawn_local(async move { run.cluster.supervise(broker).await });
@@ -112,7 +118,7 @@ async fn simulate(mix: Mix) {
     run.cluster.wait_until_well().await;
     run.cluster.wait_for_voters().await;
     ensure!(timeout(PATIENCE, clients::start(&run)).await.is_ok(), "progress", "the topics are not created");
-    faults::inject(&run).await;
+    let ((), copy) = tokio::join!(faults::inject(&run), restore::copy_store(&run));
 
     tracing::info!("the faults have ended");
     run.is_ending.set(true);
@@ -132,4 +138,8 @@ async fn simulate(mix: Mix) {
         "progress",
         "the last checks do not finish"
     );
+    if run.mix.has(Feature::Restore) {
+        let restored = timeout(10 * PATIENCE, restore::restore(&run, copy)).await;
+        ensure!(restored.is_ok(), "progress", "the restore does not finish");
+    }
 }

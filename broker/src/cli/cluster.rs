@@ -1,6 +1,6 @@
 //! `chronik cluster`: shows the state of a cluster, and looks after it.
 
-mod admin;
+pub(super) mod admin;
 mod give_up;
 mod maintenance;
 mod members;

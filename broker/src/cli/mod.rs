@@ -1,5 +1,5 @@
 //! The command line tools: `chronik topics`, `produce`, `consume`, `groups`, `transactions`, `cluster`, `configs`,
-//! `log-dirs`, `quorum`, `segment`, `wal` and `dev-cluster`. `install` has what belongs to an installed program: completions and manual pages.
+//! `log-dirs`, `quorum`, `segment`, `tier`, `wal` and `dev-cluster`. `install` has what belongs to an installed program: completions and manual pages.
 //!
 //! Each consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
 //! They return the error of a closed pipe like any other; `main` ends the program quietly then.
@@ -19,6 +19,7 @@ pub mod produce;
 pub mod quorum;
 pub mod quotas;
 pub mod segment;
+pub mod tier;
 mod time;
 pub mod topics;
 pub mod transactions;

@@ -148,7 +148,9 @@ impl Cleaner {
         let partitions = self.partitions.load();
         let compacted = partitions
             .values()
-            .filter(|p| (self.takes)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open());
+            .filter(|p| (self.takes)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open())
+            // After a change of the default policy: old values in the tier would outlive their tombstones.
+            .filter(|p| p.tier().is_none_or(|tier| tier.readable().is_none()));
         let due = compacted.filter(|p| !self.failed.contains_key(&p.id)).filter_map(|partition| {
             let (closed, cleaned_to, truncated_at) = {
                 let on_disk = partition.on_disk();

@@ -2,7 +2,7 @@
 //! profiles, and the tasks of the segment writer.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -24,6 +24,7 @@ use crate::readers::Readers;
 use crate::repair::Repairs;
 use crate::tail_cache::TailCache;
 use crate::throttle::StopSignal;
+use crate::tier::Tier;
 use crate::trash::Trash;
 use crate::wal::{GroupFacts, LoggedRun, Wal, WalObserver};
 
@@ -87,6 +88,7 @@ pub struct Disk {
     tail_bytes_max: usize,
     pub(super) space: FreeSpace,
     pub(super) readers: Readers,
+    tier: OnceLock<Weak<dyn Tier>>,
     pub(super) system_clock: Arc<SystemClock>,
     /// Reads `system_clock`, unless a test replaces it.
     pub(super) clock: Box<dyn Fn() -> Now + Send + Sync>,
@@ -119,9 +121,19 @@ impl Disk {
             tail_bytes_max,
             space,
             readers: Readers::default(),
+            tier: OnceLock::new(),
             system_clock: system_clock.clone(),
             clock: Box::new(move || system_clock.now()),
         }
+    }
+
+    /// To be called once, before clients are served.
+    pub fn set_tier(&self, tier: Weak<dyn Tier>) {
+        let _ = self.tier.set(tier);
+    }
+
+    pub(super) fn tier(&self) -> Option<Arc<dyn Tier>> {
+        self.tier.get()?.upgrade()
     }
 
     pub(super) fn now(&self) -> Now {

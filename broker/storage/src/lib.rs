@@ -37,6 +37,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod throttle;
+pub mod tier;
 pub mod trash;
 pub mod waiting;
 pub mod wal;

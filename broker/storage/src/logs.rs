@@ -195,6 +195,7 @@ impl LogManager {
                     None if !manager.has_replica(topic, id) => continue,
                     None => manager.create(id, topic, fence_unknown.clone().map(Closed::Fenced)),
                 };
+                partition.set_tier(image.tier().states.get(&id).cloned());
                 // It gets its leader once this broker has registered, in a new epoch.
                 partitions.insert(id, partition);
             }
@@ -320,10 +321,13 @@ impl LogManager {
     /// Makes this broker the leader of a partition, a follower, or neither, according to the image.
     fn update_leadership(&self, partition: &Arc<Partition>, topic: &TopicImage) {
         let Some(image) = topic.partition(partition.id.partition) else { return };
-        let had_others = partition.state().log.has_other_replicas();
+        let (had_others, awaits_tier) = {
+            let log = &partition.state().log;
+            (log.has_other_replicas(), log.awaits_tier())
+        };
         if !image.replicas.contains(&self.broker_id) {
             partition.moved_away(&self.links, image);
-        } else if image.replicas.len() > 1 || had_others {
+        } else if image.replicas.len() > 1 || had_others || awaits_tier {
             partition.decided(&self.links, image, topic.min_in_sync(image));
         } else if image.leader != self.broker_id {
             partition.resign();
@@ -344,6 +348,7 @@ impl LogManager {
         for id in of_new_topics.chain(others).filter(|id| !current.contains_key(id)) {
             if let Some(topic) = image.topic_by_id(id.topic_id).filter(|topic| self.has_replica(topic, id)) {
                 let partition = self.create(id, topic, None);
+                partition.set_tier(image.tier().states.get(&id).cloned());
                 self.log_event(&partition, EntryKind::PartitionCreated);
                 created.push(partition.clone());
                 map.get_or_insert_with(|| current.as_ref().clone()).insert(id, partition);
@@ -369,6 +374,10 @@ impl LogManager {
         }
         self.update_settings(image);
         let partitions = self.partitions.load();
+        // Before any change of leadership, which depends on it.
+        for partition in changes.tiers_changed.iter().filter_map(|id| partitions.get(id)) {
+            partition.set_tier(image.tier().states.get(&partition.id).cloned());
+        }
         let update = |partition: &Arc<Partition>| {
             if let Some(topic) = image.topic_by_id(partition.id.topic_id).filter(|_| has_registered) {
                 self.update_leadership(partition, topic);

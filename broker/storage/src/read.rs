@@ -293,7 +293,7 @@ impl Partition {
             let state = self.state();
             let runs = state.log.tail().runs();
             let runs = runs.map(|run| (run.max_timestamp, run.base_offset, run.next_offset()));
-            (state.log.log_start(), runs.collect::<Vec<_>>())
+            (state.log.log_start().max(state.log.first_offset()), runs.collect::<Vec<_>>())
         };
         let segments = self.on_disk().segments.states();
         parts.extend(segments.iter().map(|s| (s.max_timestamp, s.base_offset, s.end_offset)));
@@ -314,7 +314,7 @@ impl Partition {
         if latest < 0 {
             return Ok(None);
         }
-        self.search_time(latest, 0, to).await
+        self.search_time(latest, log_start, to).await
     }
 
     /// Reads a part of the log to find the latest timestamp of its records, if there is a later one than `latest`.
@@ -442,7 +442,7 @@ impl Partition {
 }
 
 /// The offsets and timestamps of a batch's records, which may be compressed.
-fn times_of(batch: &Bytes) -> io::Result<Vec<(Offset, i64)>> {
+pub(super) fn times_of(batch: &Bytes) -> io::Result<Vec<(Offset, i64)>> {
     // Decompress one batch at a time, since a small batch may become large.
     static OPENING: Mutex<()> = Mutex::new(());
     let _one = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -453,7 +453,7 @@ fn times_of(batch: &Bytes) -> io::Result<Vec<(Offset, i64)>> {
 
 /// The latest timestamp of the records from `from` on, if it is later than `latest`. Begins with the newest batch: mostly
 /// no other one has to be decompressed then.
-fn latest_in(pieces: &[Bytes], from: Offset, mut latest: i64) -> io::Result<i64> {
+pub(super) fn latest_in(pieces: &[Bytes], from: Offset, mut latest: i64) -> io::Result<i64> {
     for piece in pieces.iter().rev() {
         let batches: Vec<_> = Batches::new(piece, Crc::Skip).flatten().collect();
         for (header, range) in batches.into_iter().rev() {
@@ -471,7 +471,7 @@ fn read_of(pieces: Vec<Bytes>) -> ReadBytes {
 }
 
 /// The offset after the last batch that was read.
-fn end_of(read: &ReadBytes) -> Option<Offset> {
+pub(super) fn end_of(read: &ReadBytes) -> Option<Offset> {
     let last = read.pieces.iter().rfind(|piece| !piece.is_empty())?;
     let (header, _) = Batches::new(last, Crc::Skip).flatten().last()?;
     Some(header.next_offset())

@@ -6,6 +6,7 @@
 mod comparison;
 mod moved_away;
 mod set_aside;
+mod takeover;
 mod truncation;
 mod withdrawal;
 
@@ -75,6 +76,10 @@ impl Links {
         changes_for(&self.followers, id)
     }
 
+    fn followers_of(&self, image: &PartitionImage) -> Vec<Arc<ChangedPartitions>> {
+        image.replicas.iter().filter(|id| **id != self.me).map(|id| self.follower(*id)).collect()
+    }
+
     pub fn behind(&self, leader: BrokerId) -> Arc<ChangedPartitions> {
         changes_for(&self.behind, leader)
     }
@@ -105,6 +110,15 @@ enum Role {
         /// It is not in sync, and has not caught up yet.
         is_behind: bool,
     },
+}
+
+impl Role {
+    /// Makes this replica, which is the image's leader, lead.
+    fn lead(state: &mut State, image: &PartitionImage, min_in_sync: usize) -> Result<Role, LogError> {
+        state.log.become_leader(image.leader_epoch)?;
+        let leader = Leader::new(image.leader, image, min_in_sync, &state.log, steady_ms());
+        Ok(Role::Leader { leader, followers: BTreeMap::new() })
+    }
 }
 
 /// What the controller has decided about a partition with several replicas, and what this broker does accordingly.
@@ -224,11 +238,16 @@ impl Partition {
                 *subscribers = vec![links.fetcher(image.leader, *is_behind)];
                 Ok(())
             }
-            _ if image.leader == me => state.log.become_leader(epoch).map(|()| {
-                let leader = Leader::new(me, image, *min_in_sync, &state.log, steady_ms());
-                (*role, *matched_in) = (Role::Leader { leader, followers: BTreeMap::new() }, Some(epoch));
-                let others = image.replicas.iter().filter(|id| **id != me);
-                *subscribers = others.map(|id| links.follower(*id)).collect();
+            _ if image.leader == me && state.log.awaits_tier() => {
+                (*role, *subscribers) = (Role::None, Vec::new());
+                // The tier's batches are of earlier epochs.
+                let before = LeaderEpoch(epoch.0 - 1).max(state.log.epoch());
+                let known = state.log.high_watermark();
+                state.set_commit_limit(known, answer);
+                state.follow(before).map(drop)
+            }
+            _ if image.leader == me => Role::lead(&mut state, image, *min_in_sync).map(|leading| {
+                (*role, *matched_in, *subscribers) = (leading, Some(epoch), links.followers_of(image));
             }),
             _ if state.log.epoch() < epoch || image.leader != NO_LEADER => {
                 state.follow(epoch).map(|waiting| {
@@ -610,7 +629,7 @@ impl Partition {
         (state.log.leading() == Some(epoch)).then(|| FetchResult::bounds(Bytes::new(), &state.log))
     }
 
-    /// The tombstones and markers that compaction has to keep for other replicas.
+    /// The tombstones and markers that compaction has to keep for other replicas, and for the tier.
     pub(super) fn hold(&self, wait_ms: i64) -> Hold {
         let assignment = self.assignment();
         let state = self.state();
@@ -618,7 +637,7 @@ impl Partition {
             Some(Role::Leader { leader, .. }) => leader.needed_from(&state.log, steady_ms()),
             _ => Offset::MAX,
         };
-        Hold::of(&state.log, wait_ms, needed_from)
+        Hold::of(&state.log, wait_ms, needed_from.min(self.needed_by_tier(&state.log)))
     }
 
     /// The in-sync replicas that this broker wants as the leader. `epoch_of` is for those that have not asked it yet.

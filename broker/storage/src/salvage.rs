@@ -36,7 +36,9 @@ impl Partition {
                 Ok(read) => next = visit_all(&read.pieces.concat(), visit)?.unwrap_or(end),
                 // Records were deleted meanwhile.
                 Err(ReadError::OutOfRange { log_start, .. }) if next < log_start => {}
-                Err(e @ (ReadError::NotLeader | ReadError::OutOfRange { .. })) => {
+                Err(
+                    e @ (ReadError::NotLeader | ReadError::OutOfRange { .. } | ReadError::TierUnavailable),
+                ) => {
                     return Err(io::Error::other(e));
                 }
                 Err(ReadError::Storage(_) | ReadError::Damaged(_) | ReadError::Repairing) => {

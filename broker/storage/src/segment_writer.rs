@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use chronik_core::expired::Expired;
 use chronik_core::ids::{TopicIdPartition, WalPosition};
-use chronik_core::log::retention::{Retention, deletable};
 use chronik_core::log::{Closed, PartitionLog};
 use chronik_core::metadata::TopicConfig;
 use chronik_core::planted::Bug;
@@ -234,15 +233,7 @@ impl SegmentWriter {
             if !config.cleanup.delete || is_follower(&partition.state().log) {
                 continue;
             }
-            let limit = |value: i64| (value >= 0).then_some(value);
-            let retention = Retention {
-                max_age_ms: limit(config.retention_ms),
-                max_bytes: limit(config.retention_bytes).map(i64::unsigned_abs),
-            };
-            let Some(to) = deletable(&retention, &partition.stretches(), now.confirmed_ms()) else {
-                continue;
-            };
-            if partition.begin_deletion(&mut partition.state(), to) == Ok(true) {
+            if let Some(to) = partition.apply_retention(now.confirmed_ms()) {
                 deleted.add(format_args!("{} before offset {to}", partition.name()));
             }
         }

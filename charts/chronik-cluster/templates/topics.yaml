@@ -23,6 +23,9 @@ spec:
   {{- with $topic.walProfile }}
   walProfile: {{ . | quote }}
   {{- end }}
+  {{- if kindIs "bool" $topic.tiered }}
+  tiered: {{ $topic.tiered }}
+  {{- end }}
   {{- /* An empty map is not the same as no map: it resets every setting of the topic. */}}
   {{- if kindIs "map" $topic.config }}
   config:

@@ -155,6 +155,22 @@ spec:
           annotations:
             summary: "A certificate of listener {{ "{{ $labels.listener }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} expires in less than {{ .Values.metrics.prometheusRule.certificateDays }} days, or has expired."
             description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
+        - alert: ChronikTierFailing
+          expr: max by (namespace, broker_cluster, pod) (chronik_tier_failing) > 0
+          for: 10m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} has errors with the tier."
+            description: "`chronik tier status` and the broker's log name the cause. Records that are not uploaded stay on the disks."
+        - alert: ChronikTierUploadsBehind
+          expr: max by (namespace, broker_cluster, pod) (chronik_tier_upload_lag_seconds - 2 * chronik_tier_upload_interval_seconds) > 60
+          for: 10m
+          labels:
+            severity: warning
+          annotations:
+            summary: "The uploads of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} to the tier are behind."
+            description: The recovery point gets older, and the disks fill. The store fails or is slow, uploads are throttled, or a transaction stays open.
         - alert: ChronikAuditLinesLost
           expr: sum by (namespace, broker_cluster, pod) (increase(chronik_audit_lost_lines_total[15m])) > 0
           labels:

@@ -6,6 +6,8 @@ pub mod kafka;
 pub mod metrics;
 pub mod ports;
 pub mod process;
+pub mod proxy;
 mod running;
+pub mod s3;
 pub mod server;
 pub mod workspace;

@@ -15,6 +15,7 @@ mod pools;
 mod profiles;
 mod recovery;
 mod refusals;
+mod restore;
 mod seccomp;
 mod securing;
 mod security;
@@ -74,7 +75,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 20] = [
+pub const ALL: [Scenario; 21] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -87,6 +88,7 @@ pub const ALL: [Scenario; 20] = [
     scenario!(security, "TLS, passwords and ACLs; unknown clients; new certificates under load"),
     scenario!(operations, "three brokers by helm: restarts, scaling and lost nodes, under load"),
     scenario!(recovery, "a new broker takes the node of an old one; two of three nodes are lost"),
+    scenario!(restore, "a cluster with a tier is deleted under load, and restored from YAML alone"),
     scenario!(growth, "one broker becomes three, and its topics get replicas; all pods deleted at once"),
     scenario!(pools, "roles and WAL volumes; a pool replaces another"),
     scenario!(waiting, "maintenance windows, too few brokers, and the kubectl plugin"),

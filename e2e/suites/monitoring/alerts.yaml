@@ -81,6 +81,33 @@ tests:
               summary: A certificate of listener OUTSIDE in shop/main expires in less than 14 days, or has expired.
               description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
 
+  - name: a store that fails for a moment, and later for long
+    interval: 1m
+    input_series:
+      - series: chronik_tier_failing{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 1+0x2 0+0x16 1+0x40
+      - series: chronik_tier_upload_lag_seconds{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 300+0x19 300+60x40
+      - series: chronik_tier_upload_interval_seconds{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 300+0x60
+    alert_rule_test:
+      - { eval_time: 25m, alertname: ChronikTierFailing }
+      - { eval_time: 31m, alertname: ChronikTierUploadsBehind }
+      - eval_time: 31m
+        alertname: ChronikTierFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
+            exp_annotations:
+              summary: main-1 in shop/main has errors with the tier.
+              description: "`chronik tier status` and the broker's log name the cause. Records that are not uploaded stay on the disks."
+      - eval_time: 40m
+        alertname: ChronikTierUploadsBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
+            exp_annotations:
+              summary: The uploads of main-1 in shop/main to the tier are behind.
+              description: The recovery point gets older, and the disks fill. The store fails or is slow, uploads are throttled, or a transaction stays open.
+
   - name: an audit log that loses lines once
     interval: 1m
     input_series:

@@ -15,6 +15,7 @@ mod perf_tools;
 mod rows;
 mod security;
 pub mod throughput;
+pub(crate) mod tier;
 mod used;
 mod verdict;
 

@@ -14,6 +14,7 @@ mod security;
 mod streams;
 mod table;
 mod tests;
+pub mod tier;
 mod tools;
 mod work;
 

@@ -28,6 +28,7 @@ pub(crate) mod settings;
 mod status;
 mod storage;
 mod template;
+mod tier;
 mod validate;
 mod watch;
 

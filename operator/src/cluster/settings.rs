@@ -2,17 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core::metadata::config::tier::ALL_TOPICS;
+
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 51] = [
+pub const LIVE_SETTINGS: [&str; 57] = [
     "chronik.compaction.replica.wait.ms",
     "chronik.metrics.lag.series.max",
     "chronik.partitions.per.broker.max",
     "chronik.reassignment.bytes.per.second",
     "chronik.scrub.bytes.per.second",
     "chronik.scrub.interval.ms",
+    "chronik.tier.adopted.clusters",
+    "chronik.tier.all.topics",
+    "chronik.tier.grace.period.ms",
+    "chronik.tier.upload.interval.ms",
     "chronik.wal.profile",
     "compression.gzip.level",
     "compression.lz4.level",
@@ -56,6 +62,8 @@ pub const LIVE_SETTINGS: [&str; 51] = [
     "message.max.bytes",
     "min.insync.replicas",
     "producer.id.expiration.ms",
+    "remote.log.manager.copy.max.bytes.per.second",
+    "remote.log.manager.fetch.max.bytes.per.second",
     "replica.alter.log.dirs.io.max.bytes.per.second",
     "unclean.leader.election.enable",
 ];
@@ -118,6 +126,7 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     derive("chronik.admin.listen", format!("0.0.0.0:{}", crate::broker::admin::ADMIN_PORT));
     derive("chronik.admin.token.file", "/etc/chronik/admin/token".into());
     derive("chronik.placement.dir", "/etc/chronik/placement".into());
+    super::tier::static_settings(spec).into_iter().for_each(|(name, value)| _ = derive(name, value));
     settings
 }
 
@@ -149,6 +158,9 @@ pub fn live(spec: &ChronikClusterSpec) -> Live {
         spec.config.iter().filter(|(name, _)| is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();
     if let Some(profile) = &spec.default_wal_profile {
         settings.insert(PROFILE_SETTING.into(), profile.clone());
+    }
+    if spec.tier.as_ref().is_some_and(|tier| tier.all_topics) {
+        settings.insert(ALL_TOPICS.into(), true.to_string());
     }
     let profiles =
         spec.wal_profiles.iter().map(|(name, profile)| (name.clone(), profile_fields(name, profile)));

@@ -17,7 +17,7 @@ use super::members::Members;
 use super::names::{self, Names};
 use super::placement::recorded_disk;
 use super::plan::{ConfigVerdict, Decision};
-use super::{address, apply, live, nodes, storage};
+use super::{address, apply, live, nodes, storage, tier};
 use problems::{Problem, describe, problems, producers_rejected, why_node_down};
 
 /// Why nothing can be applied: reason and message of the condition Ready.
@@ -115,6 +115,11 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     set("Paused", input.cluster.spec.paused, paused(input));
     if let Some((is, why)) = redundant(input) {
         set("Redundant", is, why);
+    }
+    match tier::health(input.facts) {
+        Some((is, why)) => set(tier::CONDITION, is, why),
+        None if input.cluster.spec.tier.is_some() => {}
+        None => status.conditions.retain(|condition| condition.type_ != tier::CONDITION),
     }
     if let Some((as_wanted, why)) = wal_engine(input, &status.brokers, &status.conditions) {
         let generation = input.cluster.metadata.generation;

@@ -29,6 +29,7 @@ pub fn spec_hash(cluster: &ChronikCluster, pool: &Pool, image: &str, config_hash
         "config": config_hash,
         "seccomp": spec.io.seccomp_profile,
         "logLevel": spec.log_level,
+        "tier": spec.tier.as_ref().map(|tier| [&tier.secret_name, &tier.ca_secret_name]),
     });
     chosen.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
     chosen.sort_all_objects();

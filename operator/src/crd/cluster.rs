@@ -7,6 +7,7 @@ mod pool;
 mod resources;
 mod security;
 mod status;
+mod tier;
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,7 @@ pub use security::{
     Authentication, AuthenticationType, Authorization, Certificates, ListenerTls, OAuth, SecurityStatus,
 };
 pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus, MinimumSize};
+pub use tier::{Tier, TierIdentity};
 
 /// Desired state of the cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -71,6 +73,7 @@ pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus
     .message("a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config"))]
 #[x_kube(validation = Rule::new(format!("({}) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')", settings::lacks(&["chronik.peer.tls"]))).field_path(".config")
     .message("authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener"))]
+#[x_kube(validation = Rule::new("!has(self.restoreFrom) || has(self.tier)").message("restoreFrom needs tier, with the store of that cluster"))]
 pub struct ChronikClusterSpec {
     /// Broker image. Default: the operator's default broker image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -142,6 +145,12 @@ pub struct ChronikClusterSpec {
     pub authorization: Option<Authorization>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<Certificates>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier: Option<Tier>,
+    /// The id of a cluster in the tier, whose topics, records, users and offsets this one gets. It has an effect only on a new cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64), regex(pattern = "^[-A-Za-z0-9_.]+$"))]
+    pub restore_from: Option<String>,
     /// Broker settings, Kafka's and Chronik's own: texts, numbers, booleans or lists. Live settings are applied without a restart,
     /// all others restart the brokers.
     #[serde(default, deserialize_with = "settings::read", skip_serializing_if = "BTreeMap::is_empty")]

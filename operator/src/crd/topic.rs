@@ -42,6 +42,8 @@ use super::settings;
     .message("minInSyncReplicas must not be greater than replicas"))]
 #[x_kube(validation = Rule::new(format!("!has(self.minInSyncReplicas) || {}", settings::lacks(&["min.insync.replicas"])))
     .message("set either minInSyncReplicas or min.insync.replicas in config, not both"))]
+#[x_kube(validation = Rule::new(format!("!has(self.tiered) || {}", settings::lacks(&["remote.storage.enable"])))
+    .message("set either tiered or remote.storage.enable in config, not both"))]
 #[x_kube(validation = Rule::new(settings::lacks(&["chronik.wal.profile"])).field_path(".config")
     .message("the WAL profile must be set by walProfile"))]
 #[x_kube(validation = Rule::new(settings::lacks(&["chronik.deletion.protection"])).field_path(".config")
@@ -74,6 +76,10 @@ pub struct ChronikTopicSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub wal_profile: Option<String>,
+    /// Whether the records are uploaded to the cluster's tier: the setting `remote.storage.enable`. `local.retention.ms` and `.bytes` in
+    /// `config` say what stays on the brokers. If not set, `config` decides, and then the cluster's `tier.allTopics`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tiered: Option<bool>,
     /// Kafka topic settings: texts, numbers, booleans or lists. The list is complete: settings of the topic that are not listed
     /// here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does not manage the topic's settings.
     #[serde(default, deserialize_with = "settings::read_optional", skip_serializing_if = "Option::is_none")]

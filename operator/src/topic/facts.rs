@@ -65,6 +65,9 @@ pub fn wanted_settings(object: &ChronikTopic) -> BTreeMap<String, String> {
     if let Some(count) = object.spec.min_in_sync_replicas {
         settings.insert(MIN_IN_SYNC.to_string(), count.to_string());
     }
+    if let Some(is_tiered) = object.spec.tiered {
+        settings.insert(chronik_core::metadata::config::tier::ENABLE.to_string(), is_tiered.to_string());
+    }
     if object.spec.deletion_protection == Some(true) {
         settings.insert(DELETION_PROTECTION.to_string(), "true".to_string());
     }

@@ -11,7 +11,7 @@ use crate::cargo;
 
 /// In the order in which they start. Kafka's clients come last of the steps that wait: their sessions and retries go by the
 /// clock, and by then the processors are free.
-pub static STEPS: [Step; 18] = [
+pub static STEPS: [Step; 19] = [
     step("format", "rustfmt finds nothing to change", Load::Computes, &[], format),
     step("broker", "builds the broker, in the profile that all tests share", Load::Computes, &[], broker),
     step("build", "builds all other programs", Load::Computes, &["broker"], build),
@@ -62,6 +62,14 @@ pub static STEPS: [Step; 18] = [
         failover,
     ),
     step("mirror", "MirrorMaker copies topics from Kafka and back", Load::Computes, &["broker"], mirror),
+    // After `clients`, which installs them.
+    step(
+        "tier",
+        "real clients read from a real S3 server, over failovers",
+        Load::Computes,
+        &["clients"],
+        tier,
+    ),
 ];
 
 /// The steps that compile the programs which others start.
@@ -215,6 +223,10 @@ fn compare(shell: &Shell<'_>) -> Result<()> {
 
 fn mirror(shell: &Shell<'_>) -> Result<()> {
     with_broker(shell, "mirror", &[], "--program")
+}
+
+fn tier(shell: &Shell<'_>) -> Result<()> {
+    with_broker(shell, "tier", &[], "--program")
 }
 
 fn differential(shell: &Shell<'_>) -> Result<()> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 
-use super::{ControllerError, after, require_level};
+use super::{ControllerError, after, require_level, tier};
 use crate::ids::BrokerId;
 use crate::metadata::config::client_metrics::{self, SubscriptionError};
 use crate::metadata::config::tls::TlsKey;
@@ -169,6 +169,7 @@ pub(super) fn new_topic_settings(
         check_lags(TOPIC_LAGS, |name| value_for_topic(image, Some(&settings), name))
             .map_err(|e| reject(e.to_string()))?;
     }
+    tier::check_new_topic(image, &settings)?;
     Ok(settings)
 }
 
@@ -365,6 +366,7 @@ fn alter(
     exists(image, resource)?;
     let next = after(image, &records)?;
     check_group_bounds(&next, resource, &records)?;
+    tier::check_altered(image, &next, resource, &records)?;
     let changes = |lags: [&str; 2]| {
         records
             .iter()
@@ -560,7 +562,7 @@ mod tests {
         use ResponseError::*;
         let cases = [
             (t(), set("foo", "1"), InvalidConfig, "Unknown topic config name: foo"),
-            (t(), set("remote.storage.enable", "true"), InvalidConfig, "Chronik has no tiered storage"),
+            (t(), set("remote.storage.enable", "true"), InvalidConfig, "needs chronik.tier.url"),
             (t(), set("segment.bytes", "2"), InvalidConfig, "Value must be at least 1048576"),
             (
                 t(),

@@ -28,8 +28,10 @@ mod recovery;
 mod replicas;
 mod requests;
 mod restart;
+mod restore;
 mod sessions;
 mod starts;
+mod tier;
 mod topics;
 mod unclean;
 mod voters;
@@ -63,8 +65,10 @@ pub use requests::{BrokerAnswer, BrokerRequest, decide};
 pub use restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
 };
+pub use restore::{brokers_awaited, restore_steps, undelete_topic};
 pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
 pub use starts::DiskClaim;
+pub use tier::{TierChange, change_tiers};
 pub use topics::{
     Admit, CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
     check_topic_name, create_partitions, create_partitions_within, create_topics, create_topics_within,

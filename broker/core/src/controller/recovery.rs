@@ -17,8 +17,8 @@ use crate::metadata::{AckRule, EarlyAcks, MetadataImage, MetadataRecord};
 /// Broker epochs and the numbers of leases are offsets of the metadata log.
 const SKIPPED_OFFSETS: u64 = 1_000_000;
 /// Clients ignore a leader whose epoch is lower than one that they have seen.
-const SKIPPED_EPOCHS: i32 = 10_000;
-const SKIPPED_PRODUCER_IDS: i64 = 1_000_000_000;
+pub(super) const SKIPPED_EPOCHS: i32 = 10_000;
+pub(super) const SKIPPED_PRODUCER_IDS: i64 = 1_000_000_000;
 const SKIPPED_GENERATIONS: u32 = 1_000;
 
 /// How far the log of a replica goes.

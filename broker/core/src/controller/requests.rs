@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AlterOp, Comparison, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest,
-    MaintenanceRequest, ProducerIdBlock, Registration, Withdrawal, acquire_lease, allocate_producer_ids,
-    auto_create_topics, change_isrs, change_registration, create_internal_topic, elect_longest, give_up,
-    incremental_alter_configs, join, maintain, register_broker, release_lease, withdraw,
+    MaintenanceRequest, ProducerIdBlock, Registration, TierChange, Withdrawal, acquire_lease,
+    allocate_producer_ids, auto_create_topics, change_isrs, change_registration, change_tiers,
+    create_internal_topic, elect_longest, give_up, incremental_alter_configs, join, maintain,
+    register_broker, release_lease, undelete_topic, withdraw,
 };
 use crate::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use crate::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
@@ -51,6 +52,16 @@ pub enum BrokerRequest {
     },
     /// Elects the replicas with the longest logs. From feature level 7 on.
     ElectLongest(Vec<Comparison>),
+    /// Changes the states in the tier of partitions that the broker leads. From feature level 8 on.
+    ChangeTiers {
+        broker_id: BrokerId,
+        changes: Vec<TierChange>,
+    },
+    /// Brings a deleted topic back from the tier, with this name. From feature level 8 on.
+    UndeleteTopic {
+        topic_id: TopicId,
+        name: String,
+    },
     /// Creates an internal topic unless it exists.
     CreateInternalTopic {
         name: String,
@@ -137,6 +148,13 @@ pub fn decide(
         BrokerRequest::ElectLongest(comparisons) => {
             let (records, results) = elect_longest(image, comparisons);
             Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::ChangeTiers { broker_id, changes } => {
+            let (records, results) = change_tiers(image, *broker_id, changes);
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::UndeleteTopic { topic_id, name } => {
+            Ok((undelete_topic(image, *topic_id, name, fresh_id())?, BrokerAnswer::Done))
         }
         BrokerRequest::CreateInternalTopic { name } => {
             let (records, created) = create_internal_topic(image, name, fresh_id);

@@ -166,20 +166,29 @@ pub fn create_topics_within(
 
 /// The name may collide only with topics that existed `before` the request, not with others in the same request, as
 /// in Kafka.
+pub(super) fn check_new_name(
+    before: &MetadataImage,
+    image: &MetadataImage,
+    name: &str,
+) -> Result<(), ControllerError> {
+    check_topic_name(name)?;
+    if image.topic(name).is_some() {
+        return reject(ResponseError::TopicAlreadyExists, format!("Topic '{name}' already exists."));
+    }
+    if let Some(other) = collision(before, name) {
+        let message = format!("Topic '{name}' collides with existing topic: {}", other.name);
+        return reject(ResponseError::InvalidTopicException, message);
+    }
+    Ok(())
+}
+
 fn create_topic(
     before: &MetadataImage,
     image: &MetadataImage,
     topic: &NewTopic,
     fresh_id: &mut dyn FnMut() -> TopicId,
 ) -> Result<(Vec<MetadataRecord>, CreatedTopic), ControllerError> {
-    check_topic_name(&topic.name)?;
-    if image.topic(&topic.name).is_some() {
-        return reject(ResponseError::TopicAlreadyExists, format!("Topic '{}' already exists.", topic.name));
-    }
-    if let Some(other) = collision(before, &topic.name) {
-        let message = format!("Topic '{}' collides with existing topic: {}", topic.name, other.name);
-        return reject(ResponseError::InvalidTopicException, message);
-    }
+    check_new_name(before, image, &topic.name)?;
     let settings = configs::new_topic_settings(image, &topic.configs)?;
     let topic_id = fresh_id();
     let partitions = if topic.assignments.is_empty() {
@@ -205,20 +214,24 @@ fn create_topic(
 }
 
 /// The replicas of a new partition.
-struct NewPartition {
+pub(super) struct NewPartition {
     replicas: Vec<BrokerId>,
     isr: Vec<BrokerId>,
 }
 
 impl NewPartition {
     /// Fenced brokers are in no ISR (invariant 8). `None` when all replicas are fenced, so that there is no leader.
-    fn new(image: &MetadataImage, replicas: Vec<BrokerId>) -> Option<NewPartition> {
+    pub fn new(image: &MetadataImage, replicas: Vec<BrokerId>) -> Option<NewPartition> {
         let usable = |id: &&BrokerId| super::is_active(image, **id);
         let isr: Vec<BrokerId> = replicas.iter().filter(usable).copied().collect();
         (!isr.is_empty()).then_some(NewPartition { replicas, isr })
     }
 
     fn record(self, topic_id: TopicId, partition: i32) -> MetadataRecord {
+        self.record_in(LeaderEpoch(0), topic_id, partition)
+    }
+
+    pub fn record_in(self, leader_epoch: LeaderEpoch, topic_id: TopicId, partition: i32) -> MetadataRecord {
         MetadataRecord::Partition {
             topic_id,
             partition,
@@ -228,7 +241,7 @@ impl NewPartition {
             isr: self.isr,
             elr: Vec::new(),
             early_acks: Default::default(),
-            leader_epoch: LeaderEpoch(0),
+            leader_epoch,
             partition_epoch: PartitionEpoch(0),
         }
     }
@@ -551,7 +564,7 @@ mod tests {
             (config("segment.bytes", Some("1")), InvalidConfig, "must be at least 1048576"),
             (config("segment.bytes", None), InvalidConfig, "Null value not supported"),
             (config("chronik.wal.profile", Some("none")), InvalidConfig, "no such WAL profile"),
-            (config("remote.storage.enable", Some("true")), InvalidConfig, "no tiered storage"),
+            (config("remote.storage.enable", Some("true")), InvalidConfig, "needs chronik.tier.url"),
             (config("retention.ms", Some("-2")), InvalidConfig, "at least -1"),
         ];
         for (new, code, words) in cases {

@@ -275,6 +275,11 @@ impl Shard {
         self.offsets.end(producer, commit);
     }
 
+    /// While loading: all records so far are from the cluster from which this one was restored.
+    pub fn replayed_restored(&mut self) {
+        self.offsets.clamp_to_restored(&self.image);
+    }
+
     /// Ends loading. The sessions of all members start again, and the offsets of topics that were deleted meanwhile are removed.
     pub fn loaded(&mut self, now: impl Into<Now>) -> Step {
         let mut ctx = Context::new(now.into(), &self.config, &self.image, &mut self.timers);
@@ -285,7 +290,7 @@ impl Shard {
             }
         }
         self.offsets.delete_topics(&mut ctx);
-        self.offsets.store_missing_ids(&mut ctx);
+        self.offsets.store_amended(&mut ctx);
         schedule_expiry(&mut ctx);
         ctx.step
     }

@@ -160,12 +160,8 @@ impl PartitionLog {
 
     /// The state for a replica that begins at `offset`.
     pub fn start_state(&self, offset: Offset) -> StartState {
-        let before = self.leader_epochs.entries().iter().take_while(|entry| entry.start_offset < offset);
-        StartState {
-            epochs: before.copied().collect(),
-            removals: self.removals,
-            producers: self.producers_at(offset).encode().into(),
-        }
+        let (state, producers) = self.state_at(offset);
+        StartState { producers: producers.encode().into(), ..state }
     }
 
     /// Has the next `Truncate` entry for `offset` replace this log by an empty one with this state.

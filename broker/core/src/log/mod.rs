@@ -19,6 +19,7 @@ mod sealed;
 pub mod tail;
 #[cfg(test)]
 mod tests;
+mod tiered;
 mod transactions;
 mod undo;
 

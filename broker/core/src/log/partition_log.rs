@@ -1,5 +1,7 @@
 //! The state machine of one partition's log.
 
+use std::sync::Arc;
+
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
@@ -16,6 +18,7 @@ use crate::clock::Now;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
 use crate::planted::Bug;
 use crate::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified};
+use crate::tier::TierState;
 
 /// The result of recovery. All of it is durable: recovered data was flushed again before.
 #[derive(Clone, Debug)]
@@ -160,6 +163,7 @@ pub struct PartitionLog {
     pub(super) truncation: Option<Truncation>,
     /// That of the last truncation that is in a checkpoint.
     pub(super) truncated_at: WalPosition,
+    pub(super) tier: Option<Arc<TierState>>,
 }
 
 pub(super) const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
@@ -218,6 +222,7 @@ impl PartitionLog {
             withdrawn_in: None,
             replacement: None,
             truncation: None,
+            tier: None,
             truncated_at,
         };
         log.transactions.start_at(log_start);
@@ -250,6 +255,7 @@ impl PartitionLog {
             withdrawn_in: None,
             replacement: None,
             truncation: None,
+            tier: None,
             truncated_at: WalPosition(0),
         }
     }

@@ -256,6 +256,11 @@ impl<W> Replica<W> {
             .for_each(answer);
     }
 
+    /// Where the log starts once all deletions are durable.
+    pub fn next_start(&self) -> Offset {
+        self.deletions.back().map_or(self.log.log_start(), |last| self.log.log_start().max(*last))
+    }
+
     /// Whether there are deletions that are not durable yet.
     pub fn is_deleting(&self) -> bool {
         !self.deletions.is_empty()

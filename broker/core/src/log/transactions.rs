@@ -3,10 +3,12 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use crate::ids::{Offset, ProducerEpoch, ProducerId};
 
 /// A transaction whose records consumers skip.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbortedTransaction {
     pub producer_id: ProducerId,
     /// The offset of its first record.

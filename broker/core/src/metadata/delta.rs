@@ -8,6 +8,7 @@ use super::image::{
     BrokerRegistration, ConfigMap, INTERNAL_TOPICS, MetadataImage, NO_LEADER, PartitionImage, TopicImage,
 };
 use super::record::{ConfigResource, FEATURE_LEVEL, MetadataError, MetadataRecord, SAFE_DEFAULTS_LEVEL};
+use super::tier::DeletedTopic;
 use crate::ids::{BrokerId, TopicId, TopicIdPartition};
 use crate::wal::profile;
 
@@ -29,6 +30,8 @@ pub struct Changes {
     pub configs_changed: BTreeSet<ConfigResource>,
     pub wal_profiles_changed: BTreeSet<String>,
     pub brokers_changed: BTreeSet<BrokerId>,
+    /// Partitions, also of deleted topics, whose state in the tier has changed.
+    pub tiers_changed: BTreeSet<TopicIdPartition>,
     pub acls_changed: bool,
     pub feature_level_changed: bool,
     pub quotas_changed: bool,
@@ -62,6 +65,9 @@ impl Changes {
         let brokers = base.brokers().keys().chain(next.brokers().keys());
         changes.brokers_changed =
             brokers.filter(|id| base.broker(**id) != next.broker(**id)).copied().collect();
+        let tiered = base.tier.states.keys().chain(next.tier.states.keys());
+        changes.tiers_changed =
+            tiered.filter(|id| base.tier.states.get(id) != next.tier.states.get(id)).copied().collect();
         changes.feature_level_changed = base.feature_level() != next.feature_level();
         changes.acls_changed = base.acls() != next.acls();
         changes.quotas_changed = base.quotas() != next.quotas();
@@ -132,6 +138,7 @@ impl<'a> MetadataDelta<'a> {
                 }
                 self.next.feature_level = *level;
                 self.changes.feature_level_changed = true;
+                self.resolve_all = true;
             }
             MetadataRecord::SafeDefaults { expected_brokers } => {
                 self.next.expected_brokers = Some(*expected_brokers);
@@ -350,6 +357,28 @@ impl<'a> MetadataDelta<'a> {
                 self.changes.wal_profiles_changed.insert(name.clone());
                 self.resolve_all = true;
             }
+            MetadataRecord::Tier { partition, state } => {
+                match state {
+                    Some(state) => self.next.tier.states.insert_mut(*partition, Arc::from(state.clone())),
+                    None => _ = self.next.tier.states.remove_mut(partition),
+                }
+                self.changes.tiers_changed.insert(*partition);
+            }
+            MetadataRecord::TierOwner(owner) => self.next.tier.owner = Some(*owner),
+            MetadataRecord::DeletedTopic { topic_id, topic } => match topic {
+                _ if self.next.topic_by_id(*topic_id).is_some() => {
+                    return inconsistent(format!("topic {topic_id} is not deleted"));
+                }
+                Some(topic) => self.next.tier.deleted_topics.insert_mut(*topic_id, Arc::from(topic.clone())),
+                None => {
+                    self.changes.tiers_changed.extend(self.next.tier.states_of(*topic_id).map(|(id, _)| *id));
+                    self.next.tier.forget_topic(*topic_id);
+                }
+            },
+            MetadataRecord::Restore(restore) => self.next.tier.restore = Some(restore.clone()),
+            MetadataRecord::RestoredEnd { partition, end } => {
+                self.next.tier.restored_ends.insert_mut(*partition, *end);
+            }
             MetadataRecord::ProducerIds { next_producer_id, .. } => {
                 if *next_producer_id < self.next.next_producer_id {
                     return inconsistent(format!(
@@ -432,6 +461,17 @@ impl<'a> MetadataDelta<'a> {
         let Some(name) = self.next.topic_names.get(&id).cloned() else {
             return inconsistent(format!("there is no topic {id}"));
         };
+        let settings = self.next.configs.get(&ConfigResource::Topic(name.to_string()));
+        let partitions = self.next.topics.get(&name).map_or(&[][..], |topic| &topic.partitions);
+        self.next.tier.topic_removed(id, || DeletedTopic {
+            name: name.to_string(),
+            partitions: partitions.len(),
+            replicas: partitions.first().map_or(1, |p| p.target().len()),
+            leader_epoch: partitions.iter().map(|p| p.leader_epoch.0).max().unwrap_or(0).saturating_add(1),
+            settings: settings.map(|settings| ConfigMap::clone(settings)).unwrap_or_default(),
+            deleted_ms: None,
+            is_expired: false,
+        });
         self.next.topic_names.remove_mut(&id);
         self.next.topics.remove_mut(&name);
         self.next.wanted_replicas.remove_mut(&id);

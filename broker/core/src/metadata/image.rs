@@ -16,6 +16,7 @@ use super::record::{
     ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataError,
     MetadataRecord, Reassignment,
 };
+use super::tier::TierImage;
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
 use crate::security::acl::Acls;
 use crate::security::quota::Quotas;
@@ -194,6 +195,7 @@ pub struct MetadataImage {
     pub(super) acls: Acls,
     pub(super) users: Users,
     pub(super) quotas: Quotas,
+    pub(super) tier: TierImage,
     pub(super) chosen_voters: Option<Arc<BTreeSet<BrokerId>>>,
     pub(super) unfinished: Option<Unfinished>,
     /// This broker's static configuration. It is not replicated, but effective settings depend on it.
@@ -223,6 +225,7 @@ impl MetadataImage {
             acls: Acls::default(),
             users: Users::default(),
             quotas: Quotas::default(),
+            tier: TierImage::default(),
             chosen_voters: None,
             unfinished: None,
             local,
@@ -306,6 +309,10 @@ impl MetadataImage {
 
     pub fn quotas(&self) -> &Quotas {
         &self.quotas
+    }
+
+    pub fn tier(&self) -> &TierImage {
+        &self.tier
     }
 
     pub fn users(&self) -> &Users {
@@ -522,6 +529,7 @@ impl MetadataImage {
                 }
             }
         }
+        records.extend(self.tier.to_records());
         if self.next_producer_id > ProducerId(0) {
             records.push(MetadataRecord::ProducerIds {
                 broker_id: BrokerId(-1),

@@ -10,6 +10,7 @@ pub mod delta;
 mod early_acks;
 pub mod image;
 pub mod record;
+pub mod tier;
 
 pub use batch::{Applied, batches};
 pub use config::{LocalConfig, TopicConfig};

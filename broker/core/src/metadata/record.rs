@@ -10,14 +10,19 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::EarlyAcks;
-use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
+use super::tier::{DeletedTopic, Restore, TierOwner};
+use crate::ids::{
+    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, ProducerId, TopicId,
+    TopicIdPartition, Uuid,
+};
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 use crate::security::users::{Credential, ScramMechanism};
+use crate::tier::TierState;
 use crate::wal::profile::WalProfile;
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 7;
+pub const FEATURE_LEVEL: u16 = 8;
 
 /// From this feature level on, [`MetadataRecord::KafkaPlacement`] may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -51,6 +56,9 @@ pub const SAFE_DEFAULTS_LEVEL: u16 = 6;
 /// From this feature level on, profiles may have `ack: quorum` and `ack: replicated`, and so [`EarlyAcks`] may occur.
 /// Checkpoints may have a base.
 pub const EARLY_ACKS_LEVEL: u16 = 7;
+
+/// From this feature level on, topics can use the tier, and the records of [`super::tier`] may occur.
+pub const TIER_LEVEL: u16 = 8;
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -174,23 +182,40 @@ pub struct Lease {
 #[serde(deny_unknown_fields)]
 pub enum MetadataRecord {
     /// The first record of every cluster: its id.
-    Cluster { cluster_id: String },
+    Cluster {
+        cluster_id: String,
+    },
     /// The finalized feature level.
-    FeatureLevel { level: u16 },
+    FeatureLevel {
+        level: u16,
+    },
     /// Written when a cluster is founded: where nothing is set, topics get up to three replicas, and two of three must be in sync.
     /// `expected_brokers` is the size that the cluster was meant to have then.
-    SafeDefaults { expected_brokers: u16 },
+    SafeDefaults {
+        expected_brokers: u16,
+    },
     /// The first record of a batch: the term of the controller that decided on it. If the batch is written in another term,
     /// others may have changed what it was decided on, and every broker skips it.
-    DecidedIn { term: u64 },
+    DecidedIn {
+        term: u64,
+    },
     /// The second record of a batch that is only a part of a decision, with its number, from 0 on. Nothing has an effect before
     /// the last part.
-    Part { number: usize, is_last: bool },
+    Part {
+        number: usize,
+        is_last: bool,
+    },
     /// A disk may take part in the metadata quorum, with a generation that no other disk ever gets. From
     /// [`INTEGRITY_LEVEL`] on, a disk that was restored from a backup gets a greater one.
-    DiskGeneration { disk_uuid: DiskUuid, generation: u32 },
+    DiskGeneration {
+        disk_uuid: DiskUuid,
+        generation: u32,
+    },
     /// The last start on a disk. From [`INTEGRITY_LEVEL`] on.
-    DiskStart { disk_uuid: DiskUuid, start: DiskStart },
+    DiskStart {
+        disk_uuid: DiskUuid,
+        start: DiskStart,
+    },
     /// A broker started. It is fenced until [`MetadataRecord::UnfenceBroker`].
     RegisterBroker {
         broker_id: BrokerId,
@@ -206,11 +231,20 @@ pub enum MetadataRecord {
     },
     /// The broker is about to be fenced, or to register again, and has so many partitions that this takes several batches.
     /// It joins no ISR any more, and becomes no leader, so that nothing undoes the first of them.
-    BeginFencing { broker_id: BrokerId, broker_epoch: BrokerEpoch },
+    BeginFencing {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
     /// The broker cannot be a leader or in any ISR.
-    FenceBroker { broker_id: BrokerId, broker_epoch: BrokerEpoch },
+    FenceBroker {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
     /// The broker has recovered its logs and serves.
-    UnfenceBroker { broker_id: BrokerId, broker_epoch: BrokerEpoch },
+    UnfenceBroker {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
     /// The broker's address or rack has changed since it registered. The registration remains valid.
     BrokerRegistrationChange {
         broker_id: BrokerId,
@@ -221,28 +255,58 @@ pub enum MetadataRecord {
         rack: Option<String>,
     },
     /// The broker was removed from the cluster.
-    UnregisterBroker { broker_id: BrokerId, broker_epoch: BrokerEpoch },
+    UnregisterBroker {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
     /// Completes a registration.
-    LogDir { broker_id: BrokerId, broker_epoch: BrokerEpoch, dir: LogDir },
+    LogDir {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+        dir: LogDir,
+    },
     /// A broker is taken out of service, or put back.
-    Maintenance { broker_id: BrokerId, state: Maintenance },
+    Maintenance {
+        broker_id: BrokerId,
+        state: Maintenance,
+    },
     /// A running broker cannot do all of its work; `None`: it can again. From [`INTEGRITY_LEVEL`] on.
-    Impairment { broker_id: BrokerId, broker_epoch: BrokerEpoch, impairment: Option<Impairment> },
+    Impairment {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+        impairment: Option<Impairment>,
+    },
     /// The lease was granted or renewed; `None` ends it.
-    DisruptionLease { lease: Option<Lease> },
+    DisruptionLease {
+        lease: Option<Lease>,
+    },
     /// The brokers that an administrator wants to vote; with `None`, the cluster chooses them.
-    Voters { brokers: Option<BTreeSet<BrokerId>> },
+    Voters {
+        brokers: Option<BTreeSet<BrokerId>>,
+    },
     /// A disk that was replaced, or whose broker was removed. It must not be used again.
-    RetireDisk { disk_uuid: DiskUuid },
+    RetireDisk {
+        disk_uuid: DiskUuid,
+    },
     /// A new topic, without partitions yet.
-    Topic { name: String, topic_id: TopicId },
+    Topic {
+        name: String,
+        topic_id: TopicId,
+    },
     /// Group and transactional ids belong to the same partitions of this internal topic as in Kafka. Without
     /// this record, those with a negative hash belong to others: see [`crate::coordinator::partition_of_id`].
-    KafkaPlacement { topic_id: TopicId },
+    KafkaPlacement {
+        topic_id: TopicId,
+    },
     /// The topic has too few replicas for lack of brokers, and gets up to `count` as brokers join. `None` ends that.
-    WantedReplicas { topic_id: TopicId, count: Option<u16> },
+    WantedReplicas {
+        topic_id: TopicId,
+        count: Option<u16>,
+    },
     /// Removes the topic with its partitions and its configuration.
-    RemoveTopic { topic_id: TopicId },
+    RemoveTopic {
+        topic_id: TopicId,
+    },
     /// A new partition, with the topic's next partition number.
     Partition {
         topic_id: TopicId,
@@ -285,21 +349,69 @@ pub enum MetadataRecord {
         partition_epoch: PartitionEpoch,
     },
     /// The leaders from this epoch on may lack records that were committed before it.
-    UncleanElection { topic_id: TopicId, partition: i32, leader_epoch: LeaderEpoch },
+    UncleanElection {
+        topic_id: TopicId,
+        partition: i32,
+        leader_epoch: LeaderEpoch,
+    },
     /// The broker that led a partition before it had no leader. Only in snapshots, from [`SAFE_DEFAULTS_LEVEL`] on.
-    LastLeader { topic_id: TopicId, partition: i32, broker_id: BrokerId },
+    LastLeader {
+        topic_id: TopicId,
+        partition: i32,
+        broker_id: BrokerId,
+    },
     /// A dynamic setting; `None` removes it.
-    Config { resource: ConfigResource, name: String, value: Option<String> },
+    Config {
+        resource: ConfigResource,
+        name: String,
+        value: Option<String>,
+    },
     /// A user-defined WAL profile; `None` removes it.
-    WalProfile { name: String, definition: Option<WalProfile> },
+    WalProfile {
+        name: String,
+        definition: Option<WalProfile>,
+    },
     /// Producer ids below `next_producer_id` are allocated.
-    ProducerIds { broker_id: BrokerId, broker_epoch: BrokerEpoch, next_producer_id: ProducerId },
+    ProducerIds {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+        next_producer_id: ProducerId,
+    },
     /// Adds an access rule, or removes it.
-    Acl { acl: Acl, exists: bool },
+    Acl {
+        acl: Acl,
+        exists: bool,
+    },
     /// A user's password for one mechanism; `None` removes it.
-    ScramCredential { user: String, mechanism: ScramMechanism, credential: Option<Credential> },
+    ScramCredential {
+        user: String,
+        mechanism: ScramMechanism,
+        credential: Option<Credential>,
+    },
     /// One quota of an entity; `None` removes it.
-    Quota { entity: Entity, kind: Kind, rate: Option<Rate> },
+    Quota {
+        entity: Entity,
+        kind: Kind,
+        rate: Option<Rate>,
+    },
+    /// The state of a partition in the tier; `None` removes it.
+    Tier {
+        partition: TopicIdPartition,
+        state: Option<Box<TierState>>,
+    },
+    TierOwner(TierOwner),
+    /// Changes a deleted topic that has objects in the tier; `None` removes it, with the states of its partitions.
+    DeletedTopic {
+        topic_id: TopicId,
+        topic: Option<Box<DeletedTopic>>,
+    },
+    /// Written when a cluster is founded as a copy of another, and again when it has all topics.
+    Restore(Restore),
+    /// A partition was restored with the records below `end`.
+    RestoredEnd {
+        partition: TopicIdPartition,
+        end: Offset,
+    },
 }
 
 /// Why a metadata record could not be read or applied.
@@ -321,7 +433,7 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 33] = [
+    pub const NAMES: [&'static str; 38] = [
         "Cluster",
         "FeatureLevel",
         "SafeDefaults",
@@ -355,6 +467,11 @@ impl MetadataRecord {
         "Acl",
         "ScramCredential",
         "Quota",
+        "Tier",
+        "TierOwner",
+        "DeletedTopic",
+        "Restore",
+        "RestoredEnd",
     ];
 
     /// The record as one line of JSON.

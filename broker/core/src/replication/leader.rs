@@ -188,6 +188,11 @@ impl Leader {
         flushed.map_or(0, |flushed| (log.durable_end() - flushed.max(log.log_start())).max(0))
     }
 
+    /// The highest log start of the followers that have asked.
+    pub fn highest_start(&self) -> Offset {
+        self.followers.values().map(|progress| progress.log_start).max().unwrap_or(0)
+    }
+
     /// A follower's request has arrived. Returns the answer if the follower's log does not match. Otherwise, the answer is
     /// the records from the returned offset on ([`FetchResult::records`]). `None` if it follows the leader of another epoch.
     pub fn fetched(

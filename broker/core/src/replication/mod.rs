@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{LeaderEpoch, Offset};
 use crate::log::{PartitionLog, StartState};
+use crate::planted::Bug;
 use crate::record_batch::{BatchHeader, Batches, Crc};
 
 /// A follower's request.
@@ -144,6 +145,7 @@ impl FetchResult {
             _ if to.flushed < 0 => Some(RestartReason::Incomplete),
             Some(known_from) => Some(RestartReason::Unproven { known_from }),
             None if lacks_deleted => Some(RestartReason::Deleted),
+            None if to.from == 0 && log.tiered_end().is_some() => Some(RestartReason::Deleted),
             None if removals.exact_from > to.from && to.copy_of != Some(removals.id) => {
                 Some(RestartReason::Compacted)
             }
@@ -152,11 +154,12 @@ impl FetchResult {
         let Some(why) = why else {
             return FetchResult::bounds(log.leader_epochs().mark_starts(batches, to.from), log);
         };
-        let begins = begins.min(log_start);
-        FetchResult::Deleted {
-            begins,
-            restart: Some(Box::new(Restart { why, state: log.start_state(begins) })),
+        let begins = log.tiered_end().unwrap_or(begins.min(log_start));
+        let mut state = log.start_state(begins);
+        if Bug::TieredReplicaWithoutProducers.is_planted() && log.tiered_end().is_some() {
+            state.producers.clear();
         }
+        FetchResult::Deleted { begins, restart: Some(Box::new(Restart { why, state })) }
     }
 
     /// These batches, with what else a follower has to know of the leader's log.

@@ -13,6 +13,7 @@ mod recopy;
 mod restart;
 mod routes;
 mod status;
+mod tier;
 mod time;
 mod views;
 
@@ -47,6 +48,7 @@ pub use give_up::{GiveUpRequest, GiveUpResponse, PartitionName};
 pub use maintenance::{LeaseHolder, LeaseResponse, Progress};
 pub use recopy::RecopyResponse;
 pub use restart::{AffectedPartition, DiskLossResponse, PostRestartResponse, PreRestartResponse};
+pub use tier::{DeletedTopicView, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
 pub use views::{Cluster, Identity, PartitionCounts};
 
 /// The name of this port in logs.

@@ -15,6 +15,7 @@ use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
 use super::status::{Status, status};
+use super::tier::{self, TierStatus, TieredPartition, UndeleteRequest};
 use super::{
     Admin, CONFIG_BYTES_MAX, Cluster, ConfigCheck, DiskLossResponse, Failure, Identity, PostRestartResponse,
     PreRestartResponse,
@@ -79,6 +80,18 @@ pub fn v1() -> Router<Arc<Admin>> {
     let summary = "Continue partitions without the records of stopped brokers";
     api.add::<GiveUpResponse, _>(POST, "/v1/partitions/give-up", give_up, summary)["requestBody"] =
         json!({ "required": true, "content": partitions });
+
+    api.add::<TierStatus, _>(GET, "/v1/tier", tier::status, "What is in the tier, and how far uploads lag");
+    api.add::<Vec<TieredPartition>, _>(
+        GET,
+        "/v1/tier/topics/{topic}",
+        tier::partitions,
+        "A topic's offsets in the tier",
+    )["parameters"] =
+        json!([{ "name": "topic", "in": "path", "required": true, "schema": { "type": "string" } }]);
+    let topic = api.content::<UndeleteRequest>();
+    api.add::<UndeleteRequest, _>(POST, "/v1/tier/undelete", tier::undelete, "Bring a deleted topic back")
+        ["requestBody"] = json!({ "required": true, "content": topic });
 
     const LEASE: &str = "/v1/disruption-lease";
     api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Who holds the lease?");

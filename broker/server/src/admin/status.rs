@@ -71,6 +71,8 @@ struct TopicStatus {
     /// Of the partition with the fewest.
     replicas: usize,
     wal_profile: String,
+    /// The size of its records in the tier. Null if it does not use the tier.
+    tier_bytes: Option<u64>,
 }
 
 fn ids(brokers: &[BrokerId]) -> Vec<i32> {
@@ -130,6 +132,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
         partitions: topic.partitions.len(),
         replicas: topic.partitions.iter().map(|p| p.original().len()).min().unwrap_or(0),
         wal_profile: topic.config.wal_profile_name.to_string(),
+        tier_bytes: image.tier().bytes_of(topic.id),
     });
     let status = Status {
         broker_id: broker.config.broker_id.0,

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::time::rfc3339;
 use crate::broker::Broker;
+use crate::metrics::TierReport;
 
 /// `GET /v1/identity`: the identity of this broker, its version and its setup.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -39,6 +40,8 @@ pub struct Identity {
     /// The last metadata record applied here.
     pub metadata_offset: u64,
     pub config_hash: String,
+    /// Null without a tier.
+    pub tier: Option<TierReport>,
 }
 
 /// `GET /v1/cluster`: the cluster according to this broker's metadata.
@@ -132,6 +135,7 @@ impl Identity {
             started_at: rfc3339(identity.started_at),
             metadata_offset: image.offset(),
             config_hash: broker.config.hash(),
+            tier: broker.tier_report(),
         }
     }
 }

@@ -31,6 +31,10 @@ impl Service for Broker {
                     Ok(PeerResponse::Unread(lag::answer(&self, &requests).await))
                 }
                 PeerRequest::Report => Ok(PeerResponse::Report(Box::new(report::own(&self).await))),
+                PeerRequest::UploadLag { offset } => Ok(PeerResponse::UploadLag(match &self.tier {
+                    Some(tier) => tier.upload_lag(offset).await,
+                    None => None,
+                })),
                 PeerRequest::Relay(request) => {
                     relay::answer(self, caller, *request).await.map_err(ServiceError::refused)
                 }

@@ -660,6 +660,8 @@ impl PartitionHandle for FakePartition {
         let state = self.0.lock().unwrap();
         Offsets {
             log_start: state.log_start,
+            local_start: state.log_start,
+            tier_end: None,
             last_stable: state.last_stable.unwrap_or(state.high_watermark),
             high_watermark: state.high_watermark,
             acknowledged: state.high_watermark,

@@ -31,8 +31,9 @@ use crate::config::Config;
 use crate::controller::Controller;
 use crate::group;
 use crate::logging::LineLimit;
-use crate::metrics::{Lags, Metrics, Space};
+use crate::metrics::{Lags, Metrics, Space, TierReport};
 use crate::quorum::MetadataStore;
+use crate::tier::Tier;
 use crate::txn::Transactions;
 use crate::txn::verifier::TransactionVerifier;
 
@@ -61,6 +62,8 @@ pub struct Broker {
     pub metrics: Arc<Metrics>,
     /// `None` without a peer listener, and in a new broker.
     pub controller: Option<Arc<Controller>>,
+    /// `None` in a new broker.
+    pub tier: Option<Arc<Tier>>,
     /// The last measurements for metrics and the status page.
     pub(crate) lags: Recent<Lags>,
     pub(crate) space: Recent<Space>,
@@ -111,6 +114,7 @@ impl Broker {
             logs,
             metrics,
             controller: None,
+            tier: None,
             lags: Recent::default(),
             space: Recent::default(),
             fetch_sessions,
@@ -133,6 +137,10 @@ impl Broker {
     /// A partition of which this broker has a replica, for consumers.
     pub fn local_replica(&self, topic: &TopicImage, index: i32) -> Result<LocalReplica<'_>, ResponseError> {
         LocalReplica::find(self.config.broker_id, &*self.logs, topic, index)
+    }
+
+    pub fn tier_report(&self) -> Option<TierReport> {
+        self.tier.as_ref()?.report()
     }
 
     /// The error code and message for a response. An error is counted.

@@ -166,10 +166,6 @@ const TABLE: &[(&str, Meaning)] = &[
         },
     ),
     (
-        "remote.log.storage.system.enable",
-        Asks { nothing: &["false"], instead: "all records stay on the disk of the broker; remove the key" },
-    ),
-    (
         "group.share.enable",
         Asks { nothing: &["false"], instead: "there are no share groups; remove the key" },
     ),
@@ -270,14 +266,14 @@ const TABLE: &[(&str, Meaning)] = &[
         ",
         NoEffect,
     ),
-    // All records stay on the disk of the broker.
+    // The tier needs neither plugins nor pools of threads.
     (
         "
         remote.fetch.max.wait.ms remote.list.offsets.request.timeout.ms
         remote.log.index.file.cache.total.size.bytes remote.log.index.file.cache.ttl.ms
-        remote.log.manager.copier.thread.pool.size remote.log.manager.copy.max.bytes.per.second
+        remote.log.manager.copier.thread.pool.size
         remote.log.manager.copy.quota.window.num remote.log.manager.copy.quota.window.size.seconds
-        remote.log.manager.expiration.thread.pool.size remote.log.manager.fetch.max.bytes.per.second
+        remote.log.manager.expiration.thread.pool.size
         remote.log.manager.fetch.quota.window.num remote.log.manager.fetch.quota.window.size.seconds
         remote.log.manager.follower.thread.pool.size remote.log.manager.task.interval.ms
         remote.log.manager.task.retry.backoff.max.ms remote.log.manager.task.retry.backoff.ms

@@ -11,7 +11,7 @@ use chronik_core::metadata::config::{
 };
 use chronik_storage::wal::FlushMode;
 
-use super::{Config, EngineChoice, authorizer, kafka, listeners::HostPort};
+use super::{Config, EngineChoice, authorizer, kafka, listeners::HostPort, tier};
 use crate::audit::Destination;
 use crate::peer::TlsMode;
 
@@ -83,6 +83,7 @@ impl Key {
                 }
                 Check::Replicas => "PARTITION:BROKER, several separated by commas, or *".to_string(),
                 Check::Directories => "* or the data directory".to_string(),
+                Check::ClusterIds => "ids of clusters, separated by commas, or empty".to_string(),
                 Check::FormatVersion => "a version of Kafka from 0.11.0 on".to_string(),
                 Check::WalProfileName => "the name of a WAL profile".to_string(),
             },
@@ -145,19 +146,19 @@ impl Field {
 }
 
 const INT_MAX: i64 = i32::MAX as i64;
-const MIB: i64 = 1 << 20;
-const GIB: i64 = 1 << 30;
+pub(super) const MIB: i64 = 1 << 20;
+pub(super) const GIB: i64 = 1 << 30;
 
 /// Shortens the table's rows: a key without an alias.
-const fn key(name: &'static str, default: &'static str, field: Field, doc: &'static str) -> Key {
+pub(super) const fn key(name: &'static str, default: &'static str, field: Field, doc: &'static str) -> Key {
     Key { name, alias: None, default, doc, field }
 }
 
-const fn int(min: i64, max: i64, set: fn(&mut Config, i64)) -> Field {
+pub(super) const fn int(min: i64, max: i64, set: fn(&mut Config, i64)) -> Field {
     Field::Int { min, max, set }
 }
 
-const fn text(rule: &'static str, set: fn(&mut Config, &str) -> Result<(), String>) -> Field {
+pub(super) const fn text(rule: &'static str, set: fn(&mut Config, &str) -> Result<(), String>) -> Field {
     Field::Text { rule, set }
 }
 
@@ -167,6 +168,15 @@ pub(super) fn env_name(key: &str) -> String {
 
 pub(super) fn optional(value: &str) -> Option<String> {
     (!value.is_empty()).then(|| value.to_string())
+}
+
+pub(super) const NAME_RULE: &str = "letters, digits, '-' and '_', at most 64";
+
+pub(super) fn optional_name(value: &str) -> Result<Option<String>, String> {
+    let is_allowed = |ch: char| ch.is_ascii_alphanumeric() || ch == '-' || ch == '_';
+    (value.len() <= 64 && value.chars().all(is_allowed))
+        .then(|| optional(value))
+        .ok_or_else(|| NAME_RULE.to_string())
 }
 
 fn optional_path(value: &str) -> Option<PathBuf> {
@@ -193,7 +203,7 @@ fn optional_address(value: &str) -> Result<Option<HostPort>, String> {
 /// Every key, in the order in which it is listed: first the static keys of the broker, then those resolved from the
 /// metadata, many of which can also be altered while the broker runs.
 pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
-    let mut keys: Vec<Key> = OWN.to_vec();
+    let mut keys: Vec<Key> = [OWN, tier::KEYS].concat();
     let own = |setting: &&BrokerSetting| OWN.iter().all(|k| k.name != setting.name);
     keys.extend(BROKER_SETTINGS.iter().filter(own).map(|setting| Key {
         name: setting.name,
@@ -218,14 +228,7 @@ static OWN: &[Key] = &[
     key(
         "chronik.cluster.id",
         "",
-        text("letters, digits, '-' and '_', at most 64", |c, v| {
-            let fine = |ch: char| ch.is_ascii_alphanumeric() || ch == '-' || ch == '_';
-            if v.len() > 64 || !v.chars().all(fine) {
-                return Err("letters, digits, '-' and '_', at most 64".to_string());
-            }
-            c.cluster_id = optional(v);
-            Ok(())
-        }),
+        text(NAME_RULE, |c, v| optional_name(v).map(|id| c.cluster_id = id)),
         "The id of the cluster this broker belongs to; a data directory of another cluster is refused. If not set, the id stored in the data directory is used, and a new one is generated on the first start.",
     ),
     key(
@@ -631,7 +634,7 @@ static OWN: &[Key] = &[
 
 /// The keys that are fixed when the broker starts and are not part of the metadata.
 pub(super) fn fixed() -> Vec<FixedSetting> {
-    let fixed = OWN.iter().filter(|key| broker_setting(key.name).is_none());
+    let fixed = OWN.iter().chain(tier::KEYS).filter(|key| broker_setting(key.name).is_none());
     let setting = |key: &Key| FixedSetting {
         name: key.name,
         alias: key.alias,

@@ -6,12 +6,13 @@ use std::path::Path;
 use super::values::Values;
 use super::{Config, Source, find};
 
-/// The buffers, and by what the limit is divided for each. At 1 GiB, these are their defaults.
-const SHARES: [(&str, u64); 4] = [
+/// The buffers, and by what the limit is divided for each. At 1 GiB, these are their defaults, and at 4 GiB the tier's.
+const SHARES: [(&str, u64); 5] = [
     ("chronik.request.memory.bytes", 4),
     ("chronik.fetch.memory.bytes", 8),
     ("chronik.tail.cache.bytes", 8),
     ("log.cleaner.dedupe.buffer.size", 8),
+    ("chronik.tier.memory.bytes", 8),
 ];
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 
@@ -27,7 +28,8 @@ pub(super) fn limit(root: &Path) -> Option<u64> {
 
 /// Lowers the buffers that were not set to their shares of `limit`.
 pub(super) fn fit(config: &mut Config, values: &mut Values, limit: u64) {
-    for (name, divisor) in SHARES {
+    let has_tier = config.tier.location.is_some();
+    for (name, divisor) in SHARES.into_iter().filter(|(name, _)| has_tier || *name != SHARES[4].0) {
         let Some(key) = find(name).filter(|_| !values.set.contains_key(name)) else { continue };
         let least = if name == SHARES[0].0 { config.request_bytes_max as u64 } else { 0 };
         let share = (limit / divisor).max(least).max(BUFFER_BYTES_MIN);

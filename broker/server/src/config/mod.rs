@@ -14,6 +14,7 @@ mod kafka;
 mod keys;
 mod listeners;
 mod memory;
+mod tier;
 mod tls;
 mod values;
 
@@ -115,6 +116,9 @@ pub struct Config {
     pub admin_listen: Option<HostPort>,
     pub admin_token_file: Option<PathBuf>,
     pub audit: AuditConfig,
+    pub tier: chronik_tier::Settings,
+    /// `chronik.restore.from`
+    pub restore_from: Option<String>,
     /// The directory whose files provide the advertised addresses and the rack ([`crate::placement`]). If it is set,
     /// `listeners` advertise the addresses they are bound to until those files have been read.
     pub placement_dir: Option<PathBuf>,
@@ -366,6 +370,7 @@ impl Config {
             memory::fit(config, &mut values, limit);
         }
         config.resolve(&values, process, &mut errors);
+        tier::check(config, &mut values, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
         config.warnings.extend(tls::open_peer_port(config));
         authentication::load(config, &mut values, &mut errors);

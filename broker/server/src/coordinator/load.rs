@@ -1,5 +1,6 @@
 //! Loads a state machine by replaying its partition.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// How often the high watermark is checked in addition to notifications.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
+const TIER_CHECKED_EVERY: Duration = Duration::from_millis(50);
+
 /// Statistics of a load.
 pub struct LoadStats {
     pub began: Instant,
@@ -25,18 +28,32 @@ pub struct LoadStats {
     pub unreadable: u64,
 }
 
-/// Replays everything below `to` into `machine`. `times` returns the time that replaces those in the records of an epoch.
+/// Replays everything below `to` into `machine`. The records below `restored_end` are another cluster's.
+/// `times` returns the time that replaces those in the records of an epoch.
 ///
 /// # Errors
 /// When the partition cannot be read. Records that cannot be decoded are skipped, as in Kafka.
 pub async fn load<M: Machine>(
     reader: &Arc<dyn PartitionHandle>,
-    mut machine: M,
+    machine: M,
+    restored_end: Offset,
     to: Offset,
     times: impl Fn(LeaderEpoch) -> Option<i64> + Clone + Send + 'static,
 ) -> Result<(M, LoadStats), ReadError> {
-    let mut stats = LoadStats { began: Instant::now(), records: 0, unreadable: 0 };
-    let mut from = reader.offsets().log_start;
+    let stats = LoadStats { began: Instant::now(), records: 0, unreadable: 0 };
+    let start = reader.offsets().log_start;
+    let (mut machine, stats) =
+        replay_range(reader, (machine, stats), start..restored_end.min(to), times.clone()).await?;
+    machine.replayed_restored();
+    replay_range(reader, (machine, stats), restored_end.max(start)..to, times).await
+}
+
+async fn replay_range<M: Machine>(
+    reader: &Arc<dyn PartitionHandle>,
+    (mut machine, mut stats): (M, LoadStats),
+    Range { start: mut from, end: to }: Range<Offset>,
+    times: impl Fn(LeaderEpoch) -> Option<i64> + Clone + Send + 'static,
+) -> Result<(M, LoadStats), ReadError> {
     while from < to {
         let read = reader.read(from, to, CHUNK_BYTES, true).await?;
         if read.is_empty() {
@@ -71,6 +88,12 @@ pub async fn committed(
     reader: &Arc<dyn PartitionHandle>,
     is_needed: impl Fn() -> bool,
 ) -> Result<Offset, ReadError> {
+    while reader.awaits_tier() {
+        if !is_needed() {
+            return Err(ReadError::NotLeader);
+        }
+        tokio::time::sleep(TIER_CHECKED_EVERY).await;
+    }
     let to = reader.offsets().log_end;
     if reader.offsets().high_watermark >= to {
         return Ok(to);

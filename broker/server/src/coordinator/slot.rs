@@ -86,7 +86,7 @@ impl<M: Machine> Slot<M> {
     /// `None` if this broker does not serve the partition.
     pub fn new(led: &LedPartition<'_>, parts: Parts<M>) -> Option<Arc<Slot<M>>> {
         let (id, epoch) = (led.id, led.leader_epoch);
-        let log = led.log().ok()?;
+        let log = led.unfinished_log()?;
         let state = Mutex::new(Loading::begin());
         let next_tick_ms = AtomicI64::new(i64::MAX);
         Some(Arc::new(Slot { id, epoch, log, parts, state, next_tick_ms }))
@@ -123,7 +123,8 @@ impl<M: Machine> Slot<M> {
                             .replacement_ms(epoch, me, now_ms)
                             .filter(|_| !Bug::ForeignClockBelieved.is_planted())
                     };
-                    load::load(&self.log, self.empty(), to, times).await
+                    let restored_end = self.parts.setup.metadata.image().tier().restored_end(self.id);
+                    load::load(&self.log, self.empty(), restored_end, to, times).await
                 }
                 Err(closed) => Err(closed),
             };

@@ -78,6 +78,10 @@ impl Machine for Shard {
         Shard::replay_end(self, marker.producer_id, marker.commit);
     }
 
+    fn replayed_restored(&mut self) {
+        Shard::replayed_restored(self);
+    }
+
     fn metadata(&mut self, now: Now, image: Arc<MetadataImage>) -> Outcome<Shard> {
         outcome(Shard::metadata(self, now, image))
     }

@@ -14,6 +14,7 @@ mod process;
 mod profiles;
 mod quotas;
 mod series;
+mod tier;
 mod topics;
 mod txn;
 
@@ -39,6 +40,7 @@ use live_info::LiveInfo;
 pub use loading::LoadMetrics;
 pub use peers::{PeerMetrics, Sent};
 pub use quotas::QuotaMetrics;
+pub use tier::{TierMetrics, TierReport};
 pub use topics::{DiskSpace, Space};
 pub use txn::TxnMetrics;
 
@@ -52,6 +54,7 @@ pub struct Metrics {
     pub unserved_requests: Counter,
     pub network: NetworkMetrics,
     pub peers: PeerMetrics,
+    pub tier: TierMetrics,
     pub quotas: QuotaMetrics,
     pub fetch_sessions: Gauge,
     pub fetch_session_evictions: Counter,
@@ -170,6 +173,7 @@ impl Metrics {
             network: NetworkMetrics::default(),
             quotas: QuotaMetrics::register(&mut registry),
             peers: PeerMetrics::register(&mut registry),
+            tier: TierMetrics::register(&mut registry),
             fetch_sessions: Gauge::default(),
             fetch_session_evictions: Counter::default(),
             fetched_bytes: Counter::default(),

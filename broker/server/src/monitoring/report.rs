@@ -64,6 +64,7 @@ pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
         groups,
         more_groups,
         profiles: profiles.collect(),
+        tier: broker.tier_report(),
     }
 }
 

@@ -10,6 +10,8 @@ use crate::config::Config;
 /// For segments, snapshots, the metadata WAL, listeners and runtimes. A segment is open only while a thread works on it, so this
 /// follows the number of threads, and not that of partitions.
 const OWN: usize = 256;
+/// For the connections to the tier's store, and its threads.
+const TIER: usize = 96;
 /// The connections from other brokers get the limit divided by this. Those to them get as much.
 const PEERS_PART: usize = 8;
 const PEERS_MAX: usize = 1_000;
@@ -43,7 +45,8 @@ impl Shares {
         let wal_files = usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1))?;
         let admin = config.admin_listen.as_ref().map_or(0, |_| chronik_service::http::CONNECTIONS_MAX);
         let peers = config.peer_listener.as_ref().map_or(0, |_| PEERS_MAX.min(limit / PEERS_PART));
-        let reserved = OWN + wal_files + admin + 2 * peers;
+        let tier = config.tier.location.as_ref().map_or(0, |_| TIER);
+        let reserved = OWN + wal_files + admin + 2 * peers + tier;
         ensure!(
             limit >= reserved + CLIENTS_MIN,
             "the limit of open files is {limit}, and the broker needs {reserved} without any client, {wal_files} of them for its WAL files; raise the hard limit (ulimit -Hn, LimitNOFILE)"

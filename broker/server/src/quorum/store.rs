@@ -12,7 +12,9 @@ use chronik_core::controller::{
     BrokerAnswer, BrokerRequest, ControllerError, Join, ProducerIdBlock, Quorum, decide,
 };
 use chronik_core::ids::{BrokerId, DiskUuid, ProducerId, TopicId, Uuid};
+use chronik_core::metadata::config::tier::RESTORE_FROM;
 use chronik_core::metadata::record::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
+use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, batches};
 use chronik_core::planted::Bug;
 use kafka_protocol::error::ResponseError;
@@ -377,7 +379,13 @@ impl MetadataStore {
             let founding = |_: &MetadataImage| {
                 let cluster = MetadataRecord::Cluster { cluster_id: cluster_id.clone() };
                 let defaults = MetadataRecord::SafeDefaults { expected_brokers: options.expected_brokers };
-                Ok((vec![cluster, MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }, defaults], ()))
+                let mut records =
+                    vec![cluster, MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }, defaults];
+                let source = options.local.settings.get(RESTORE_FROM).filter(|id| !id.is_empty());
+                records.extend(source.map(|id| {
+                    MetadataRecord::Restore(Restore { cluster_id: id.clone(), is_complete: false })
+                }));
+                Ok((records, ()))
             };
             self.change(founding).await.map_err(failed)?;
         }

@@ -23,6 +23,7 @@ use chronik_storage::identity::{self, DirIdentity};
 use chronik_storage::logs::{self, LogManager};
 use chronik_storage::profiles::ProfileTable;
 use chronik_storage::wal::WalOptions;
+use chronik_tier::Store;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -41,6 +42,7 @@ use crate::placement::{self, Placement, PlacementWatcher};
 use crate::quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Seeds, join_cluster};
 use crate::replication::Replication;
 use crate::sasl::new_users;
+use crate::tier::{self, Tier};
 
 /// Records that may wait for the write-ahead log, over all WAL profiles.
 const QUEUE_RECORDS: u64 = 1_000_000;
@@ -105,6 +107,12 @@ pub(super) async fn open(
         join_seeds(&config, health, peers, &mut seeds, &mut data_id, &mut wal_id).await?;
     }
     let seeds = seeds.addresses;
+    let store = Arc::new(Store::open(config.tier.clone(), metrics.tier.store.clone()));
+    if let Some(source) =
+        config.restore_from.as_ref().filter(|_| !data_id.bootstrapped && data_id.generation == 0)
+    {
+        tier::check_source(&store, source).await?;
+    }
     let wal_setup = {
         let config = config.clone();
         tokio::task::spawn_blocking(move || WalSetup::choose(&config)).await??
@@ -188,6 +196,8 @@ pub(super) async fn open(
     };
     follow_metadata(&metadata, &logs, &opened_with);
     let replication = Replication::start(logs.clone(), metadata.clone(), config.replica_lag_max_ms);
+    let tier = Tier::start(store, metadata.clone(), logs.clone(), metrics.tier.clone());
+    let tier = tier.context("cannot start the threads `tier`")?;
     health.met("log-recovered");
 
     let placed = match &config.placement_dir {
@@ -267,7 +277,7 @@ pub(super) async fn open(
         PlacementWatcher { dir, config, bound, peer_listener, broker_epoch, metadata, files }
     });
     let mut broker = Broker::new(config, identity, metadata, logs.clone(), metrics.clone());
-    broker.audit = audit;
+    (broker.audit, broker.tier) = (audit, Some(tier));
     broker.controller = peers.is_some().then(|| controller.clone());
     let broker = Arc::new(broker);
     if let Some((peers, _)) = &peers {

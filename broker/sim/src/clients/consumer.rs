@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chronik_client::{Record, batches};
+use chronik_client::{BatchBuilder, NewRecord, Record, batches};
 use chronik_core::record_batch::{Batches, Crc};
+use chronik_storage::clock::now_ms;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -13,9 +14,11 @@ use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::producer::{BY_ID, produce_request, result_of};
 use super::set_aside::check_set_aside;
 use super::{Route, name_of};
 use crate::cluster::partitions_of;
+use crate::mix::Feature;
 use crate::oracle::{Partition, Read, RecordId, Topic};
 use crate::os::HostId;
 use crate::random::{number, one_in, pause, pick};
@@ -45,8 +48,8 @@ async fn send_fetch(
     is_read_committed: bool,
 ) -> Option<PartitionData> {
     let topic = FetchTopic::default().with_topic_id(topic_id).with_partitions(vec![partition]);
-    let request =
-        FetchRequest::default().with_isolation_level(is_read_committed.into()).with_topics(vec![topic]);
+    let request = FetchRequest::default().with_isolation_level(is_read_committed.into());
+    let request = request.with_min_bytes(1).with_max_wait_ms(route.fetch_wait_ms).with_topics(vec![topic]);
     route.call(13, &request).await?.responses.pop()?.partitions.pop()
 }
 
@@ -126,6 +129,9 @@ async fn read(
 pub async fn consume(run: &Run) {
     let mut routes: Vec<Route> = run.cluster.brokers().map(Route::to).collect();
     routes.iter_mut().for_each(|route| route.patience = Duration::from_millis(300));
+    routes
+        .iter_mut()
+        .for_each(|route| route.fetch_wait_ms = if run.mix.has(Feature::Tier) { 200 } else { 0 });
     while !run.is_ending.get() {
         let topics = super::topics(run).filter(|topic| *topic != Topic::Unclean).chain([Topic::Mixed]);
         let partitions = topics.flat_map(Topic::partitions);
@@ -149,10 +155,11 @@ async fn log_start(run: &Run, partition: Partition) -> i64 {
 }
 
 /// Reads a whole replica with `read_committed`. An error if it lacks something so far, or has an undecided transaction.
-async fn read_whole(run: &Run, broker: HostId, partition: Partition) -> Result<Read, String> {
+async fn read_whole(run: &Run, broker: HostId, partition: Partition, known: i64) -> Result<Read, String> {
     let (start, mut route) = (log_start(run, partition).await, Route::to(broker));
+    route.fetch_wait_ms = if run.mix.has(Feature::Tier) { 2000 } else { 0 };
     let mut whole = read(run, &mut route, partition, start, true).await?;
-    let (end, known) = (whole.high_watermark, run.records.borrow().end(partition));
+    let end = whole.high_watermark;
     if whole.last_stable < end || end < known {
         return Err(format!(
             "last stable offset {}, high watermark {end}, acknowledged {known}",
@@ -170,13 +177,13 @@ async fn read_whole(run: &Run, broker: HostId, partition: Partition) -> Result<R
     Ok(whole)
 }
 
-/// Reads all replicas of a partition. An error if they do not agree yet.
-async fn read_replicas(run: &Run, partition: Partition) -> Result<Vec<Read>, String> {
+/// Reads all replicas of a partition, which has the offsets below `end`. An error if they do not agree yet.
+async fn read_replicas(run: &Run, partition: Partition, end: i64) -> Result<Vec<Read>, String> {
     let metadata = run.cluster.wait_until_well().await;
     let known = partitions_of(&metadata, partition.0).filter(|it| it.partition_index == partition.1);
     let mut reads: Vec<Read> = Vec::new();
     for broker in known.flat_map(|it| &it.replica_nodes).map(|id| id.0 as HostId) {
-        let read = read_whole(run, broker, partition)
+        let read = read_whole(run, broker, partition, end)
             .await
             .map_err(|why| format!("{partition} on broker {broker}: {why}"))?;
         let bounds = |read: &Read| (read.broker, read.log_start..read.high_watermark);
@@ -210,17 +217,38 @@ async fn check_epoch_ends(run: &Run, broker: HostId, partition: Partition) {
     }
 }
 
-/// Checks that all replicas of a partition come to show the same, and all that they must.
-pub async fn check_replicas(run: &Run, partition: Partition) {
+async fn read_when_equal(run: &Run, partition: Partition, end: impl Fn() -> i64) -> Vec<Read> {
     let deadline = now() + PATIENCE;
     let reads = loop {
-        match read_replicas(run, partition).await {
+        match read_replicas(run, partition, end()).await {
             Ok(reads) => break reads,
             Err(why) => ensure!(now() < deadline, "replicas agree", "{why}"),
         }
         sleep(Duration::from_secs(1)).await;
     };
     ensure!(!reads.is_empty(), "no loss", "{partition} does not exist");
+    reads
+}
+
+/// Checks that a restored partition has the records below `end`, and continues after them.
+pub async fn check_restored(run: &Run, partition: Partition, end: i64) {
+    read_when_equal(run, partition, || end).await;
+    let mut batch = BatchBuilder::new();
+    batch.push(NewRecord { timestamp: now_ms(), key: Some(b"restored"), value: None, headers: &[] });
+    let request = produce_request(run.records.borrow().topic_ids[&partition.0], partition.1, batch.build());
+    let answer = Route::new(run).retry(BY_ID, &request, |response| result_of(response).error_code).await;
+    let offset = result_of(&answer.response).base_offset;
+    ensure!(
+        offset >= end,
+        "no loss",
+        "{partition} ends at {end}, and continues at {offset}: {:?}",
+        answer.error
+    );
+}
+
+/// Checks that all replicas of a partition come to show the same, and all that they must.
+pub async fn check_replicas(run: &Run, partition: Partition) {
+    let reads = read_when_equal(run, partition, || run.records.borrow().end(partition)).await;
     for read in &reads {
         match partition.0 {
             Topic::Unclean => ensure!(
@@ -234,7 +262,7 @@ pub async fn check_replicas(run: &Run, partition: Partition) {
         }
         check_epoch_ends(run, read.broker, partition).await;
     }
-    if partition.0 == Topic::Unclean {
+    if partition.0 == Topic::Unclean && !run.cluster.is_restored() {
         check_set_aside(run, &reads[0]).await;
     }
 }

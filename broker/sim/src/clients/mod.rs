@@ -14,6 +14,8 @@ mod transactor;
 
 use std::rc::Rc;
 
+use chronik_core::ids::{TopicId, TopicIdPartition};
+use chronik_core::metadata::MetadataImage;
 use kafka_protocol::messages::{FindCoordinatorRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
@@ -105,4 +107,18 @@ pub async fn check_all(run: &Run) {
         run.records.borrow_mut().abort_unseen();
     }
     offsets::check_committed(run).await;
+}
+
+/// Checks all partitions of a restored cluster, and writes to them.
+pub async fn check_restored(run: &Run, backup: &MetadataImage, recovery_point_ms: Option<i64>) {
+    for partition in topics(run).flat_map(Topic::partitions) {
+        let id = TopicIdPartition {
+            topic_id: TopicId(run.records.borrow().topic_ids[&partition.0]),
+            partition: partition.1,
+        };
+        let end = backup.tier().states.get(&id).map_or(0, |state| state.end());
+        let point_ms = recovery_point_ms.filter(|_| !partition.0.may_lose_records());
+        run.records.borrow_mut().restored(partition, end, point_ms);
+        consumer::check_restored(run, partition, end).await;
+    }
 }

@@ -20,6 +20,8 @@ pub struct Route {
     pub broker: HostId,
     /// How long a request may take.
     pub patience: Duration,
+    /// How long a Fetch request waits for records, such as those from the tier.
+    pub fetch_wait_ms: i32,
     brokers: usize,
     stream: Option<TcpStream>,
 }
@@ -45,7 +47,7 @@ impl Route {
 
     /// For calls of one broker.
     pub fn to(broker: HostId) -> Route {
-        Route { broker, patience: Duration::from_secs(3), brokers: broker, stream: None }
+        Route { broker, patience: Duration::from_secs(3), fetch_wait_ms: 0, brokers: broker, stream: None }
     }
 
     /// One attempt. `None` if there is no answer.

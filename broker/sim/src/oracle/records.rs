@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use chronik_storage::clock::now_ms;
 use uuid::Uuid;
 
 use crate::mix::{Fault, Feature, Mix};
@@ -89,6 +90,8 @@ struct Log {
     deleted: i64,
     /// When the newest acknowledged record was sent.
     written: Duration,
+    /// The system time of each acknowledgement, in milliseconds, and the offset after its records.
+    acknowledged: Vec<(i64, i64)>,
 }
 
 /// What a consumer has got from one replica for the offsets `from..next`.
@@ -221,6 +224,7 @@ impl Records {
             Topic::Replicated => self.unflushed.extend(ids.iter().copied().zip(base_offset..)),
             _ => ids.iter().zip(base_offset..).for_each(|(id, offset)| self.locate(partition, *id, offset)),
         }
+        self.log(partition).acknowledged.push((now_ms(), base_offset + ids.len() as i64));
         let sent = self.records[ids[0]].sent;
         self.log(partition).written = self.logs[&partition].written.max(sent);
     }
@@ -233,6 +237,17 @@ impl Records {
     /// The offset after the last known record.
     pub fn end(&self, partition: Partition) -> i64 {
         self.logs[&partition].by_offset.last_key_value().map_or(0, |(offset, _)| offset + 1)
+    }
+
+    /// A partition was restored up to `end`, which must cover what was acknowledged before the recovery point.
+    pub fn restored(&mut self, partition: Partition, end: i64, recovery_point_ms: Option<i64>) {
+        let log = self.log(partition);
+        let lost =
+            log.acknowledged.iter().find(|(at_ms, next)| Some(*at_ms) < recovery_point_ms && *next > end);
+        ensure!(lost.is_none(), "recovery point", "{partition} ends at {end}, before {lost:?}");
+        // Later offsets are used again.
+        log.by_offset.split_off(&end);
+        log.epochs.split_off(&end);
     }
 
     pub fn deleted(&self, partition: Partition) -> i64 {

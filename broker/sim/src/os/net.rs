@@ -122,7 +122,9 @@ impl World {
         self.net.listeners.insert(socket.local, id);
     }
 
+    /// Loopback addresses lead to machine 0.
     pub(super) fn connect(&mut self, id: usize, to: SocketAddrV4) {
+        let to = if to.ip().is_loopback() { SocketAddrV4::new(address_of(0), to.port()) } else { to };
         let socket = &mut self.net.sockets[id];
         (socket.remote, socket.is_opener) = (Some(to), true);
         self.send_segment(id, Segment::Open);

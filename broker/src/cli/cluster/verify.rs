@@ -151,6 +151,7 @@ async fn verify_topic(
         source.partition = partition.index;
         let name = format!("{}-{}", topic.name, partition.index);
         let first = partition.leader.or(partition.replicas.first().copied()).unwrap_or_default();
+        let from = source.client.local_start(&topic.name, partition.index).await.unwrap_or(0);
         let (mut differs, mut is_unverified) = (false, false);
         for other in partition.replicas.iter().copied().filter(|other| *other != first) {
             let brokers = [first, other];
@@ -158,7 +159,7 @@ async fn verify_topic(
             let wait = if is_failing { wait / 30 } else { wait };
             let compared = match &cleanup {
                 Ok(cleanup) => {
-                    Pair { brokers, cleanup: *cleanup, wait, keys_max: KEYS_MAX }.compare(source).await
+                    Pair { brokers, from, cleanup: *cleanup, wait, keys_max: KEYS_MAX }.compare(source).await
                 }
                 Err(error) => Err(anyhow::anyhow!("{error:#}")),
             };

@@ -51,8 +51,9 @@ impl<'a> LocalReplica<'a> {
     }
 
     pub fn log(&self) -> Result<Arc<dyn PartitionHandle>, ResponseError> {
-        let log = self.logs.partition(self.id).filter(|log| self.is_leader || log.is_whole());
-        log.ok_or(ResponseError::NotLeaderOrFollower)
+        let is_served =
+            |log: &Arc<dyn PartitionHandle>| if self.is_leader { !log.awaits_tier() } else { log.is_whole() };
+        self.logs.partition(self.id).filter(is_served).ok_or(ResponseError::NotLeaderOrFollower)
     }
 }
 
@@ -86,6 +87,11 @@ impl<'a> LedPartition<'a> {
         let partition = partition.ok_or(ResponseError::NotLeaderOrFollower)?;
         let (in_sync_replicas, min_in_sync) = (partition.isr.len(), topic.min_in_sync(partition));
         Ok(LedPartition { replica, in_sync_replicas, min_in_sync })
+    }
+
+    /// The log, even if it [awaits the tier](PartitionHandle::awaits_tier).
+    pub fn unfinished_log(&self) -> Option<Arc<dyn PartitionHandle>> {
+        self.logs.partition(self.id)
     }
 
     /// Whether enough replicas are in sync to commit records.

@@ -103,6 +103,14 @@ impl PartitionHandle for Partition {
         Partition::delete_before(&self.arc(), offset)
     }
 
+    fn delete_in_tier(&self, offset: Offset) -> BoxFuture<'_, Result<(), DeleteRefused>> {
+        Box::pin(Partition::delete_in_tier(self, offset))
+    }
+
+    fn awaits_tier(&self) -> bool {
+        self.uses_tier.load(Ordering::Relaxed) && self.state().log.awaits_tier()
+    }
+
     fn until_committed(&self, end: Offset) -> Option<Confirmation> {
         Partition::until_committed(self, end)
     }
@@ -116,7 +124,8 @@ impl PartitionHandle for Partition {
     }
 
     fn committed_start(&self) -> Offset {
-        self.state().committed_start()
+        let state = self.state();
+        state.committed_start().min(state.log.first_offset())
     }
 
     fn size_bytes(&self) -> u64 {
@@ -126,11 +135,14 @@ impl PartitionHandle for Partition {
     fn offsets(&self) -> Offsets {
         let state = self.state();
         let log = &state.log;
+        let log_start = log.first_offset();
         Offsets {
-            log_start: log.log_start(),
-            last_stable: log.stable_up_to(log.readable_end()),
-            high_watermark: log.readable_end(),
-            acknowledged: log.acknowledged_end(),
+            log_start,
+            local_start: log.log_start().max(log_start),
+            tier_end: log.tier().map(|tier| tier.end()),
+            last_stable: log.stable_up_to(log.readable_end()).max(log_start),
+            high_watermark: log.readable_end().max(log_start),
+            acknowledged: log.acknowledged_end().max(log_start),
             log_end: log.log_end(),
             leader_epoch: log.leading().unwrap_or(LeaderEpoch(-1)),
             committed_bytes: state.committed_bytes(),
@@ -139,7 +151,11 @@ impl PartitionHandle for Partition {
 
     fn is_whole(&self) -> bool {
         let state = self.state();
-        state.closed().is_none() && !state.log.is_incomplete() && !state.log.is_truncating()
+        let log = &state.log;
+        // Otherwise this follower does not know yet where the records are that it has deleted.
+        let knows_start = log.log_start() <= log.tier().map_or(0, |tier| tier.end());
+        let is_current = !log.awaits_tier() && (knows_start || !self.settings().topic.tier.uploads);
+        state.closed().is_none() && !log.is_incomplete() && !log.is_truncating() && is_current
     }
 
     fn preferred_read_replica(&self, offset: Offset, is_near: &dyn Fn(BrokerId) -> bool) -> Option<BrokerId> {
@@ -153,7 +169,7 @@ impl PartitionHandle for Partition {
         max_bytes: usize,
         min_one: bool,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
-        Box::pin(self.arc().read_pieces(from, to, max_bytes, min_one))
+        Box::pin(self.arc().read_for_client(from, to, max_bytes, min_one, false))
     }
 
     fn read_committed(
@@ -163,7 +179,7 @@ impl PartitionHandle for Partition {
         max_bytes: usize,
         min_one: bool,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
-        Box::pin(self.arc().read_decided(from, to, max_bytes, min_one))
+        Box::pin(self.arc().read_for_client(from, to, max_bytes, min_one, true))
     }
 
     fn offset_for_timestamp(
@@ -171,11 +187,11 @@ impl PartitionHandle for Partition {
         timestamp: i64,
         to: Offset,
     ) -> BoxFuture<'_, Result<Option<FoundOffset>, ReadError>> {
-        Box::pin(self.arc().search_time(timestamp, 0, to))
+        Box::pin(self.arc().find_time(timestamp, to))
     }
 
     fn max_timestamp(&self, to: Offset) -> BoxFuture<'_, Result<Option<FoundOffset>, ReadError>> {
-        Box::pin(self.arc().latest_record(to))
+        Box::pin(self.arc().find_latest(to))
     }
 
     fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
@@ -186,7 +202,7 @@ impl PartitionHandle for Partition {
         let state = self.state();
         let end = state.log.leader_epochs().end_offset_for(epoch, state.log.log_end());
         // As in Kafka, which forgets deleted epochs.
-        let log_start = state.log.log_start();
+        let log_start = state.log.first_offset();
         end.map(|(known, end)| if end <= log_start { (epoch, log_start) } else { (known, end) })
     }
 

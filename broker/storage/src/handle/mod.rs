@@ -61,10 +61,15 @@ pub struct Produced {
     pub metrics: Arc<ProfileMetrics>,
 }
 
-/// The offsets of a partition: `log_start <= last_stable <= high_watermark <= acknowledged <= log_end`.
+/// The offsets of a partition: `log_start <= local_start <= last_stable <= high_watermark <= acknowledged <= log_end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offsets {
+    /// The first offset, which may be in the tier.
     pub log_start: Offset,
+    /// The first one that this broker has itself.
+    pub local_start: Offset,
+    /// Where the next upload begins, if the partition uses the tier.
+    pub tier_end: Option<Offset>,
     pub last_stable: Offset,
     /// As consumers see it: with `ack: quorum`, not all in-sync replicas have flushed that far.
     pub high_watermark: Offset,
@@ -120,6 +125,9 @@ pub enum ReadError {
     /// These records are damaged, and will probably be there again in a moment.
     #[error("a damaged segment is being repaired")]
     Repairing,
+    /// The reason has already been logged.
+    #[error("the tier cannot be read at the moment")]
+    TierUnavailable,
 }
 
 impl ReadError {
@@ -128,7 +136,7 @@ impl ReadError {
         match self {
             ReadError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
             ReadError::NotLeader => ResponseError::NotLeaderOrFollower,
-            ReadError::Damaged(_) | ReadError::Repairing => {
+            ReadError::Damaged(_) | ReadError::Repairing | ReadError::TierUnavailable => {
                 tracing::debug!(%partition, offset, "{self}");
                 ResponseError::KafkaStorageError
             }
@@ -173,6 +181,17 @@ pub trait PartitionHandle: Send + Sync {
 
     /// The size of the largest batch for which no file of the write-ahead log has to be extended.
     fn batch_bytes_max(&self) -> usize;
+
+    /// The first step of DeleteRecords, before [`PartitionHandle::delete_before`]: deletes the records in the tier, if the partition
+    /// uses it.
+    fn delete_in_tier(&self, _offset: Offset) -> BoxFuture<'_, Result<(), DeleteRefused>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Whether the log lacks records that are in the tier. Nobody may read it until that is over, even at its leader.
+    fn awaits_tier(&self) -> bool {
+        false
+    }
 
     /// Deletes all records below `offset` (DeleteRecords). The result resolves when that is committed, like a record. `None` if
     /// it already is.

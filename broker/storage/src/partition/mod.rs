@@ -5,7 +5,7 @@
 
 mod room;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
@@ -132,6 +132,10 @@ pub struct Partition {
     pub(super) has_full_replica: AtomicBool,
     /// [`PartitionLog::acknowledges_early`], for use without the lock.
     pub(super) acknowledges_early: AtomicBool,
+    /// Whether the log has a state in the tier, for use without the lock.
+    pub(super) uses_tier: AtomicBool,
+    /// The number of [`crate::tier::CopyHold`]s.
+    pub(super) tier_copies: AtomicU32,
     on_disk: Mutex<OnDisk>,
     pub(super) listeners: Listeners,
     /// Whether the segment writer's list contains this partition, because it has data that is only in the WAL.
@@ -162,6 +166,8 @@ impl Partition {
             paused_until_ms: AtomicI64::new(0),
             has_full_replica: AtomicBool::new(false),
             acknowledges_early: AtomicBool::new(false),
+            uses_tier: AtomicBool::new(false),
+            tier_copies: AtomicU32::new(0),
             on_disk: Mutex::new(on_disk),
             listeners: Listeners::default(),
             listed: AtomicBool::new(false),
@@ -290,7 +296,7 @@ impl Partition {
             Some(Closed::Fenced(why)) => return Err(Refused::Storage(why.clone())),
             Some(Closed::Failed) => return Err(Refused::Storage("the write-ahead log has failed".into())),
         }
-        let log_start = state.log.log_start();
+        let log_start = state.log.first_offset();
         let wait_for = |state: &mut State, last_offset, until: Option<Until>| {
             let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
                 return Acknowledge::Now;
@@ -360,6 +366,12 @@ impl Partition {
     /// As [`Partition::begin_deletion`].
     pub fn delete_before(self: &Arc<Self>, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
         let mut state = self.state();
+        if (state.log.deletable_end(&self.settings().topic.tier)..state.log.high_watermark())
+            .contains(&offset.saturating_sub(1))
+        {
+            // The tier was turned on after the client's request began. It asks again.
+            return Err(DeleteRefused::NotHere);
+        }
         self.begin_deletion(&mut state, offset)?;
         if state.committed_start() >= offset {
             return Ok(None);

@@ -127,6 +127,12 @@ spec:
                 minimum: 1.0
                 nullable: true
                 type: integer
+              tiered:
+                description: |-
+                  Whether the records are uploaded to the cluster's tier: the setting `remote.storage.enable`. `local.retention.ms` and `.bytes` in
+                  `config` say what stays on the brokers. If not set, `config` decides, and then the cluster's `tier.allTopics`.
+                nullable: true
+                type: boolean
               topicName:
                 description: 'Name of the Kafka topic. Default: the name of this object. Immutable.'
                 maxLength: 249
@@ -157,6 +163,8 @@ spec:
               rule: '!has(self.minInSyncReplicas) || !has(self.replicas) || self.minInSyncReplicas <= self.replicas'
             - message: set either minInSyncReplicas or min.insync.replicas in config, not both
               rule: '!has(self.minInSyncReplicas) || !has(dyn(self).config) || [''min.insync.replicas''].all(k, !dyn(self).config[?k].hasValue())'
+            - message: set either tiered or remote.storage.enable in config, not both
+              rule: '!has(self.tiered) || !has(dyn(self).config) || [''remote.storage.enable''].all(k, !dyn(self).config[?k].hasValue())'
             - fieldPath: .config
               message: the WAL profile must be set by walProfile
               rule: '!has(dyn(self).config) || [''chronik.wal.profile''].all(k, !dyn(self).config[?k].hasValue())'

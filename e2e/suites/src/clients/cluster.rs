@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     /// Runs one of the program's commands.
-    fn chronik(&self, args: &[&str]) -> Result<String> {
+    pub fn chronik(&self, args: &[&str]) -> Result<String> {
         let DevCluster { program, bootstrap, .. } = &self.brokers;
         Ok(Run::new(program).env("CHRONIK_BOOTSTRAP", bootstrap).args(args).output()?.text())
     }

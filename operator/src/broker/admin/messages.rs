@@ -20,6 +20,16 @@ pub struct Identity {
     #[serde(default)]
     pub wal_engine_reason: String,
     pub config_hash: String,
+    #[serde(default)]
+    pub tier: Option<TierReport>,
+}
+
+/// The tier as one broker sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TierReport {
+    pub error: Option<String>,
+    pub is_behind: bool,
 }
 
 /// `GET /v1/cluster`: the cluster, according to the metadata of this broker.

@@ -23,7 +23,7 @@ use crate::cluster::names::{
     EXPECTED_BROKERS, ISSUER_TOKEN_DIR, PEER_PORT, PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR,
     TOKEN_KEY, WAL, has_peer_port,
 };
-use crate::cluster::{settings, template};
+use crate::cluster::{settings, template, tier};
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
 /// The user and group of the broker's image.
@@ -135,6 +135,7 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
     ]);
     mounts.extend(input.peer_tls.is_on().then(|| mount(TLS_VOLUME, TLS_DIR, true)));
     mounts.extend(needs_issuer_token(input).then(|| mount(ISSUER_TOKEN_VOLUME, ISSUER_TOKEN_DIR, true)));
+    mounts.extend(tier::mounts(spec).map(|it| mount(it.volume, it.dir, true)));
     mounts.extend(custom.volume_mounts.clone());
     let command = ["chronik", "broker", "--config", &format!("{CONFIG_DIR}/{CONFIG_FILE}")];
     Container {
@@ -291,6 +292,15 @@ fn volumes(input: &Input<'_>) -> Vec<Volume> {
             ..volume(ISSUER_TOKEN_VOLUME)
         });
     }
+    // Optional, so that brokers serve their local records without it, and report what is missing.
+    volumes.extend(tier::mounts(&input.cluster.spec).map(|mount| Volume {
+        secret: Some(SecretVolumeSource {
+            secret_name: Some(mount.secret.to_string()),
+            optional: Some(true),
+            ..SecretVolumeSource::default()
+        }),
+        ..volume(mount.volume)
+    }));
     volumes
 }
 

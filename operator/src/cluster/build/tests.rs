@@ -197,6 +197,26 @@ fn golden_objects_of_a_secured_cluster() {
 }
 
 #[test]
+fn a_tier_gives_settings_and_mounts_its_secrets() {
+    let mut cluster = small();
+    let tier = r#"{"url": "s3://b/p", "secretName": "keys", "caSecretName": "ca", "pathStyle": true, "allTopics": true}"#;
+    (cluster.spec.tier, cluster.spec.restore_from) =
+        (Some(serde_json::from_str(tier).unwrap()), Some("old".into()));
+    let settings = crate::cluster::settings::static_settings(&cluster.spec, "id");
+    let pod = objects_of(&cluster).stateful_sets.remove(0).spec.unwrap().template.spec.unwrap();
+    let secret_at = |path: &str| {
+        let mount = pod.containers[0].volume_mounts.iter().flatten().find(|it| it.mount_path == path)?;
+        pod.volumes.iter().flatten().find(|it| it.name == mount.name)?.secret.clone()?.secret_name
+    };
+    assert_eq!(secret_at(&settings["chronik.tier.credentials"]).unwrap(), "keys");
+    assert_eq!(secret_at(settings["chronik.tier.ca.file"].strip_suffix("/ca.crt").unwrap()).unwrap(), "ca");
+    let values =
+        ["chronik.tier.url", "chronik.tier.path.style", "chronik.restore.from"].map(|name| &settings[name]);
+    assert_eq!(values, ["s3://b/p", "true", "old"]);
+    assert_eq!(crate::cluster::settings::live(&cluster.spec).settings["chronik.tier.all.topics"], "true");
+}
+
+#[test]
 fn scaling_changes_no_pod_template() {
     let template =
         |cluster: &ChronikCluster| objects_of(cluster).stateful_sets.remove(0).spec.unwrap().template;

@@ -33,6 +33,11 @@ impl<T> ByPartition<T> {
         self.0.values().flat_map(BTreeMap::values).map(BTreeMap::len).sum()
     }
 
+    /// All values, with the numbers of their partitions.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = (i32, &mut T)> {
+        self.0.values_mut().flat_map(BTreeMap::values_mut).flatten().map(|(number, value)| (*number, value))
+    }
+
     pub fn get(&self, group: &StrBytes, topic: &StrBytes, partition: i32) -> Option<&T> {
         self.0.get(group)?.get(topic)?.get(&partition)
     }

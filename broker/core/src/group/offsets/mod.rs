@@ -13,7 +13,7 @@ pub(super) use self::commit::{commit, commit_in_transaction};
 pub(super) use self::requests::{delete, fetch};
 use super::context::{Context, own};
 use super::record::{self, OffsetValue};
-use crate::ids::{ProducerId, TopicId};
+use crate::ids::{ProducerId, TopicId, TopicIdPartition};
 use crate::metadata::MetadataImage;
 use crate::planted::Bug;
 
@@ -40,8 +40,8 @@ pub(super) struct Offsets {
     /// At least the topics that have offsets, so that a change of the metadata need not visit each offset.
     topics: BTreeSet<TopicId>,
     commits: u64,
-    /// While loading: the commits, by their `order`, whose records have no topic id.
-    without_id: BTreeSet<u64>,
+    /// While loading: the commits, by their `order`, that differ from their records.
+    amended: BTreeSet<u64>,
 }
 
 /// Whether there is no topic of this name. Metadata without any topic, not even the coordinator's own, is not known yet.
@@ -103,16 +103,33 @@ impl Offsets {
 
     /// Notes that the record of the last [`Offsets::put`] has no topic id.
     pub fn note_missing_id(&mut self) {
-        self.without_id.insert(self.commits);
+        self.amended.insert(self.commits);
     }
 
-    /// Writes the offsets that were loaded without a topic id again, with it. Otherwise a later coordinator would take them for those
+    /// Lowers all offsets to where their partitions were restored. Otherwise a group would skip the records that get the lost offsets.
+    pub fn clamp_to_restored(&mut self, image: &MetadataImage) {
+        let amended = &mut self.amended;
+        let mut clamp = |partition: i32, Committed { value, order }: &mut Committed| {
+            let Some(topic_id) = value.topic_id else { return };
+            let end = image.tier().restored_end(TopicIdPartition { topic_id, partition });
+            if value.offset > end {
+                (value.offset, value.leader_epoch) = (end, -1);
+                amended.insert(*order);
+            }
+        };
+        self.committed.values_mut().for_each(|(partition, committed)| clamp(partition, committed));
+        for (partition, pending) in self.pending.values_mut() {
+            pending.values_mut().for_each(|committed| clamp(partition, committed));
+        }
+    }
+
+    /// Writes the offsets again that were clamped, or loaded without a topic id. A later coordinator would take these for the offsets
     /// of any topic of that name.
-    pub fn store_missing_ids(&mut self, ctx: &mut Context<'_>) {
-        let without_id = std::mem::take(&mut self.without_id);
+    pub fn store_amended(&mut self, ctx: &mut Context<'_>) {
+        let amended = std::mem::take(&mut self.amended);
         for (group, topic, partition, Committed { value, order }) in self.committed.iter() {
             // A new record would overrule the offset of an undecided transaction.
-            if without_id.contains(order)
+            if amended.contains(order)
                 && value.topic_id.is_some()
                 && !self.is_pending(group, topic, partition)
             {

@@ -11,6 +11,7 @@ pub mod describe;
 pub mod groups;
 pub mod resolve;
 pub mod table;
+pub mod tier;
 pub mod tls;
 pub mod unsupported;
 pub mod wal_profiles;

@@ -4,10 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::table::{BrokerSetting, Fallback, TOPIC_SETTINGS, TopicSetting, broker_setting};
+use super::tier::{self, Tiering};
 use super::{ConfigSource, LocalConfig};
 use crate::ids::BrokerId;
-use crate::metadata::image::{ConfigMap, MetadataImage, default_min_in_sync};
-use crate::metadata::record::ConfigResource;
+use crate::log::retention::Retention;
+use crate::metadata::image::{
+    ConfigMap, MetadataImage, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, default_min_in_sync,
+};
+use crate::metadata::record::{ConfigResource, TIER_LEVEL};
 use crate::record_batch::Compression;
 use crate::wal::profile::{DEFAULT_PROFILE, WalProfile};
 
@@ -45,6 +49,7 @@ pub struct TopicConfig {
     pub retention_ms: i64,
     /// -1: no limit.
     pub retention_bytes: i64,
+    pub tier: Tiering,
     pub file_delete_delay_ms: i64,
     pub compaction: Compaction,
     pub throttled_as_leader: ThrottledPartitions,
@@ -104,6 +109,17 @@ pub struct Compaction {
 }
 
 impl TopicConfig {
+    /// What is kept on the brokers and in the tier together.
+    pub fn retention(&self) -> Retention {
+        match self.cleanup.delete {
+            true => Retention {
+                max_age_ms: (self.retention_ms >= 0).then_some(self.retention_ms),
+                max_bytes: u64::try_from(self.retention_bytes).ok(),
+            },
+            false => Retention::default(),
+        }
+    }
+
     /// The default settings. A new topic has them while the delta that creates it is being replayed.
     pub fn unresolved() -> TopicConfig {
         let empty = MetadataImage::empty(Arc::new(LocalConfig::default()));
@@ -222,12 +238,20 @@ impl<'a> Resolver<'a> {
     /// The effective configuration of the topic of this name, whether it exists or not.
     pub fn topic(&mut self, name: &str) -> Arc<TopicConfig> {
         match self.image.config(&ConfigResource::Topic(name.to_string())) {
-            // As in Kafka. A coordinator that has forgotten a transaction blocks the consumers of topics that have lost nothing.
-            Some(own)
-                if name == crate::metadata::image::TRANSACTIONS_TOPIC
-                    && !own.contains_key(UNCLEAN_ELECTION) =>
-            {
-                Arc::new(TopicConfig { unclean_election: false, ..self.resolve(Some(own)) })
+            own if name == TRANSACTIONS_TOPIC => {
+                let mut config = self.resolve(own);
+                // As in Kafka. A coordinator that has forgotten a transaction blocks the consumers of topics that have lost nothing.
+                config.unclean_election &= own.is_none_or(|own| own.contains_key(UNCLEAN_ELECTION));
+                // A restored cluster has no open transactions.
+                (config.tier.is_enabled, config.tier.uploads) = (false, false);
+                Arc::new(config)
+            }
+            // A restore needs the offsets of groups, whichever topics have the tier.
+            own if name == OFFSETS_TOPIC && tier::has_store(self.image) => {
+                let mut own = own.cloned().unwrap_or_default();
+                own.entry(tier::ENABLE.to_string()).or_insert_with(|| "true".to_string());
+                own.entry("remote.copy.lag.ms".to_string()).or_insert_with(|| "0".to_string());
+                Arc::new(self.resolve(Some(&own)))
             }
             Some(own) => Arc::new(self.resolve(Some(own))),
             None => {
@@ -237,7 +261,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    fn resolve(&self, own: Option<&ConfigMap>) -> TopicConfig {
+    /// The effective configuration of a topic with these settings of its own.
+    pub fn resolve(&self, own: Option<&ConfigMap>) -> TopicConfig {
         let values: BTreeMap<&str, &str> =
             TOPIC_SETTINGS.iter().map(|s| (s.name, self.value(own, s))).collect();
         let text = |name: &str| values.get(name).copied().unwrap_or_default();
@@ -281,6 +306,11 @@ impl<'a> Resolver<'a> {
             },
             retention_ms: long("retention.ms"),
             retention_bytes: long("retention.bytes"),
+            tier: Tiering::new(
+                text(tier::ENABLE) == "true" && self.image.feature_level() >= TIER_LEVEL,
+                own.and_then(|own| own.get(tier::ENABLE)).map(String::as_str),
+                text,
+            ),
             file_delete_delay_ms: long("file.delete.delay.ms"),
             throttled_as_leader: throttled("leader.replication.throttled.replicas"),
             throttled_as_follower: throttled("follower.replication.throttled.replicas"),

@@ -39,6 +39,8 @@ pub enum Check {
     Replicas,
     /// Directories, separated by commas, or `*` for all. May be empty. Which ones a broker has is checked elsewhere.
     Directories,
+    /// Ids of clusters, separated by commas. May be empty.
+    ClusterIds,
     /// A Kafka version that writes record batches of magic 2: 0.11.0 or later.
     FormatVersion,
     /// The name of a WAL profile: letters, digits, `-` and `_`. Whether it exists is checked against an image.
@@ -110,6 +112,13 @@ impl Check {
                 Err(bad("must be * or a list of PARTITION:BROKER, separated by commas".to_string()))
             }
             Check::Directories => Ok(value.to_string()),
+            Check::ClusterIds => {
+                let ids: Vec<&str> = value.split(',').map(str::trim).filter(|id| !id.is_empty()).collect();
+                match ids.iter().find(|id| id.contains(char::is_whitespace)) {
+                    Some(other) => Err(bad(format!("{other:?} is not the id of a cluster"))),
+                    None => Ok(ids.join(",")),
+                }
+            }
             Check::FormatVersion => {
                 let mut parts = value.split(['.', '-']).map(str::parse::<u32>);
                 match (parts.next(), parts.next()) {
@@ -327,14 +336,14 @@ pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.local.retention.bytes"),
         check: LOCAL_RETENTION,
-        doc: "The size, in bytes, of the part of a log that stays on the broker, for topics with tiered storage. Without effect: logs are always complete on the broker.",
+        doc: "How many bytes of a partition the brokers keep once they are in the tier. -1 means no limit, -2 the same as retention.bytes.",
     },
     TopicSetting {
         name: "local.retention.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.local.retention.ms"),
         check: LOCAL_RETENTION,
-        doc: "The age, in milliseconds, of the part of a log that stays on the broker, for topics with tiered storage. Without effect: logs are always complete on the broker.",
+        doc: "How long the brokers keep records that are in the tier, in milliseconds. -1 means no limit, -2 the same as retention.ms.",
     },
     TopicSetting {
         name: "max.compaction.lag.ms",
@@ -425,35 +434,35 @@ pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.remote.copy.lag.bytes"),
         check: RETENTION,
-        doc: "How far copying to tiered storage may lag behind, in bytes. Without effect: there is no tiered storage.",
+        doc: "Delays uploads to the tier until this many newer bytes follow, or until remote.copy.lag.ms has passed. 0 means no delay, -1 the same as local.retention.bytes.",
     },
     TopicSetting {
         name: "remote.copy.lag.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.remote.copy.lag.ms"),
         check: RETENTION,
-        doc: "How far copying to tiered storage may lag behind, in milliseconds. Without effect: there is no tiered storage.",
+        doc: "Delays uploads to the tier until the records are this old, in milliseconds, or until remote.copy.lag.bytes follow. 0 means no delay, -1 the same as local.retention.ms.",
     },
     TopicSetting {
         name: "remote.log.copy.disable",
         kind: ConfigKind::Boolean,
         fallback: Fallback::Default("false"),
         check: Check::Bool,
-        doc: "Whether tiered storage stops copying segments. Without effect: there is no tiered storage.",
+        doc: "Whether uploads to the tier stop. What is there stays readable, and local retention no longer applies.",
     },
     TopicSetting {
         name: "remote.log.delete.on.disable",
         kind: ConfigKind::Boolean,
         fallback: Fallback::Default("false"),
         check: Check::Bool,
-        doc: "Whether the copies in tiered storage are deleted when it is turned off. Without effect: there is no tiered storage.",
+        doc: "Whether the topic's records in the tier are deleted when remote.storage.enable is set to false.",
     },
     TopicSetting {
         name: "remote.storage.enable",
         kind: ConfigKind::Boolean,
-        fallback: Fallback::Default("false"),
-        check: Check::Only { value: "false", why: "Chronik has no tiered storage" },
-        doc: "Whether the topic uses tiered storage, which Chronik does not have.",
+        fallback: Fallback::Broker("chronik.tier.all.topics"),
+        check: Check::Bool,
+        doc: "Whether the topic's records are uploaded to the tier. Compacted topics are backed up there, and stay whole on the brokers.",
     },
     TopicSetting {
         name: "retention.bytes",
@@ -507,7 +516,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 94] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -571,6 +580,38 @@ pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
         update: Update::Dynamic,
         check: RETENTION,
         doc: "The time within which the scrub reads and verifies all closed segments once, in milliseconds. 0 or -1 turns it off.",
+    },
+    BrokerSetting {
+        name: "chronik.tier.adopted.clusters",
+        kind: ConfigKind::List,
+        default: "",
+        update: Update::Dynamic,
+        check: Check::ClusterIds,
+        doc: "The ids of clusters that this one was restored from, and that are gone. Their objects are deleted like its own when they are no longer needed.",
+    },
+    BrokerSetting {
+        name: "chronik.tier.all.topics",
+        kind: ConfigKind::Boolean,
+        default: "false",
+        update: Update::Dynamic,
+        check: Check::Bool,
+        doc: "Whether topics use the tier unless they set remote.storage.enable=false.",
+    },
+    BrokerSetting {
+        name: "chronik.tier.grace.period.ms",
+        kind: ConfigKind::Long,
+        default: "86400000",
+        update: Update::Dynamic,
+        check: NOT_NEGATIVE_LONG,
+        doc: "How long objects stay in the tier after their records or their topic were deleted, in milliseconds. Until then, a deleted topic can be brought back.",
+    },
+    BrokerSetting {
+        name: "chronik.tier.upload.interval.ms",
+        kind: ConfigKind::Long,
+        default: "300000",
+        update: Update::Dynamic,
+        check: Check::Number { min: 100, max: i64::MAX },
+        doc: "The longest time for which records wait for their upload to the tier, in milliseconds. It determines the recovery point, and the number of requests to the store.",
     },
     BrokerSetting {
         name: "chronik.wal.profile",
@@ -890,7 +931,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
         default: "-2",
         update: Update::Dynamic,
         check: LOCAL_RETENTION,
-        doc: "The size, in bytes, of the part of a log that stays on the broker, for topics with tiered storage. Without effect: logs are always complete on the broker.",
+        doc: "How many bytes of a partition the brokers keep once they are in the tier. -1 means no limit, -2 the same as retention.bytes.",
     },
     BrokerSetting {
         name: "log.local.retention.ms",
@@ -898,7 +939,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
         default: "-2",
         update: Update::Dynamic,
         check: LOCAL_RETENTION,
-        doc: "The age, in milliseconds, of the part of a log that stays on the broker, for topics with tiered storage. Without effect: logs are always complete on the broker.",
+        doc: "How long the brokers keep records that are in the tier, in milliseconds. -1 means no limit, -2 the same as retention.ms.",
     },
     BrokerSetting {
         name: "log.message.timestamp.after.max.ms",
@@ -938,7 +979,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
         default: "-1",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "How far copying to tiered storage may lag behind, in bytes. Without effect: there is no tiered storage.",
+        doc: "Delays uploads to the tier until this many newer bytes follow, or until remote.copy.lag.ms has passed. 0 means no delay, -1 the same as local.retention.bytes.",
     },
     BrokerSetting {
         name: "log.remote.copy.lag.ms",
@@ -946,7 +987,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
         default: "0",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "How far copying to tiered storage may lag behind, in milliseconds. Without effect: there is no tiered storage.",
+        doc: "Delays uploads to the tier until the records are this old, in milliseconds, or until remote.copy.lag.bytes follow. 0 means no delay, -1 the same as local.retention.ms.",
     },
     BrokerSetting {
         name: "log.retention.bytes",
@@ -1131,6 +1172,22 @@ pub const BROKER_SETTINGS: [BrokerSetting; 88] = [
         update: Update::Dynamic,
         check: POSITIVE_INT,
         doc: "How long the broker keeps the state of an idempotent producer that sends nothing, in milliseconds.",
+    },
+    BrokerSetting {
+        name: "remote.log.manager.copy.max.bytes.per.second",
+        kind: ConfigKind::Long,
+        default: "9223372036854775807",
+        update: Update::Dynamic,
+        check: POSITIVE_LONG,
+        doc: "The limit of the rate at which a broker uploads to the tier, in bytes per second.",
+    },
+    BrokerSetting {
+        name: "remote.log.manager.fetch.max.bytes.per.second",
+        kind: ConfigKind::Long,
+        default: "9223372036854775807",
+        update: Update::Dynamic,
+        check: POSITIVE_LONG,
+        doc: "The limit of the rate at which a broker downloads records from the tier, in bytes per second.",
     },
     BrokerSetting {
         name: "replica.alter.log.dirs.io.max.bytes.per.second",
@@ -1343,7 +1400,7 @@ mod tests {
             ("follower.replication.throttled.replicas", "0:1,:2", "PARTITION:BROKER"),
             ("message.format.version", "0.10.2", "0.11.0 and later"),
             ("message.format.version", "new", "0.11.0 and later"),
-            ("remote.storage.enable", "true", "no tiered storage"),
+            ("remote.storage.enable", "yes", "either true or false"),
         ] {
             let why = check(name, value).unwrap_err().to_string();
             assert!(why.contains(words), "{why}");

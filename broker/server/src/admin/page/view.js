@@ -73,11 +73,12 @@ function rates({ cluster, reports }) {
   };
 }
 
-function verdict({ cluster: { controllerId, partitions, brokers } }) {
+function verdict({ cluster: { controllerId, partitions, brokers }, reports }) {
   if (controllerId === null) return badge("bad", "No controller");
   if (partitions.offline || partitions.fenced) return badge("bad", "Partitions offline");
   if (partitions.underMinIsr) return badge("bad", "Too few replicas in sync");
   if (partitions.underReplicated || brokers.some((b) => b.fenced || b.impairment)) return badge("warn", "Degraded");
+  if (reports.some(({ tier }) => tier?.error || tier?.isBehind)) return badge("warn", "Tier needs attention");
   return badge("good", "All in sync");
 }
 
@@ -129,6 +130,23 @@ function showBrokers({ cluster, caughtUpVoters, reports }) {
   ]);
 }
 
+function showTier({ reports }) {
+  const state = ({ error, isBehind }) => {
+    if (error) return span("", badge("bad", "failing"), span("cause", error));
+    return isBehind ? badge("warn", "behind") : badge("good", "working");
+  };
+  const brokers = reports.filter(({ tier }) => tier).map(({ brokerId, tier }) => ({ brokerId, ...tier }));
+  fill("tier", brokers, [
+    ["Broker", (tier) => name(`${tier.brokerId}`)],
+    ["State", state],
+    ["Store", (tier) => tier.url ?? UNKNOWN],
+    ["Partitions led", (tier) => count(tier.partitions), "number"],
+    ["In the tier", (tier) => bytes(tier.sizeBytes), "number"],
+    ["Not uploaded", (tier) => bytes(tier.lagBytes), "number"],
+    ["Oldest waiting", (tier) => age(tier.lagMs), "number"],
+  ]);
+}
+
 function showPartitions({ attention, attentionCount, moves, cluster }) {
   const partition = ["Partition", (p) => name(`${p.topic}-${p.partition}`)];
   const problems = [
@@ -153,12 +171,14 @@ function showTopics({ topics, reports, cluster }, rate) {
   for (const topic of reports.flatMap((report) => report.topics)) {
     sizes.set(topic.name, (sizes.get(topic.name) ?? 0) + (topic.sizeBytes ?? NaN));
   }
+  const isTiered = topics.some((topic) => Number.isFinite(topic.tierBytes));
   const columns = [
     ["Topic", (topic) => name(topic.name, topic.internal ? "muted" : "")],
     ["WAL profile", (topic) => profileLabel(topic.walProfile)],
     ["Partitions", (topic) => count(topic.partitions), "number"],
     ["Replicas", (topic) => count(topic.replicas), "number"],
     ["On disks", (topic) => bytes(sizes.get(topic.name)), "number"],
+    ...(isTiered ? [["In the tier", (topic) => bytes(topic.tierBytes ?? NaN), "number"]] : []),
     ["In/s", (topic) => count(rate(topic.name, "producedRecords")), "number"],
     ["Out/s", (topic) => count(rate(topic.name, "fetchedRecords")), "number"],
   ];
@@ -189,7 +209,7 @@ export function show(status) {
   const note = missing.length ? span("warn", ` · without figures of broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  for (const part of [showTiles, showBrokers, showPartitions, showTopics, showGroups]) part(status, rate);
+  for (const part of [showTiles, showBrokers, showTier, showPartitions, showTopics, showGroups]) part(status, rate);
 }
 
 /** An old verdict must not pass for a current one. */

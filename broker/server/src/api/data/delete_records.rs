@@ -8,6 +8,7 @@ use chronik_core::metadata::MetadataImage;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::partition::DeleteRefused;
 use chronik_storage::waiting::{Confirmation, Unconfirmed};
+use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
@@ -51,13 +52,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         });
         let mut deletions: Vec<_> = deletions.collect();
         // All deletions start before the first is waited for, so that they share a flush.
-        for (_, result) in deletions.iter_mut().flat_map(|(_, partitions)| partitions) {
-            if let Ok(deletion) = result
-                && let Err(e) = deletion.start(until).await
-            {
-                *result = Err(e);
-            }
-        }
+        let starts = deletions
+            .iter_mut()
+            .flat_map(|(_, partitions)| partitions)
+            .map(|(_, result)| start(result, until));
+        join_all(starts.collect::<Vec<_>>()).await;
         let mut topics = Vec::with_capacity(deletions.len());
         for (name, deletions) in deletions {
             let mut partitions = Vec::with_capacity(deletions.len());
@@ -82,6 +81,14 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
+async fn start(result: &mut Result<Deletion, ResponseError>, until: Instant) {
+    if let Ok(deletion) = result
+        && let Err(e) = deletion.start(until).await
+    {
+        *result = Err(e);
+    }
+}
+
 /// A deletion that may not be committed yet.
 struct Deletion {
     partition: std::sync::Arc<dyn PartitionHandle>,
@@ -99,11 +106,14 @@ impl Deletion {
 
     async fn start(&mut self, until: Instant) -> Result<(), ResponseError> {
         self.wait(until).await?;
-        self.committed = self.partition.delete_before(self.offset).map_err(|e| match e {
-            DeleteRefused::OutOfRange => ResponseError::OffsetOutOfRange,
-            DeleteRefused::NotHere => ResponseError::NotLeaderOrFollower,
-            DeleteRefused::Storage(_) => ResponseError::KafkaStorageError,
-        })?;
+        let in_tier = tokio::time::timeout_at(until, self.partition.delete_in_tier(self.offset));
+        let in_tier = in_tier.await.map_err(|_| ResponseError::RequestTimedOut)?;
+        self.committed =
+            in_tier.and_then(|()| self.partition.delete_before(self.offset)).map_err(|e| match e {
+                DeleteRefused::OutOfRange => ResponseError::OffsetOutOfRange,
+                DeleteRefused::NotHere => ResponseError::NotLeaderOrFollower,
+                DeleteRefused::Storage(_) => ResponseError::KafkaStorageError,
+            })?;
         Ok(())
     }
 

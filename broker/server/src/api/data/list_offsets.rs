@@ -8,12 +8,14 @@ use chronik_core::ids::LeaderEpoch;
 use chronik_core::metadata::MetadataImage;
 use chronik_storage::handle::{FoundOffset, PartitionHandle, ReadError};
 use chronik_storage::waiting::Confirmation;
+use futures::{StreamExt, stream};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{ApiKey, ListOffsetsRequest, ListOffsetsResponse};
+use tokio::time::timeout_at;
 
 use crate::api::access::{Operation, Resource};
 use crate::api::by_topic::group_by_topic;
@@ -44,6 +46,12 @@ const NOT_AVAILABLE_FROM: i16 = 5;
 
 /// How long a request waits for records that were acknowledged early. After that, the client has to ask again.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a request waits for the tier. Clients give up after 30 s by default.
+const TIER_WAIT: Duration = Duration::from_secs(20);
+
+/// The partitions that are searched at the same time, since a search in the tier takes several round trips.
+const LOOKUPS_MAX: usize = 8;
 
 /// The result if there is no such offset.
 const NOT_FOUND: FoundOffset = FoundOffset { timestamp: -1, offset: -1, leader_epoch: LeaderEpoch(-1) };
@@ -89,29 +97,44 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             })
             .collect();
         let entries = group_by_topic(entries);
-        let mut topics = Vec::with_capacity(entries.len());
-        for (topic, entries) in entries {
-            let admitted = access.check(Operation::Describe, Resource::Topic(&topic));
-            let mut partitions = Vec::with_capacity(entries.len());
+        let (broker, image, began) = (&broker, &image, Instant::now());
+        let mut lookups = Vec::new();
+        for (topic, entries) in &entries {
+            let admitted = access.check(Operation::Describe, Resource::Topic(topic));
             for (index, p) in entries {
-                let answer = if let Err(e) = admitted {
-                    Err(e)
-                } else if unknown_level || twice.contains(&(topic.clone(), index)) {
-                    Err(ResponseError::InvalidRequest)
-                } else {
-                    let lacks_records = match commits.remove(&(topic.clone(), index)) {
+                let is_invalid = unknown_level || twice.contains(&(topic.clone(), *index));
+                let committed = commits.remove(&(topic.clone(), *index));
+                lookups.push(async move {
+                    admitted?;
+                    if is_invalid {
+                        return Err(ResponseError::InvalidRequest);
+                    }
+                    let lacks_records = match committed {
                         Some(mut committed) => committed.until(until).await.is_err(),
                         None => false,
                     };
-                    look_up(&broker, &image, &topic, &p, version, visible_end, lacks_records).await
-                };
-                if let Err(e) = &answer {
-                    broker.metrics.error(API.key as i16, e.code());
-                }
-                partitions.push(response(index, answer, version));
+                    let lookup = look_up(broker, image, topic, p, version, visible_end, lacks_records);
+                    match image
+                        .topic(topic)
+                        .is_some_and(|topic| image.tier().states_of(topic.id).next().is_some())
+                    {
+                        true => timeout_at((began + TIER_WAIT).into(), lookup)
+                            .await
+                            .unwrap_or(Err(ResponseError::RequestTimedOut)),
+                        false => lookup.await,
+                    }
+                });
             }
-            topics.push(ListOffsetsTopicResponse::default().with_name(topic).with_partitions(partitions));
         }
+        let mut answers = stream::iter(lookups).buffered(LOOKUPS_MAX).collect::<Vec<_>>().await.into_iter();
+        let topics = entries.iter().map(|(topic, entries)| {
+            let partitions = entries.iter().zip(&mut answers).map(|((index, _), answer)| {
+                broker.metrics.error(API.key as i16, answer.err().map_or(0, |e| e.code()));
+                response(*index, answer, version)
+            });
+            ListOffsetsTopicResponse::default().with_name(topic.clone()).with_partitions(partitions.collect())
+        });
+        let topics = topics.collect();
         Unchanged(ListOffsetsResponse::default().with_topics(topics))
     })
 }
@@ -197,12 +220,16 @@ async fn find(
         VisibleEnd::LogEnd => offsets.log_end,
     };
     let at = |offset, leader_epoch| FoundOffset { timestamp: -1, offset, leader_epoch };
-    let start = || at(offsets.log_start, partition.epoch_at(offsets.log_start).unwrap_or(LeaderEpoch(-1)));
+    let with_epoch = |offset| at(offset, partition.epoch_at(offset).unwrap_or(LeaderEpoch(-1)));
     match timestamp {
         LATEST => Ok(at(end, offsets.leader_epoch)),
-        EARLIEST | EARLIEST_LOCAL => Ok(start()),
-        // There is no remote storage.
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(NOT_FOUND),
+        EARLIEST => Ok(with_epoch(offsets.log_start)),
+        EARLIEST_LOCAL => Ok(with_epoch(offsets.local_start)),
+        LATEST_TIERED => Ok(offsets
+            .tier_end
+            .filter(|end| *end > offsets.log_start)
+            .map_or(NOT_FOUND, |end| with_epoch(end - 1))),
+        EARLIEST_PENDING_UPLOAD => Ok(offsets.tier_end.map_or(NOT_FOUND, with_epoch)),
         MAX_TIMESTAMP => Ok(partition.max_timestamp(end).await?.unwrap_or(NOT_FOUND)),
         _ => Ok(partition.offset_for_timestamp(timestamp, end).await?.unwrap_or(NOT_FOUND)),
     }

@@ -18,7 +18,7 @@ use chronik_storage::Blob;
 use chronik_storage::repair::{RepairAnswer, RepairRequest};
 use serde::{Deserialize, Serialize};
 
-use self::monitoring::{BrokerReport, UnreadRequest};
+use self::monitoring::{BrokerReport, UnreadRequest, UploadLag};
 use self::quorum::{QuorumRequest, QuorumResponse};
 use self::raft::NodeId;
 use self::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
@@ -58,6 +58,8 @@ pub enum PeerRequest {
     Unread(Vec<UnreadRequest>),
     /// Asks for the broker's part of the status page. From feature level 6 on.
     Report,
+    /// Asks how far the broker's uploads lag, once it has the metadata up to `offset`. From feature level 8 on.
+    UploadLag { offset: u64 },
     /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent at any feature level, on a connection of its
     /// own, which an older version closes: the broker that asks could not start otherwise.
     Snapshot { index: u64, offset: usize },
@@ -83,6 +85,8 @@ pub enum PeerResponse {
     /// In the order of the request.
     Unread(Vec<Option<Unread>>),
     Report(Box<BrokerReport>),
+    /// `None` if it is unknown.
+    UploadLag(Option<UploadLag>),
     Snapshot(Blob),
     /// The response for the client, and the offset of the metadata at which it is true.
     Relayed {
@@ -100,7 +104,9 @@ impl PeerRequest {
             Quorum { .. } | Controller(_) | Join(_) | Snapshot { .. } | Voters => Some(Part::Metadata),
             Heartbeat(_) => Some(Part::Controller),
             Replicate(_) | CatchUp(_) | Repair(_) | LogReports(_) => Some(Part::Replication),
-            Transactions(_) | Sizes(_) | Unread(_) | Report | Relay(_) => Some(Part::Broker),
+            Transactions(_) | Sizes(_) | Unread(_) | Report | UploadLag { .. } | Relay(_) => {
+                Some(Part::Broker)
+            }
         }
     }
 
@@ -118,6 +124,7 @@ impl PeerRequest {
             PeerRequest::CatchUp(_) | PeerRequest::Repair(_) => Purpose::CatchUp,
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
             PeerRequest::Unread(_) | PeerRequest::Report | PeerRequest::LogReports(_) => Purpose::Clients,
+            PeerRequest::UploadLag { .. } => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

@@ -6,7 +6,15 @@ use chronik_storage::metrics::Bucket;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::metrics::DiskSpace;
+use crate::metrics::{DiskSpace, TierReport};
+
+/// The age of the oldest record that waits for its upload to the tier, in the partitions that a broker leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadLag {
+    pub ms: u64,
+    /// The offset of the metadata that has the commits of all other records.
+    pub offset: u64,
+}
 
 /// Asks what follows a committed offset.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,6 +39,9 @@ pub struct BrokerReport {
     pub more_groups: usize,
     /// The WAL profiles that have been written with.
     pub profiles: Vec<ProfileReport>,
+    /// Null without a tier.
+    #[serde(default)]
+    pub tier: Option<TierReport>,
 }
 
 /// A topic on one broker. The counters are those of `/metrics`.

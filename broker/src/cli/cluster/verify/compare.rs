@@ -31,6 +31,8 @@ pub struct Difference {
 pub struct Pair {
     /// The leader and a follower.
     pub brokers: [i32; 2],
+    /// Earlier records are not compared: the replicas would read them from the tier.
+    pub from: i64,
     pub cleanup: Cleanup,
     pub wait: Duration,
     pub keys_max: usize,
@@ -107,7 +109,7 @@ impl Pair {
                 }
                 let [a, b] = now;
                 return Ok(Common {
-                    start: a.start.max(b.start),
+                    start: a.start.max(b.start).max(self.from),
                     stable: a.stable.min(b.stable),
                     difference,
                 });

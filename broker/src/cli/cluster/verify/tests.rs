@@ -75,7 +75,7 @@ const PLAIN: Cleanup = Cleanup { is_compacted: false, retention_ms: None, has_si
 const COMPACTED: Cleanup = Cleanup { is_compacted: true, ..PLAIN };
 
 async fn compare(cleanup: Cleanup, logs: [Log; 2], later: Option<(usize, [Log; 2])>) -> String {
-    let pair = Pair { brokers: [1, 2], cleanup, wait: Duration::ZERO, keys_max: 3 };
+    let pair = Pair { brokers: [1, 2], from: 0, cleanup, wait: Duration::ZERO, keys_max: 3 };
     match pair.compare(&mut Fake { logs, later }).await {
         Ok(None) => "equal".to_owned(),
         Ok(Some(Difference { offset, what })) => format!("{offset}: {what}"),

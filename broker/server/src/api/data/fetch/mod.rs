@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::ids::BrokerId;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::fetch_request::FetchRequest;
@@ -163,8 +165,14 @@ async fn fetch(
         // While waiting, the request holds neither a permit nor records, which would keep their buffers in
         // memory.
         drop((std::mem::take(&mut permit), memory));
-        pass.results.iter_mut().for_each(|r| r.response.records.clear());
-        wait::for_more(broker, &image, &pass, min_bytes.min(useful), deadline).await;
+        let mut downloads: FuturesUnordered<_> =
+            pass.results.iter_mut().filter_map(|r| r.download.take()).collect();
+        let (sources, bytes) =
+            (Vec::from_iter(pass.results.into_iter().filter_map(|r| r.source)), pass.bytes);
+        tokio::select! {
+            Some(()) = downloads.next() => {}
+            () = wait::for_more(broker, &image, &sources, bytes, min_bytes.min(useful), deadline) => {}
+        }
     };
     broker.metrics.fetched_bytes.inc_by(pass.bytes as u64);
     for result in &pass.results {

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use chronik_core::ids::{BrokerId, LeaderEpoch, Offset};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::record_batch::{Batches, Crc};
-use chronik_storage::handle::{PartitionHandle, ReadError};
+use chronik_storage::handle::{BoxFuture, PartitionHandle, ReadError};
+use futures::FutureExt;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
@@ -45,6 +46,8 @@ pub struct Pass {
 pub struct PartitionResult {
     pub response: PartitionResponse,
     pub source: Option<Source>,
+    /// Ends when its records have arrived from the tier.
+    pub download: Option<BoxFuture<'static, ()>>,
 }
 
 /// A partition's log, and its state before it was read.
@@ -88,7 +91,9 @@ pub async fn read_all(broker: &Broker, image: &MetadataImage, wanted: &[Wanted],
     for partition in wanted {
         let result = match read_one(broker, image, partition, reader, room, pass.bytes == 0).await {
             Ok(result) => result,
-            Err(error) => PartitionResult { response: rejected(image, partition, error), source: None },
+            Err(error) => {
+                PartitionResult { response: rejected(image, partition, error), source: None, download: None }
+            }
         };
         let bytes = result.response.records.iter().map(Bytes::len).sum::<usize>();
         pass.bytes += bytes;
@@ -160,7 +165,7 @@ async fn read_one(
     });
     if response.preferred_read_replica.is_some() {
         response.aborted = None;
-        return Ok(PartitionResult { response, source });
+        return Ok(PartitionResult { response, source, download: None });
     }
     // At a follower, this sends the consumer back to the leader, which may have the offset.
     if wanted.offset < offsets.log_start || wanted.offset > offsets.log_end {
@@ -177,7 +182,7 @@ async fn read_one(
             }
             response.diverging = Some((epoch.0, end));
             response.aborted = None;
-            return Ok(PartitionResult { response, source });
+            return Ok(PartitionResult { response, source, download: None });
         }
     }
     let end = if reader.read_committed { offsets.last_stable } else { offsets.high_watermark };
@@ -185,21 +190,40 @@ async fn read_one(
         let limit = usize::try_from(room.min(i64::from(wanted.max_bytes)));
         let limit = limit.map_err(|_| ResponseError::InvalidRequest)?;
         if limit == 0 && !first {
-            return Ok(PartitionResult { response, source });
+            return Ok(PartitionResult { response, source, download: None });
         }
-        let read = match reader.read_committed {
-            true => log.read_committed(wanted.offset, end, limit, first),
-            false => log.read(wanted.offset, end, limit, first),
+        let (from, is_committed) = (wanted.offset, reader.read_committed);
+        let read = async move {
+            match is_committed {
+                true => log.read_committed(from, end, limit, first).await,
+                false => log.read(from, end, limit, first).await,
+            }
         };
-        let read = match read.await {
+        let read = if from < offsets.local_start {
+            // The other partitions do not wait for the tier.
+            let mut read = read.boxed();
+            let Some(ready) = (&mut read).now_or_never() else {
+                return Ok(PartitionResult {
+                    response,
+                    source: None,
+                    download: Some(read.map(drop).boxed()),
+                });
+            };
+            ready
+        } else {
+            read.await
+        };
+        let read = match read {
             // No records yet, and no error: the consumer asks again. New records are no reason to answer earlier.
-            Err(ReadError::Repairing) => return Ok(PartitionResult { response, source: None }),
+            Err(ReadError::Repairing | ReadError::TierUnavailable) => {
+                return Ok(PartitionResult { response, source: None, download: None });
+            }
             read => read.map_err(|e| e.respond(replica.id, Some(wanted.offset)))?,
         };
         response.records = read.pieces;
         response.aborted = reader.read_committed.then_some(read.aborted);
     }
-    Ok(PartitionResult { response, source })
+    Ok(PartitionResult { response, source, download: None })
 }
 
 /// The follower in the rack of this consumer, if there is one, and this broker is the leader and has another rack.

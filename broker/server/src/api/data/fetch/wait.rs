@@ -7,7 +7,7 @@ use chronik_core::metadata::MetadataImage;
 use chronik_storage::handle::{ListenerId, PartitionHandle};
 use tokio::sync::Notify;
 
-use super::read::{Pass, Source};
+use super::read::Source;
 use crate::broker::Broker;
 
 /// How often a waiting request checks the metadata. Changes of its partitions wake it at once.
@@ -20,11 +20,12 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn at(pass: &Pass) -> Waiting {
+    fn at(sources: &[Source]) -> Waiting {
         let notify = Arc::new(Notify::new());
-        let sources = pass.results.iter().filter_map(|r| r.source.as_ref());
-        let partitions =
-            sources.map(|source| (source.log.clone(), source.log.listeners().add(notify.clone()))).collect();
+        let partitions = sources
+            .iter()
+            .map(|source| (source.log.clone(), source.log.listeners().add(notify.clone())))
+            .collect();
         Waiting { notify, partitions }
     }
 }
@@ -40,14 +41,14 @@ impl Drop for Waiting {
 pub async fn for_more(
     broker: &Broker,
     image: &Arc<MetadataImage>,
-    pass: &Pass,
+    sources: &[Source],
+    read_bytes: usize,
     min_bytes: usize,
     deadline: Instant,
 ) {
-    let waiting = Waiting::at(pass);
+    let waiting = Waiting::at(sources);
     loop {
         // Checked after the registration, so that no advance is missed.
-        let sources = pass.results.iter().filter_map(|r| r.source.as_ref());
         let (mut new_bytes, mut unblocked) = (0u64, false);
         for Source { log, committed_bytes, blocked_at } in sources {
             let offsets = log.offsets();
@@ -60,7 +61,7 @@ pub async fn for_more(
                 }
             }
         }
-        let available = (pass.bytes as u64).saturating_add(new_bytes);
+        let available = (read_bytes as u64).saturating_add(new_bytes);
         let now = Instant::now();
         if unblocked
             || available >= min_bytes as u64

@@ -1,0 +1,87 @@
+//! The settings by which a topic uses the tier.
+
+use super::ConfigError;
+use crate::log::retention::Retention;
+use crate::metadata::MetadataImage;
+
+/// The static setting that names the store.
+pub const URL: &str = "chronik.tier.url";
+/// The static setting that has a new cluster restored from another.
+pub const RESTORE_FROM: &str = "chronik.restore.from";
+pub const ENABLE: &str = "remote.storage.enable";
+pub const ALL_TOPICS: &str = "chronik.tier.all.topics";
+pub const ADOPTED: &str = "chronik.tier.adopted.clusters";
+
+/// A topic's effective settings for the tier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tiering {
+    pub is_enabled: bool,
+    /// It is enabled, and new records are uploaded.
+    pub uploads: bool,
+    /// It was turned off on the topic itself, with `remote.log.delete.on.disable`.
+    pub is_given_up: bool,
+    /// While it uploads: what the brokers keep of the records that are in the tier.
+    pub local: Option<Retention>,
+    /// If uploads are delayed: only what this retention would delete is uploaded.
+    pub copy_lag: Option<Retention>,
+}
+
+impl Tiering {
+    /// `value` returns the effective values of the topic's settings, `own_enable` is its own [`ENABLE`].
+    pub(super) fn new<'a>(
+        is_enabled: bool,
+        own_enable: Option<&str>,
+        value: impl Fn(&str) -> &'a str,
+    ) -> Tiering {
+        // Each kind has a value that stands for the setting of another kind.
+        let retention = |prefix: &str, inherits: i64, other: Retention| {
+            let number = |unit: &str| value(&format!("{prefix}.{unit}")).parse::<i64>().unwrap_or(-1);
+            let (ms, bytes) = (number("ms"), number("bytes"));
+            Retention {
+                max_age_ms: if ms == inherits { other.max_age_ms } else { (ms >= 0).then_some(ms) },
+                max_bytes: if bytes == inherits { other.max_bytes } else { u64::try_from(bytes).ok() },
+            }
+        };
+        let uploads = is_enabled && value("remote.log.copy.disable") != "true";
+        let total = retention("retention", -1, Retention::default());
+        let local = retention("local.retention", -2, total);
+        let lag = retention("remote.copy.lag", -1, local);
+        let is_delayed = lag != Retention::default() && lag.max_age_ms != Some(0) && lag.max_bytes != Some(0);
+        Tiering {
+            is_enabled,
+            uploads,
+            is_given_up: own_enable == Some("false") && value("remote.log.delete.on.disable") == "true",
+            local: uploads.then_some(local),
+            copy_lag: is_delayed.then_some(lag),
+        }
+    }
+
+    /// Checks that the brokers are not asked to keep more than the `total` of the topic.
+    pub fn check_bounds(&self, total: Retention) -> Result<(), ConfigError> {
+        fn exceeds<T: Ord>(local: Option<T>, total: Option<T>) -> bool {
+            total.is_some_and(|total| local.is_none_or(|local| local > total))
+        }
+        let Some(local) = self.local else { return Ok(()) };
+        let relation = "less than or equal to";
+        if exceeds(local.max_age_ms, total.max_age_ms) {
+            return Err(ConfigError::OutOfBounds {
+                name: "local.retention.ms",
+                relation,
+                other: "retention.ms",
+            });
+        }
+        if exceeds(local.max_bytes, total.max_bytes) {
+            return Err(ConfigError::OutOfBounds {
+                name: "local.retention.bytes",
+                relation,
+                other: "retention.bytes",
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Whether the broker that holds this image has a store.
+pub fn has_store(image: &MetadataImage) -> bool {
+    image.local().settings.get(URL).is_some_and(|url| !url.is_empty())
+}

@@ -1,0 +1,125 @@
+//! What the metadata records about the [tier](crate::tier).
+
+use std::sync::Arc;
+
+use rpds::RedBlackTreeMapSync;
+use serde::{Deserialize, Serialize};
+
+use super::image::ConfigMap;
+use super::record::MetadataRecord;
+use crate::ids::{Offset, TopicId, TopicIdPartition, Uuid};
+use crate::tier::TierState;
+
+/// Tells this cluster from another one with the same id, which must not use the same store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TierOwner {
+    pub id: Uuid,
+    /// The store has an object of this name.
+    pub is_stored: bool,
+}
+
+/// A deleted topic that has objects in the tier.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeletedTopic {
+    pub name: String,
+    pub partitions: usize,
+    pub replicas: usize,
+    /// Greater than those of all its partitions.
+    pub leader_epoch: i32,
+    pub settings: ConfigMap,
+    /// When its grace period has begun; `None` until the active controller has noticed it.
+    pub deleted_ms: Option<i64>,
+    /// Its objects are being deleted, so it cannot be brought back.
+    pub is_expired: bool,
+}
+
+/// The origin of a restored cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    pub cluster_id: String,
+    /// Until then, no broker accepts clients.
+    pub is_complete: bool,
+}
+
+/// The tier's part of an image.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TierImage {
+    pub owner: Option<TierOwner>,
+    /// Of existing and of deleted topics.
+    pub states: RedBlackTreeMapSync<TopicIdPartition, Arc<TierState>>,
+    pub deleted_topics: RedBlackTreeMapSync<TopicId, Arc<DeletedTopic>>,
+    pub restore: Option<Restore>,
+    /// Where partitions ended when they were restored, unless that was at 0.
+    pub restored_ends: RedBlackTreeMapSync<TopicIdPartition, Offset>,
+}
+
+/// The entries of a topic's partitions.
+fn of_topic<V>(
+    map: &RedBlackTreeMapSync<TopicIdPartition, V>,
+    topic_id: TopicId,
+) -> impl Iterator<Item = (&TopicIdPartition, &V)> {
+    map.range(
+        TopicIdPartition { topic_id, partition: 0 }..=TopicIdPartition { topic_id, partition: i32::MAX },
+    )
+}
+
+fn remove_topic<V>(map: &mut RedBlackTreeMapSync<TopicIdPartition, V>, topic_id: TopicId) {
+    let ids: Vec<TopicIdPartition> = of_topic(map, topic_id).map(|(id, _)| *id).collect();
+    ids.iter().for_each(|id| _ = map.remove_mut(id));
+}
+
+impl TierImage {
+    pub fn states_of(&self, topic_id: TopicId) -> impl Iterator<Item = (&TopicIdPartition, &Arc<TierState>)> {
+        of_topic(&self.states, topic_id)
+    }
+
+    /// The size of a topic's records in the tier; `None` if it does not use the tier.
+    pub fn bytes_of(&self, topic_id: TopicId) -> Option<u64> {
+        self.states_of(topic_id).map(|(_, state)| state.bytes()).reduce(u64::saturating_add)
+    }
+
+    /// The cluster from which this one is being restored.
+    pub fn restoring_from(&self) -> Option<&str> {
+        self.restore.as_ref().filter(|restore| !restore.is_complete).map(|restore| &*restore.cluster_id)
+    }
+
+    pub fn restored_end(&self, id: TopicIdPartition) -> Offset {
+        self.restored_ends.get(&id).copied().unwrap_or(0)
+    }
+
+    /// A topic was removed. Its definition is kept if it has anything in the tier.
+    pub(super) fn topic_removed(&mut self, topic_id: TopicId, definition: impl FnOnce() -> DeletedTopic) {
+        remove_topic(&mut self.restored_ends, topic_id);
+        if self.states_of(topic_id).next().is_some() {
+            self.deleted_topics.insert_mut(topic_id, Arc::new(definition()));
+        }
+    }
+
+    pub(super) fn forget_topic(&mut self, topic_id: TopicId) {
+        self.deleted_topics.remove_mut(&topic_id);
+        remove_topic(&mut self.states, topic_id);
+    }
+
+    pub(super) fn to_records(&self) -> impl Iterator<Item = MetadataRecord> {
+        let states = self.states.iter().map(|(partition, state)| MetadataRecord::Tier {
+            partition: *partition,
+            state: Some(Box::new(TierState::clone(state))),
+        });
+        let deleted = self.deleted_topics.iter().map(|(topic_id, topic)| MetadataRecord::DeletedTopic {
+            topic_id: *topic_id,
+            topic: Some(Box::new(DeletedTopic::clone(topic))),
+        });
+        let ends = self.restored_ends.iter();
+        let ends =
+            ends.map(|(partition, end)| MetadataRecord::RestoredEnd { partition: *partition, end: *end });
+        let owner = self.owner.map(MetadataRecord::TierOwner);
+        states
+            .chain(deleted)
+            .chain(ends)
+            .chain(owner)
+            .chain(self.restore.clone().map(MetadataRecord::Restore))
+    }
+}

@@ -1,0 +1,77 @@
+//! The copy of a cluster's metadata from which another cluster is restored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::sealed::{self, FormatError};
+use crate::metadata::config::table::{Fallback, TOPIC_SETTINGS};
+use crate::metadata::{ConfigResource, LocalConfig, MetadataImage, MetadataRecord};
+
+/// These defaults depend on the brokers of a cluster, and on profiles in their files.
+const NOT_INHERITED: [&str; 2] = ["min.insync.replicas", "chronik.wal.profile"];
+
+/// The metadata without the brokers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Backup {
+    /// The offset of the metadata.
+    pub offset: u64,
+    pub taken_ms: i64,
+    /// All records that topics with the tier had at this time are covered. `None` if that is unknown.
+    pub recovery_point_ms: Option<i64>,
+    /// The defaults of topics in the controller's own configuration. Without them, a restored cluster could delete what this one keeps.
+    defaults: BTreeMap<String, String>,
+    records: Vec<MetadataRecord>,
+}
+
+impl Backup {
+    pub fn of(image: &MetadataImage, taken_ms: i64, recovery_point_ms: Option<i64>) -> Backup {
+        use MetadataRecord::*;
+        let decided = image.to_records().into_iter().take_while(|record| !matches!(record, DecidedIn { .. }));
+        let is_kept = |record: &MetadataRecord| match record {
+            // They name files and passwords of one machine.
+            Config { resource: ConfigResource::Broker(_), .. } => false,
+            Cluster { .. } | FeatureLevel { .. } | ProducerIds { .. } | Config { .. } | WalProfile { .. } => {
+                true
+            }
+            Acl { .. } | Quota { .. } | ScramCredential { .. } => true,
+            Topic { .. } | KafkaPlacement { .. } | Partition { .. } | Tier { .. } | DeletedTopic { .. } => {
+                true
+            }
+            _ => false,
+        };
+        let defaults = TOPIC_SETTINGS.iter().filter_map(|setting| match setting.fallback {
+            Fallback::Broker(name) if !NOT_INHERITED.contains(&name) => {
+                Some((name.to_string(), image.local().settings.get(name)?.clone()))
+            }
+            _ => None,
+        });
+        Backup {
+            defaults: defaults.collect(),
+            offset: image.offset(),
+            taken_ms,
+            recovery_point_ms,
+            records: decided.filter(is_kept).collect(),
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        sealed::seal(self)
+    }
+
+    /// # Errors
+    /// If the bytes are damaged, or of a newer version.
+    pub fn decode(bytes: &[u8]) -> Result<Backup, FormatError> {
+        sealed::open(bytes)
+    }
+
+    /// # Errors
+    /// If its records contradict each other, or have a newer feature level.
+    pub fn image(&self) -> Result<MetadataImage, FormatError> {
+        let local = LocalConfig { settings: self.defaults.clone(), ..LocalConfig::default() };
+        let image = MetadataImage::from_records(Arc::new(local), self.offset, &self.records);
+        image.map_err(|e| FormatError::Malformed(e.to_string()))
+    }
+}

@@ -1,0 +1,19 @@
+//! The tier: records on an object store (ADR 0013).
+//!
+//! A partition's leader uploads ranges of offsets as [objects](object), each of which lists the earlier ones in its [manifest].
+//! The metadata has only the [`TierState`] of each partition, which names the newest. A [`Backup`] of the metadata makes the store
+//! enough to restore the cluster.
+
+mod backup;
+pub mod manifest;
+pub mod object;
+mod sealed;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use backup::Backup;
+pub use manifest::{Entry, Extent, Manifest, ObjectId};
+pub use object::{Chunk, Footer, ObjectBuilder};
+pub use sealed::FormatError;
+pub use state::{Head, Mark, TierOp, TierState};

@@ -1,0 +1,145 @@
+//! What is in the tier, and bringing deleted topics back from it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use chronik_core::controller::{BrokerRequest, require_level};
+use chronik_core::ids::kafka_text;
+use chronik_core::metadata::record::TIER_LEVEL;
+use chronik_core::setting;
+use futures::future::join_all;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::audit::Details;
+use super::maintenance::{ask, parse_body};
+use super::{Admin, Failure};
+use crate::metrics::TierReport;
+use crate::monitoring::report;
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TierStatus {
+    /// By broker id. Null for a broker that has no tier, or does not answer.
+    pub brokers: BTreeMap<i32, Option<TierReport>>,
+    pub topics: Vec<TieredTopic>,
+    /// Those that can be brought back.
+    pub deleted_topics: Vec<DeletedTopicView>,
+    /// The id of the cluster from which this one was restored.
+    pub restored_from: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TieredTopic {
+    pub name: String,
+    pub partitions: usize,
+    /// `tiered`, `backup` for a compacted topic, or `stopped` without uploads.
+    pub mode: String,
+    pub size_bytes: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DeletedTopicView {
+    pub id: String,
+    pub name: String,
+    pub partitions: usize,
+    pub size_bytes: u64,
+    /// When it was deleted, and when its grace period ends, in milliseconds since 1970. Null in the first moments.
+    pub deleted_ms: Option<i64>,
+    pub expires_ms: Option<i64>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TieredPartition {
+    pub partition: i32,
+    /// The first offset in the tier, and the one after the last.
+    pub start: i64,
+    pub end: i64,
+    pub size_bytes: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UndeleteRequest {
+    /// The id that the topic had.
+    pub id: String,
+    /// The name that it gets.
+    pub name: String,
+}
+
+pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>, Failure> {
+    let broker = admin.started()?;
+    let image = broker.metadata.image();
+    let report_of = async |id| (id, report::of(broker, id).await);
+    let reports = join_all(image.brokers().keys().copied().map(report_of)).await;
+    let topics = image.topics().filter_map(|topic| {
+        let mode = match (topic.config.tier.uploads, topic.config.cleanup.compact) {
+            (false, _) => "stopped",
+            (true, true) => "backup",
+            (true, false) => "tiered",
+        };
+        Some(TieredTopic {
+            size_bytes: image.tier().bytes_of(topic.id)?,
+            name: topic.name.to_string(),
+            partitions: topic.partitions.len(),
+            mode: mode.to_string(),
+        })
+    });
+    let grace_ms: i64 = setting!("chronik.tier.grace.period.ms").value(&image).parse().unwrap_or(0);
+    let deleted = image.tier().deleted_topics.iter().filter(|(_, topic)| !topic.is_expired);
+    let deleted = deleted.map(|(id, topic)| DeletedTopicView {
+        id: kafka_text(id.0),
+        name: topic.name.clone(),
+        partitions: topic.partitions,
+        size_bytes: image.tier().bytes_of(*id).unwrap_or(0),
+        deleted_ms: topic.deleted_ms,
+        expires_ms: topic.deleted_ms.map(|ms| ms.saturating_add(grace_ms)),
+    });
+    Ok(Json(TierStatus {
+        brokers: reports.into_iter().map(|(id, report)| (id.0, report.and_then(|it| it.tier))).collect(),
+        topics: topics.collect(),
+        deleted_topics: deleted.collect(),
+        restored_from: image.tier().restore.as_ref().map(|restore| restore.cluster_id.clone()),
+    }))
+}
+
+pub async fn partitions(
+    State(admin): State<Arc<Admin>>,
+    Path(name): Path<String>,
+) -> Result<Json<Vec<TieredPartition>>, Failure> {
+    let image = admin.started()?.metadata.image();
+    let unknown = || Failure::new(StatusCode::NOT_FOUND, format!("there is no topic {name:?}"));
+    let partitions = image.tier().states_of(image.topic(&name).ok_or_else(unknown)?.id).map(|(id, state)| {
+        TieredPartition {
+            partition: id.partition,
+            start: state.start,
+            end: state.end(),
+            size_bytes: state.bytes(),
+        }
+    });
+    Ok(Json(partitions.collect()))
+}
+
+pub async fn undelete(
+    State(admin): State<Arc<Admin>>,
+    body: Bytes,
+) -> Result<(Extension<Details>, Json<UndeleteRequest>), Failure> {
+    let broker = admin.started()?;
+    let request: UndeleteRequest = parse_body(&body, "the id and the name of a topic")?;
+    let image = broker.metadata.image();
+    require_level(&image, TIER_LEVEL, "Tiered storage")?;
+    let Some(&topic_id) = image.tier().deleted_topics.keys().find(|id| kafka_text(id.0) == request.id) else {
+        let why = format!("the tier has no deleted topic with the id {:?}", request.id);
+        return Err(Failure::new(StatusCode::NOT_FOUND, why));
+    };
+    ask(broker, BrokerRequest::UndeleteTopic { topic_id, name: request.name.clone() }).await?;
+    tracing::info!(topic = request.name, "a deleted topic is brought back from the tier");
+    Ok((Extension(Details(serde_json::json!(request))), Json(request)))
+}

@@ -1,0 +1,104 @@
+//! Makes sure that the store is this cluster's, before anything is written to it.
+//!
+//! A cluster leaves an empty object with a random name from its metadata. If there is another one, a cluster with the same id has
+//! used the store. If it is gone, this is another store than the one that has the cluster's records.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use chronik_core::ids::Uuid;
+use chronik_core::metadata::record::TIER_LEVEL;
+use chronik_core::metadata::tier::TierOwner;
+use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_core::setting;
+use chronik_tier::owners_key;
+use tokio::time::{Instant, sleep};
+
+use super::{Failure, Retry, Tier};
+
+const TICK: Duration = Duration::from_millis(250);
+const CREDENTIALS_READ_EVERY: Duration = Duration::from_secs(10);
+const OWNER_CHECKED_EVERY: Duration = Duration::from_secs(600);
+
+/// Keeps credentials and rate limits current, and checks the store. Runs until it is aborted.
+pub(super) async fn watch(tier: Arc<Tier>) {
+    let (mut retry, mut read, mut checked) = (Retry::new(), Instant::now(), Instant::now());
+    loop {
+        tier.upload_rate.set(tier.number(setting!("remote.log.manager.copy.max.bytes.per.second")));
+        tier.reader.rate.set(tier.number(setting!("remote.log.manager.fetch.max.bytes.per.second")));
+        if read.elapsed() >= CREDENTIALS_READ_EVERY {
+            let store = tier.store.clone();
+            let _ = tokio::task::spawn_blocking(move || store.refresh()).await;
+            read = Instant::now();
+        }
+        if !tier.is_owner() || checked.elapsed() >= OWNER_CHECKED_EVERY {
+            if retry.check(&tier, "use the store", tier.check_owner().await).await.is_some() {
+                checked = Instant::now();
+            }
+        }
+        sleep(TICK).await;
+    }
+}
+
+impl Tier {
+    pub(super) fn is_owner(&self) -> bool {
+        self.is_owner.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the store is known to be this cluster's.
+    pub(super) async fn check_owner(&self) -> Result<bool, Failure> {
+        let image = self.metadata.image();
+        if image.feature_level() < TIER_LEVEL {
+            return Err(Failure::Other(format!(
+                "this needs feature level {TIER_LEVEL}: run `chronik cluster upgrade`"
+            )));
+        }
+        let Some(owner) = image.tier().owner.filter(|owner| owner.is_stored) else {
+            return if self.metadata.leads() { self.claim(&image).await.map(|()| false) } else { Ok(false) };
+        };
+        let is_owner = self.owners().await?.contains(&owner.id.to_string());
+        self.is_owner.store(is_owner, Ordering::Relaxed);
+        is_owner.then_some(true).ok_or_else(|| {
+            Failure::Other(format!(
+                "it lacks this cluster's objects. Correct chronik.tier.url, or copy them there. If they are lost, create the empty \
+                 object {}/{} to continue without them",
+                owners_key(&self.cluster_id),
+                owner.id
+            ))
+        })
+    }
+
+    async fn owners(&self) -> Result<Vec<String>, Failure> {
+        let listed = self.store.list(&owners_key(&self.cluster_id)).await?;
+        Ok(listed.iter().map(|object| object.name().to_string()).collect())
+    }
+
+    /// As the active controller, takes the next step: first the name is committed, then the object is written.
+    async fn claim(&self, image: &MetadataImage) -> Result<(), Failure> {
+        let known = image.tier().owner;
+        let owner = match known {
+            None => TierOwner { id: Uuid::new_v4(), is_stored: false },
+            Some(TierOwner { id, .. }) => {
+                self.check_no_other_owner(id).await?;
+                self.store.put(&format!("{}/{id}", owners_key(&self.cluster_id)), Vec::new()).await?;
+                // Two clusters may have begun at the same time.
+                self.check_no_other_owner(id).await?;
+                TierOwner { id, is_stored: true }
+            }
+        };
+        let record =
+            |image: &MetadataImage| (image.tier().owner == known).then_some(MetadataRecord::TierOwner(owner));
+        Ok(self.metadata.change(|image| Ok((Vec::from_iter(record(image)), ()))).await?)
+    }
+
+    async fn check_no_other_owner(&self, id: Uuid) -> Result<(), Failure> {
+        if self.owners().await?.iter().all(|name| *name == id.to_string()) {
+            return Ok(());
+        }
+        Err(Failure::Other(format!(
+            "another cluster with the id {} has used it. Give this one another prefix in chronik.tier.url",
+            self.cluster_id
+        )))
+    }
+}

@@ -1,0 +1,119 @@
+//! A leader's retention in the tier, and the sweep that deletes objects after the grace period.
+
+use std::time::Duration;
+
+use chronik_core::log::retention::{Retention, deletable};
+use chronik_core::metadata::config::table::BrokerSetting;
+use chronik_core::metadata::config::tier::ADOPTED;
+use chronik_core::setting;
+use chronik_core::tier::{Entry, Mark, TierOp, TierState};
+use chronik_storage::clock::now_ms;
+use chronik_storage::handle::Logs;
+use tokio::time::{Instant, sleep};
+
+use super::leaders::Led;
+use super::{Failure, Tier};
+
+/// The first check happens at most this long after the election, and the interval is read again as often.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+impl Tier {
+    /// The other clusters whose objects this one deletes.
+    pub(super) fn adopted(&self) -> Vec<String> {
+        let image = self.metadata.image();
+        let ids = BrokerSetting::named(ADOPTED).value(&image).split(',');
+        ids.filter(|id| !id.is_empty() && **id != *self.cluster_id).map(str::to_string).collect()
+    }
+}
+
+impl Led {
+    /// Runs until it is dropped.
+    pub(super) async fn clean_up(&self) {
+        let (mut oldest, mut checked) = (None, None::<Instant>);
+        loop {
+            let every = Duration::from_millis(self.tier.number(setting!("log.retention.check.interval.ms")));
+            sleep(every.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            if checked.is_some_and(|at| at.elapsed() < every) {
+                continue;
+            }
+            checked = Some(Instant::now());
+            if let Err(e) = self.apply_retention(&mut oldest).await {
+                self.tier.failed(format_args!("apply retention to {}", self.partition.name()), &e);
+            }
+            if let Err(e) = self.sweep().await {
+                self.tier.failed(format_args!("delete old objects of {}", self.partition.name()), &e);
+            }
+        }
+    }
+
+    /// Commits a new start. While the `oldest` object stays, the store is not asked. Without the store, whole pages still expire.
+    async fn apply_retention(&self, oldest: &mut Option<Entry>) -> Result<(), Failure> {
+        let retention = self.partition.settings().topic.retention();
+        let Some(state) = self.partition.tier().filter(|_| retention != Retention::default()) else {
+            return Ok(());
+        };
+        let page = state.readable();
+        let local = self.partition.stretches_from(page.map_or(state.start, |page| page.extent.end)).await?;
+        let mut entries = match (page, oldest.take()) {
+            (Some(page), Some(first)) if (state.start + 1..page.extent.end).contains(&first.extent.end) => {
+                vec![first.clone(), Entry { extent: page.extent.after(&first.extent), ..page.clone() }]
+            }
+            (Some(page), Some(only)) if only.object == page.object => vec![only],
+            (page, _) => Vec::from_iter(page.cloned()),
+        };
+        let now_ms = self.tier.logs.clock().now().confirmed_ms();
+        let mut start = state.start;
+        let (first, expanded) = loop {
+            let stretches: Vec<_> =
+                entries.iter().map(|entry| entry.extent.stretch()).chain(local.iter().copied()).collect();
+            start = deletable(&retention, &stretches, now_ms).unwrap_or(0).max(start);
+            entries.retain(|entry| entry.extent.end > start);
+            let Some(page) = entries.first().filter(|first| first.is_page()) else {
+                break (entries.first(), Ok(()));
+            };
+            match self.tier.reader.expand(self.directory(&state), page).await {
+                Ok(manifest) => drop(entries.splice(..1, manifest.0)),
+                Err(e) => break (entries.first(), Err(e)),
+            }
+        };
+        *oldest = first.filter(|first| !first.is_page()).cloned();
+        let position = first.map(|first| first.extent.base_position);
+        if start > state.start || position > page.map(|page| page.extent.base_position) {
+            self.commit(TierOp::Start { offset: start, position }).await?;
+            tracing::debug!(
+                partition = self.partition.name(),
+                "retention deletes the records before offset {start}"
+            );
+        }
+        Ok(expanded?)
+    }
+
+    /// Deletes the garbage of the last mark if its grace period is over, and takes the next mark.
+    async fn sweep(&self) -> Result<(), Failure> {
+        let Some(state) = self.partition.tier() else { return Ok(()) };
+        match &state.mark {
+            None if state.is_marked => return Ok(()),
+            None => {}
+            Some(mark) if self.tier.is_grace_over(mark.at_ms) && self.tier.is_owner() => {
+                self.delete_garbage(&state, mark).await?
+            }
+            Some(_) => return Ok(()),
+        }
+        self.commit(TierOp::Mark { swept_ms: state.mark.as_ref().map(|mark| mark.at_ms), now_ms: now_ms() })
+            .await
+    }
+
+    async fn delete_garbage(&self, state: &TierState, mark: &Mark) -> Result<(), Failure> {
+        let Tier { reader, store, cluster_id, .. } = &*self.tier;
+        let garbage = reader.garbage(self.directory(state), mark, cluster_id, &self.tier.adopted()).await?;
+        if !garbage.is_empty()
+            && store.backups(cluster_id).await?.last().is_none_or(|newest| newest.offset < mark.offset)
+        {
+            return Err(Failure::Overtaken(
+                "the newest backup of the metadata may refer to them".to_string(),
+            ));
+        }
+        Ok(store.delete(&garbage).await?)
+    }
+}

@@ -1,0 +1,69 @@
+//! How long the records of a partition have waited for their upload.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use chronik_core::ids::Offset;
+use tokio::time::Instant;
+
+/// With more, the lag is overestimated until the upload has caught up.
+const MARKS_MAX: usize = 64;
+
+/// A leader knows the age only of what has arrived since its election.
+pub(super) struct Lag {
+    /// The records below each offset have arrived after its time.
+    marks: VecDeque<(Offset, Instant)>,
+    seen: Instant,
+    /// About the size of the records that wait.
+    pub bytes: u64,
+    /// [`chronik_storage::tier::Uploadable::committed_bytes`] when it was last seen.
+    committed_bytes: Option<u64>,
+}
+
+impl Lag {
+    pub fn new(now: Instant) -> Lag {
+        Lag { marks: VecDeque::new(), seen: now, bytes: 0, committed_bytes: None }
+    }
+
+    /// The records from `uploaded` to `end` are waiting.
+    pub fn observe(&mut self, uploaded: Offset, end: Offset, committed_bytes: u64, now: Instant) {
+        let before = self.committed_bytes.replace(committed_bytes).unwrap_or(committed_bytes);
+        self.bytes = if end > uploaded { self.bytes + committed_bytes.saturating_sub(before) } else { 0 };
+        self.marks.retain(|(offset, _)| *offset > uploaded && end > uploaded);
+        let is_full = self.marks.len() == MARKS_MAX;
+        match self.marks.back_mut() {
+            Some((last, _)) if *last >= end || is_full => *last = end.max(*last),
+            _ if end > uploaded => self.marks.push_back((end, self.seen)),
+            _ => {}
+        }
+        self.seen = now;
+    }
+
+    /// That of the oldest record that waits.
+    pub fn age(&self, now: Instant) -> Duration {
+        self.marks.front().map_or(Duration::ZERO, |(_, since)| now - *since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_age_is_that_of_the_oldest_record_that_waits() {
+        let start = Instant::now();
+        let at = |seconds: u64| start + Duration::from_secs(seconds);
+        let mut lag = Lag::new(start);
+        lag.observe(0, 0, 500, at(1));
+        lag.observe(0, 10, 600, at(2));
+        lag.observe(0, 20, 700, at(5));
+        assert_eq!((lag.age(at(9)).as_secs(), lag.bytes), (8, 200));
+        lag.observe(10, 20, 700, at(9));
+        assert_eq!(lag.age(at(9)).as_secs(), 7);
+        lag.observe(20, 20, 700, at(10));
+        assert_eq!((lag.age(at(99)), lag.bytes), (Duration::ZERO, 0));
+
+        (1..1000).for_each(|n| lag.observe(20, 20 + n, 700, at(10 + n as u64)));
+        assert_eq!((lag.marks.len(), lag.age(at(1010)).as_secs()), (MARKS_MAX, 1000));
+    }
+}

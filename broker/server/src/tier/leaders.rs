@@ -1,0 +1,146 @@
+//! Runs a task for each partition that uses the tier and that this broker leads, until its leader epoch ends.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use chronik_core::controller::TierChange;
+use chronik_core::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use chronik_core::metadata::{Changes, MetadataImage};
+use chronik_core::tier::{TierOp, TierState};
+use chronik_storage::partition::Partition;
+use chronik_tier::Directory;
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+use super::lag::Lag;
+use super::{Failure, Retry, Tier, lock};
+
+/// Between two looks at all partitions.
+const PAUSE: Duration = Duration::from_millis(20);
+/// The longest pause while a log is not ready to lead.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A partition in one leader epoch.
+pub(super) struct Led {
+    pub tier: Arc<Tier>,
+    pub partition: Arc<Partition>,
+    pub epoch: LeaderEpoch,
+    /// When uploads are turned on, a new task begins, since the age of what waits is unknown.
+    pub uploads: bool,
+    pub lag: Mutex<Lag>,
+    /// Later records are held back by `remote.copy.lag.ms` and `.bytes`.
+    pub eligible_end: AtomicI64,
+    /// Earlier records come from other leaders, so that their age is unknown.
+    inherited_end: OnceLock<Offset>,
+}
+
+/// The partitions that need a task, with their epochs, and whether they are uploaded.
+fn wanted(tier: &Tier, image: &MetadataImage) -> BTreeMap<TopicIdPartition, (LeaderEpoch, bool)> {
+    let tiered = image
+        .topics()
+        .filter(|it| it.config.tier.is_enabled || image.tier().states_of(it.id).next().is_some());
+    let partitions = tiered.flat_map(|topic| {
+        let led = (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == tier.broker_id);
+        led.map(|(partition, p)| {
+            (TopicIdPartition { topic_id: topic.id, partition }, (p.leader_epoch, topic.config.tier.uploads))
+        })
+    });
+    partitions.collect()
+}
+
+/// Runs until it is aborted.
+pub(super) async fn supervise(tier: Arc<Tier>) {
+    let changed = Arc::new(Notify::new());
+    let notify = changed.clone();
+    tier.metadata.subscribe(Box::new(move |image, changes: &Changes| {
+        let is_removed = |id| !image.tier().states.contains_key(id);
+        let of_topics = [&changes.topics_created, &changes.topics_deleted, &changes.topic_configs_changed];
+        if of_topics.iter().any(|topics| !topics.is_empty())
+            || !changes.partitions_created.is_empty()
+            || !changes.partitions_changed.is_empty()
+            || changes.tiers_changed.iter().any(is_removed)
+        {
+            notify.notify_one();
+        }
+    }));
+    let (mut tasks, mut running) =
+        (JoinSet::new(), BTreeMap::<TopicIdPartition, ((LeaderEpoch, bool), AbortHandle)>::new());
+    loop {
+        let image = tier.metadata.image();
+        // The image may be ahead of the partitions.
+        tier.metadata.reached(image.offset()).await;
+        let wanted = wanted(&tier, &image);
+        for (id, (_, task)) in running.extract_if(.., |id, (known, _)| wanted.get(id) != Some(known)) {
+            task.abort();
+            lock(&tier.led).remove(&id);
+        }
+        for (id, (epoch, uploads)) in wanted {
+            let Some(partition) = tier.logs.get(id).filter(|_| !running.contains_key(&id)) else { continue };
+            let (lag, eligible_end) = (Mutex::new(Lag::new(Instant::now())), AtomicI64::new(Offset::MAX));
+            let led = Arc::new(Led {
+                tier: tier.clone(),
+                partition,
+                epoch,
+                uploads,
+                lag,
+                eligible_end,
+                inherited_end: OnceLock::new(),
+            });
+            lock(&tier.led).insert(id, led.clone());
+            running.insert(id, ((epoch, uploads), tasks.spawn(led.run())));
+        }
+        while tasks.try_join_next().is_some() {}
+        changed.notified().await;
+        sleep(PAUSE).await;
+    }
+}
+
+impl Led {
+    async fn run(self: Arc<Self>) {
+        let (mut retry, mut wait) = (Retry::new(), PAUSE);
+        while self.partition.uploadable(self.epoch).is_none() {
+            if self.partition.awaits_tier_in(self.epoch) {
+                let what = format!("continue {} at the tier's end", self.partition.name());
+                retry.check(&self.tier, what, self.take_over().await).await;
+            }
+            sleep(wait).await;
+            wait = (wait * 2).min(WAIT_MAX);
+        }
+        tokio::join!(self.upload(), self.clean_up());
+    }
+
+    pub fn directory(&self, state: &TierState) -> Directory {
+        Directory::of(state, self.partition.id.partition)
+    }
+
+    pub async fn commit(&self, op: TierOp) -> Result<(), Failure> {
+        Ok(self
+            .tier
+            .commit(TierChange { partition: self.partition.id, leader_epoch: self.epoch, op })
+            .await?)
+    }
+
+    /// Whether [`Led::lag`] covers all records.
+    pub fn knows_lag(&self) -> bool {
+        self.partition.uploadable(self.epoch).is_some_and(|log| {
+            let uploaded = self.partition.tier().map_or(0, |state| state.end()).max(log.start);
+            uploaded >= *self.inherited_end.get_or_init(|| log.end)
+        })
+    }
+
+    /// The age of the oldest record that waits for its upload, and about the bytes of all.
+    pub fn lag(&self) -> (Duration, u64) {
+        let (mut lag, now) = (lock(&self.lag), Instant::now());
+        if let Some(log) = self.partition.uploadable(self.epoch) {
+            let uploaded = self.partition.tier().map_or(0, |state| state.end()).max(log.start);
+            self.inherited_end.get_or_init(|| log.end);
+            let end = log.high_watermark.min(self.eligible_end.load(Ordering::Relaxed));
+            let end = if self.partition.settings().topic.tier.uploads { end } else { uploaded };
+            lag.observe(uploaded, end, log.committed_bytes, now);
+        }
+        (lag.age(now), lag.bytes)
+    }
+}

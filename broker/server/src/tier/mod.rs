@@ -1,0 +1,280 @@
+//! A broker's work for the tier (ADR 0013): a task for each partition that it leads ([`leaders`]), the duties of the active controller
+//! ([`duties`]), and reads for clients ([`reading`]). With a store, all of it runs on threads with a lower priority.
+
+mod access;
+mod cleanup;
+mod commits;
+mod duties;
+mod lag;
+mod leaders;
+mod reading;
+mod recovery_point;
+mod restore;
+mod takeover;
+mod upload;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use chronik_core::controller::ControllerError;
+use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_core::metadata::config::table::BrokerSetting;
+use chronik_core::setting;
+use chronik_storage::handle::{Logs, ReadError};
+use chronik_storage::logs::LogManager;
+use chronik_storage::priority::lower_priority;
+use chronik_tier::{RateLimit, Reader, Store, TierError};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use self::commits::Commit;
+use self::leaders::Led;
+pub use self::restore::check_source;
+use crate::metrics::{TierMetrics, TierReport};
+use crate::quorum::MetadataStore;
+
+/// The largest object, unless the memory is too small for four of them.
+const OBJECT_BYTES_MAX: usize = 64 << 20;
+/// Each takes a connection.
+const UPLOADS_MAX: usize = 32;
+const THREADS_MAX: usize = 4;
+/// A failure is reported for this long. Whatever has failed is tried again sooner.
+const FAILURE_SHOWN: Duration = Duration::from_secs(60);
+const LAG_TOLERATED: Duration = Duration::from_secs(60);
+const FAILURES_LOGGED_EVERY: Duration = Duration::from_secs(30);
+
+/// Why a piece of work has to be tried again.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Store(#[from] TierError),
+    /// It is based on an old state, or there is no active controller, which others report.
+    #[error("{0}")]
+    Overtaken(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<ControllerError> for Failure {
+    fn from(e: ControllerError) -> Failure {
+        Failure::Overtaken(e.message)
+    }
+}
+
+impl From<ReadError> for Failure {
+    fn from(e: ReadError) -> Failure {
+        match e {
+            ReadError::OutOfRange { .. } | ReadError::NotLeader | ReadError::Repairing => {
+                Failure::Overtaken(e.to_string())
+            }
+            e => Failure::Other(e.to_string()),
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(e: io::Error) -> Failure {
+        match e.kind() {
+            io::ErrorKind::Interrupted => Failure::Overtaken(e.to_string()),
+            _ => Failure::Other(e.to_string()),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Failures {
+    last: Option<(Instant, String)>,
+    logged: Option<Instant>,
+}
+
+/// See the module's documentation.
+pub struct Tier {
+    broker_id: BrokerId,
+    cluster_id: Arc<str>,
+    metadata: Arc<MetadataStore>,
+    logs: Arc<LogManager>,
+    store: Arc<Store>,
+    reader: Arc<Reader>,
+    metrics: TierMetrics,
+    /// Whether the store is known to be this cluster's. Nothing is written or deleted otherwise.
+    is_owner: AtomicBool,
+    /// The offset of the metadata in the last backup that this broker has made.
+    backed_up: AtomicU64,
+    object_bytes_max: usize,
+    /// In bytes.
+    upload_memory: Semaphore,
+    uploads: Semaphore,
+    upload_rate: RateLimit,
+    commits: mpsc::UnboundedSender<Commit>,
+    led: Mutex<BTreeMap<TopicIdPartition, Arc<Led>>>,
+    failures: Mutex<Failures>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Starts the threads, which last as long as the process.
+fn start_runtime() -> io::Result<Handle> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let runtime = Builder::new_multi_thread()
+        .worker_threads((cores / 2).clamp(1, THREADS_MAX))
+        .max_blocking_threads(UPLOADS_MAX)
+        .thread_name("tier")
+        .on_thread_start(lower_priority)
+        .enable_all()
+        .build()?;
+    Ok(Box::leak(Box::new(runtime)).handle().clone())
+}
+
+impl Tier {
+    /// Also without a store: the broker may lead partitions that others have uploaded.
+    ///
+    /// # Errors
+    /// When the system has no more threads.
+    pub fn start(
+        store: Arc<Store>,
+        metadata: Arc<MetadataStore>,
+        logs: Arc<LogManager>,
+        metrics: TierMetrics,
+    ) -> io::Result<Arc<Tier>> {
+        let has_store = store.settings().location.is_some();
+        let runtime = if has_store { start_runtime()? } else { Handle::current() };
+        let (image, half_of_memory) = (metadata.image(), store.settings().memory_bytes / 2);
+        let (commits, waiting) = mpsc::unbounded_channel();
+        let tier = Arc::new(Tier {
+            broker_id: image.local().broker_id,
+            cluster_id: image.cluster_id().into(),
+            metadata,
+            logs,
+            reader: Reader::new(store.clone(), half_of_memory, runtime.clone()),
+            store,
+            metrics,
+            is_owner: AtomicBool::new(false),
+            backed_up: AtomicU64::new(0),
+            object_bytes_max: (half_of_memory / 4).min(OBJECT_BYTES_MAX),
+            upload_memory: Semaphore::new(half_of_memory),
+            uploads: Semaphore::new(UPLOADS_MAX),
+            upload_rate: RateLimit::default(),
+            commits,
+            led: Mutex::default(),
+            failures: Mutex::default(),
+            tasks: Mutex::default(),
+        });
+        let weak = Arc::downgrade(&tier);
+        tier.logs.disk.set_tier(weak);
+        let mut tasks = lock(&tier.tasks);
+        tasks.spawn_on(commits::send(tier.clone(), waiting), &runtime);
+        tasks.spawn_on(leaders::supervise(tier.clone()), &runtime);
+        if has_store {
+            tasks.spawn_on(access::watch(tier.clone()), &runtime);
+            tasks.spawn_on(duties::run(tier.clone()), &runtime);
+        }
+        drop(tasks);
+        Ok(tier)
+    }
+
+    /// Uploads and commits nothing more.
+    pub fn stop(&self) {
+        lock(&self.tasks).abort_all();
+    }
+
+    /// A live setting that is a number.
+    fn number(&self, setting: &'static BrokerSetting) -> u64 {
+        // The value was validated when it was set.
+        setting.value(&self.metadata.image()).parse().unwrap_or(u64::MAX)
+    }
+
+    fn upload_interval(&self) -> Duration {
+        Duration::from_millis(self.number(setting!("chronik.tier.upload.interval.ms")))
+    }
+
+    /// Whether a grace period that has begun at this time is over.
+    fn is_grace_over(&self, since_ms: i64) -> bool {
+        let age_ms = u64::try_from(self.logs.clock().now().age_ms(since_ms)).unwrap_or(0);
+        age_ms >= self.number(setting!("chronik.tier.grace.period.ms"))
+    }
+
+    /// Notes that something has failed, for the log, the metrics and the status page.
+    fn failed(&self, what: impl std::fmt::Display, failure: &Failure) {
+        if matches!(failure, Failure::Overtaken(_)) {
+            return tracing::debug!("tier: cannot {what}: {failure}");
+        }
+        let (text, mut failures) = (format!("cannot {what}: {failure}"), lock(&self.failures));
+        if failures.logged.is_none_or(|at| at.elapsed() >= FAILURES_LOGGED_EVERY) {
+            failures.logged = Some(Instant::now());
+            tracing::error!("tier: {text}");
+        }
+        failures.last = Some((Instant::now(), text));
+    }
+
+    /// What this broker knows; `None` if it has nothing to do with the tier.
+    pub fn report(&self) -> Option<TierReport> {
+        let (url, led) =
+            (self.store.settings().location.as_ref(), Vec::from_iter(lock(&self.led).values().cloned()));
+        if url.is_none() && led.is_empty() {
+            return None;
+        }
+        let error = lock(&self.failures).last.clone().filter(|(at, _)| at.elapsed() < FAILURE_SHOWN);
+        let mut report = TierReport {
+            url: url.map(ToString::to_string),
+            error: error.map(|(_, text)| text),
+            partitions: led.len(),
+            ..TierReport::default()
+        };
+        for led in led {
+            let (age, bytes) = led.lag();
+            report.lag_ms = report.lag_ms.max(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+            report.lag_bytes += bytes;
+            report.size_bytes += led.partition.tier().map_or(0, |state| state.bytes());
+        }
+        report.is_behind =
+            Duration::from_millis(report.lag_ms) > self.upload_interval().saturating_mul(2) + LAG_TOLERATED;
+        Some(report)
+    }
+
+    /// Updates the metrics that are not counted.
+    pub fn observe(&self) {
+        let report = self.report().unwrap_or_default();
+        self.metrics.set(&report, self.upload_interval(), self.reader.cached_bytes());
+    }
+}
+
+/// The pauses between attempts: longer after each failure.
+struct Retry(Duration);
+
+impl Retry {
+    const FIRST: Duration = Duration::from_millis(100);
+    const LONGEST: Duration = Duration::from_secs(15);
+
+    fn new() -> Retry {
+        Retry(Retry::FIRST)
+    }
+
+    /// After a failure, reports it and waits.
+    async fn check<T>(
+        &mut self,
+        tier: &Tier,
+        what: impl std::fmt::Display,
+        result: Result<T, Failure>,
+    ) -> Option<T> {
+        let failure = match result {
+            Ok(value) => {
+                self.0 = Retry::FIRST;
+                return Some(value);
+            }
+            Err(failure) => failure,
+        };
+        tier.failed(what, &failure);
+        tokio::time::sleep(self.0).await;
+        let is_passing = matches!(failure, Failure::Overtaken(_));
+        self.0 = (self.0 * 2).min(if is_passing { Retry::FIRST * 8 } else { Retry::LONGEST });
+        None
+    }
+}

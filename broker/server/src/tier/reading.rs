@@ -1,0 +1,88 @@
+//! What partitions ask of the tier for their clients.
+
+use chronik_core::controller::TierChange;
+use chronik_core::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use chronik_core::tier::{Entry, TierOp};
+use chronik_storage::handle::{BoxFuture, ReadBytes, ReadError};
+use chronik_storage::partition::DeleteRefused;
+use chronik_storage::tier::{LatestTimestamp, TieredLog};
+use chronik_tier::{Directory, TierError};
+
+use super::Tier;
+
+/// Where the records of a log are.
+fn place(log: &TieredLog) -> Result<(Directory, &Entry), ReadError> {
+    Ok((Directory::of(&log.state, log.partition), log.state.readable().ok_or(ReadError::TierUnavailable)?))
+}
+
+impl Tier {
+    /// Reports a failure. A store that fails must not look like a log that is gone.
+    fn read_failed(&self, log: &TieredLog, e: TierError) -> ReadError {
+        let error =
+            if e.is_lost_object() { ReadError::Damaged(e.to_string()) } else { ReadError::TierUnavailable };
+        self.failed(format_args!("read {}-{}", log.topic, log.partition), &e.into());
+        error
+    }
+
+    async fn read_chunk(
+        &self,
+        dir: Directory,
+        page: &Entry,
+        from: Offset,
+        reads_ahead: bool,
+    ) -> Result<ReadBytes, TierError> {
+        let Some(object) = self.reader.locate(dir, page, from).await? else {
+            return Ok(ReadBytes::default());
+        };
+        let Some(chunk) = object.footer.chunks_from(from).first() else { return Ok(ReadBytes::default()) };
+        let read_ahead = async { reads_ahead.then(|| self.reader.read_ahead(dir, &object, chunk.end)) };
+        // In this order, so that the chunk that is needed now gets its memory first.
+        let (bytes, _) = futures::future::join(self.reader.chunk(dir, &object.id, chunk), read_ahead).await;
+        Ok(ReadBytes { pieces: vec![bytes?], aborted: object.footer.aborted_between(from, chunk.end) })
+    }
+}
+
+impl chronik_storage::tier::Tier for Tier {
+    fn read(
+        &self,
+        log: TieredLog,
+        from: Offset,
+        reads_ahead: bool,
+    ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
+        Box::pin(async move {
+            let (dir, page) = place(&log)?;
+            self.read_chunk(dir, page, from, reads_ahead).await.map_err(|e| self.read_failed(&log, e))
+        })
+    }
+
+    fn find_time(
+        &self,
+        log: TieredLog,
+        timestamp: i64,
+        from: Offset,
+    ) -> BoxFuture<'_, Result<Option<Offset>, ReadError>> {
+        Box::pin(async move {
+            let (dir, page) = place(&log)?;
+            self.reader.find_time(dir, page, timestamp, from).await.map_err(|e| self.read_failed(&log, e))
+        })
+    }
+
+    fn latest_timestamp(&self, log: TieredLog) -> BoxFuture<'_, Result<LatestTimestamp, ReadError>> {
+        Box::pin(async move {
+            let (dir, page) = place(&log)?;
+            let found = self.reader.latest_timestamp(dir, page, log.state.start).await;
+            let (known_from, timestamp) = found.map_err(|e| self.read_failed(&log, e))?;
+            Ok(LatestTimestamp { known_from, timestamp })
+        })
+    }
+
+    fn delete_before(
+        &self,
+        partition: TopicIdPartition,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> BoxFuture<'_, Result<(), DeleteRefused>> {
+        let change = TierChange { partition, leader_epoch, op: TierOp::Start { offset, position: None } };
+        Box::pin(async move { self.commit(change).await.map_err(|_| DeleteRefused::NotHere) })
+    }
+}

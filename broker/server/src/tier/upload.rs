@@ -1,0 +1,329 @@
+//! A leader's uploads: one object at a time, each committed before the next begins.
+//!
+//! The backup of a compacted log grows in the same way, until it is replaced by a new copy: several objects with one commit.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use chronik_core::ids::{Offset, Uuid};
+use chronik_core::log::retention::deletable;
+use chronik_core::metadata::TopicConfig;
+use chronik_core::tier::object::CHUNK_BYTES;
+use chronik_core::tier::{Footer, Head, Manifest, ObjectBuilder, ObjectId, TierOp, TierState};
+use chronik_storage::clock::now_ms;
+use chronik_storage::handle::Logs;
+use chronik_storage::tier::Uploadable;
+use chronik_tier::{Location, TierError};
+use tokio::time::{Instant, sleep};
+
+use super::leaders::Led;
+use super::{Failure, Retry, lock};
+
+/// How often a leader looks at its log within the upload interval, and the bounds of the pause.
+const LOOKS: u32 = 8;
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A backup is replaced when it has this many times the size of its log.
+const BACKUP_GROWTH_MAX: u64 = 2;
+
+/// What a leader remembers between uploads.
+#[derive(Default)]
+struct Progress {
+    /// The newest object, and what the next one lists.
+    manifest: Option<(ObjectId, Manifest)>,
+    /// Whether all was uploaded once. What an earlier leader has left is of unknown age, and is due at once.
+    has_caught_up: bool,
+    is_backlog_measured: bool,
+    /// The last object had no room for all records, whatever their estimated size.
+    was_full: bool,
+    /// The generation for which the store was searched for objects that the metadata has lost.
+    searched: Option<u64>,
+    /// When the size of the backup was last compared with that of the log.
+    compared: Option<Instant>,
+}
+
+/// The next object.
+struct Next {
+    base: Offset,
+    position: u64,
+    earlier: Manifest,
+    generation: u64,
+    is_backup: bool,
+}
+
+fn overtaken(why: &str) -> Failure {
+    Failure::Overtaken(why.to_string())
+}
+
+impl Led {
+    /// Runs until it is dropped.
+    pub(super) async fn upload(&self) {
+        let (mut retry, mut progress) = (Retry::new(), Progress::default());
+        let what = format!("upload {}", self.partition.name());
+        loop {
+            if retry.check(&self.tier, &what, self.step(&mut progress).await).await == Some(false) {
+                sleep(self.pause()).await;
+            }
+        }
+    }
+
+    fn pause(&self) -> Duration {
+        (self.tier.upload_interval() / LOOKS).clamp(PAUSE_MIN, PAUSE_MAX)
+    }
+
+    fn log(&self) -> Result<Uploadable, Failure> {
+        self.partition.uploadable(self.epoch).ok_or_else(|| overtaken("this broker does not lead it"))
+    }
+
+    /// Returns whether it has done anything.
+    async fn step(&self, progress: &mut Progress) -> Result<bool, Failure> {
+        // In this order: the log is never ahead of the settings and the state that are read after it.
+        let config = self.partition.settings().topic.clone();
+        let (log, state) = (self.log()?, self.partition.tier());
+        self.partition.follow_tier_start();
+        if let Some(op) = self.change_without_upload(&config, &log, state.as_deref()) {
+            return self.commit(op).await.map(|()| true);
+        }
+        let Some(state) = state else { return Ok(false) };
+        if log.start > state.end() && progress.searched != Some(state.generation) && self.tier.is_owner() {
+            self.find_lost_objects(&state, &log).await?;
+            progress.searched = Some(state.generation);
+            return Ok(true);
+        }
+        if !config.tier.uploads {
+            return Ok(false);
+        }
+        let limit = self.eligible_end(&config, &state).await?.min(log.last_stable);
+        let base = state.end().max(log.start);
+        if !progress.is_backlog_measured {
+            let size = self.partition.stretches_from(base).await?.iter().map(|stretch| stretch.bytes).sum();
+            (lock(&self.lag).bytes, progress.is_backlog_measured) = (size, true);
+        }
+        progress.has_caught_up |= log.high_watermark <= base;
+        let (age, bytes) = self.lag();
+        let is_due = limit > base
+            && (!progress.has_caught_up
+                || age + self.pause() >= self.tier.upload_interval()
+                || bytes >= self.tier.object_bytes_max as u64);
+        if self.tier.store.settings().location.is_none() && is_due {
+            return Err(TierError::NoStore.into());
+        }
+        if !self.tier.is_owner() || log.last_stable < state.end() {
+            return Ok(false);
+        }
+        let is_backup = config.cleanup.compact && state.readable().is_none();
+        let end = if self.needs_copy(progress, &state, &log, is_backup, is_due).await? {
+            self.upload_copy(&state, is_backup).await?
+        } else if is_due {
+            self.append(progress, &state, base..limit, is_backup).await?
+        } else {
+            None
+        };
+        progress.has_caught_up |= end >= Some(limit);
+        Ok(end.is_some())
+    }
+
+    /// The change that turns the tier on or off for the partition, or follows a deletion that the tier does not know.
+    fn change_without_upload(
+        &self,
+        config: &TopicConfig,
+        log: &Uploadable,
+        state: Option<&TierState>,
+    ) -> Option<TierOp> {
+        let start = TierOp::Start { offset: log.start, position: None };
+        let Some(state) = state else { return config.tier.is_enabled.then_some(start) };
+        let generation = state.generation;
+        // A backup that is not kept current would bring deleted keys back.
+        let is_unwanted = |head: &Head| config.tier.is_given_up || head.is_backup && !config.tier.is_enabled;
+        if state.head.as_ref().is_some_and(is_unwanted) {
+            Some(TierOp::Clear { generation, start: self.partition.common_start() })
+        } else if !config.tier.is_enabled && state.is_unused() && log.committed_start >= state.start {
+            Some(TierOp::Remove { generation })
+        } else {
+            (log.start > state.start && state.readable().is_none()).then_some(start)
+        }
+    }
+
+    async fn eligible_end(&self, config: &TopicConfig, state: &TierState) -> Result<Offset, Failure> {
+        let end = match config.tier.copy_lag.filter(|_| !config.cleanup.compact) {
+            None => Offset::MAX,
+            Some(lag) => {
+                let stretches = self.partition.stretches_from(state.end()).await?;
+                deletable(&lag, &stretches, self.tier.logs.clock().now().confirmed_ms()).unwrap_or(0)
+            }
+        };
+        self.eligible_end.store(end, Ordering::Relaxed);
+        Ok(end)
+    }
+
+    /// The log begins after the tier's end. If `chronik quorum recover` has lost commits, the store still has their objects.
+    async fn find_lost_objects(&self, state: &TierState, log: &Uploadable) -> Result<(), Failure> {
+        let (dir, generation) = (self.directory(state), state.generation);
+        let objects = self.tier.store.objects(&self.tier.cluster_id, dir).await?.into_iter();
+        let later = objects.filter(|id| {
+            id.generation >= generation && (state.end() + 1..=log.high_watermark).contains(&id.end)
+        });
+        if let Some(id) = later.max_by_key(|id| (id.generation, id.end)) {
+            let footer = self.tier.reader.footer(dir, &id).await?;
+            if let Some(head) = Head::of(&id, &footer).filter(|head| !head.is_backup) {
+                tracing::warn!(
+                    partition = self.partition.name(),
+                    "the tier has records up to offset {}, which the metadata had lost",
+                    id.end
+                );
+                return self.commit(TierOp::Append { generation, head: Box::new(head) }).await;
+            }
+        }
+        tracing::error!(
+            partition = self.partition.name(),
+            "the offsets {} to {} are neither in the tier nor on this broker. Consumers skip them",
+            state.end(),
+            log.start - 1
+        );
+        Ok(())
+    }
+
+    /// Whether the whole log has to be uploaded, rather than its new records.
+    async fn needs_copy(
+        &self,
+        progress: &mut Progress,
+        state: &TierState,
+        log: &Uploadable,
+        is_backup: bool,
+        is_due: bool,
+    ) -> Result<bool, Failure> {
+        let Some(head) = state.head.as_ref().filter(|head| head.is_backup) else {
+            return Ok(is_backup && is_due);
+        };
+        // The backup may have missed a tombstone.
+        if !is_backup
+            || log.removals.exact_from > state.end()
+            || head.page.object.cluster != self.tier.cluster_id
+        {
+            return Ok(true);
+        }
+        if is_due && progress.manifest.as_ref().is_none_or(|(id, _)| *id != head.page.object) {
+            match self.tier.reader.footer(self.directory(state), &head.page.object).await {
+                Err(e) if e.is_lost_object() => return Ok(true),
+                read => drop(read?),
+            }
+        }
+        if !is_due && progress.compared.is_some_and(|at| at.elapsed() < self.tier.upload_interval()) {
+            return Ok(false);
+        }
+        progress.compared = Some(Instant::now());
+        // The log lacks the empty batches at the starts of epochs.
+        let size = self.partition.measure().await?.max(1 << 10);
+        Ok(state.bytes() > BACKUP_GROWTH_MAX * size)
+    }
+
+    /// Uploads and commits the next object. Returns its end.
+    async fn append(
+        &self,
+        progress: &mut Progress,
+        state: &TierState,
+        offsets: std::ops::Range<Offset>,
+        is_backup: bool,
+    ) -> Result<Option<Offset>, Failure> {
+        let page = state.head.as_ref().map(|head| &head.page);
+        let earlier = match (page, &progress.manifest) {
+            (None, _) => Manifest::default(),
+            (Some(page), Some((id, manifest))) if *id == page.object => manifest.continued(state.start),
+            (Some(page), _) => match self.tier.reader.expand(self.directory(state), page).await {
+                Ok(manifest) => manifest.continued(state.start),
+                // The earlier records can be read again when the object is back.
+                Err(e) if e.is_lost_object() => Manifest(vec![page.clone()]),
+                Err(e) => return Err(e.into()),
+            },
+        };
+        let (position, generation) = (page.map_or(0, |page| page.extent.end_position), state.generation);
+        let next = Next { base: offsets.start, position, earlier, generation, is_backup };
+        let wanted_bytes = if progress.was_full { u64::MAX } else { lock(&self.lag).bytes };
+        let Some((id, footer)) = self.upload_object(state, next, offsets.end, wanted_bytes).await? else {
+            return Ok(None);
+        };
+        if is_backup && self.log()?.removals.exact_from > offsets.start {
+            return Err(overtaken("compaction has removed tombstones meanwhile"));
+        }
+        let Some(mut head) = Head::of(&id, &footer) else { return Ok(None) };
+        let extent = &mut head.page.extent;
+        extent.base_position = extent.base_position.max(page.map_or(0, |page| page.extent.base_position));
+        self.commit(TierOp::Append { generation, head: Box::new(head) }).await?;
+        let mut lag = lock(&self.lag);
+        lag.bytes = lag.bytes.saturating_sub(footer.extent.bytes());
+        progress.was_full = id.end < offsets.end;
+        progress.manifest = Some((id.clone(), footer.manifest(&id)));
+        Ok(Some(id.end))
+    }
+
+    /// Uploads the whole log, and commits it in place of what the tier has. Returns its end.
+    async fn upload_copy(&self, state: &TierState, is_backup: bool) -> Result<Option<Offset>, Failure> {
+        let _hold = self.partition.hold_for_copy();
+        let (before, generation, size) = (self.log()?, state.generation, self.partition.measure().await?);
+        let mut last: Option<(ObjectId, Footer)> = None;
+        loop {
+            let (base, position, earlier) = match &last {
+                None => (before.start.max(state.start), 0, Manifest::default()),
+                Some((id, footer)) => (id.end, footer.extent.end_position, footer.manifest(id).continued(0)),
+            };
+            // Compaction may remove values in favour of any later record, so the copy continues to the newest.
+            let (next, limit) =
+                (Next { base, position, earlier, generation, is_backup }, self.log()?.last_stable);
+            let Some(object) = self.upload_object(state, next, limit, size).await? else { break };
+            if last.insert(object).0.end >= limit {
+                break;
+            }
+        }
+        if self.log()?.removals != before.removals {
+            return Err(overtaken("compaction has removed tombstones meanwhile"));
+        }
+        let Some(head) = last.and_then(|(id, footer)| Head::of(&id, &footer)) else { return Ok(None) };
+        let end = head.page.extent.end;
+        self.commit(TierOp::Append { generation, head: Box::new(head) }).await?;
+        lock(&self.lag).bytes = 0;
+        Ok(Some(end))
+    }
+
+    /// Uploads records below `limit`, which have about `wanted_bytes`. `None` if there are none.
+    async fn upload_object(
+        &self,
+        state: &TierState,
+        Next { base, position, earlier, generation, is_backup }: Next,
+        limit: Offset,
+        wanted_bytes: u64,
+    ) -> Result<Option<(ObjectId, Footer)>, Failure> {
+        let tier = &self.tier;
+        let bytes_max = wanted_bytes.saturating_add(CHUNK_BYTES as u64).min(tier.object_bytes_max as u64);
+        let _permits =
+            (tier.uploads.acquire().await, tier.upload_memory.acquire_many(bytes_max as u32).await);
+        let (before, mut object) = (self.log()?, ObjectBuilder::new(base, position));
+        while object.extent().end < limit && object.extent().bytes() < bytes_max {
+            let from = object.extent().end;
+            let room = (bytes_max - object.extent().bytes()) as usize;
+            let pieces = self.partition.read_for_upload(from, limit, room.min(CHUNK_BYTES)).await?;
+            tier.upload_rate.admit(pieces.iter().map(|piece| piece.len() as u64).sum()).await;
+            pieces.iter().for_each(|piece| object.push(piece));
+            if object.extent().end == from {
+                break;
+            }
+        }
+        let end = object.extent().end;
+        if end == base {
+            return Ok(None);
+        }
+        let (aborted, log_state) = self.partition.footer_state(base, end);
+        // This also shows that all was read from a leader's log. A backup needs only the transactions that span its end.
+        if self.log()?.aborted_removals != before.aborted_removals && !is_backup {
+            return Err(overtaken("aborted transactions were removed meanwhile"));
+        }
+        let (parts, footer) = object.finish(aborted, log_state, earlier, is_backup, now_ms());
+        let (size, random) = (parts.iter().map(|part| part.len() as u64).sum(), Uuid::new_v4().as_fields().0);
+        let id = ObjectId { cluster: tier.cluster_id.clone(), base, end, generation, random, size };
+        tier.store.put(&self.directory(state).object_key(&id), parts).await?;
+        // If its volume is not mounted, a directory accepts objects that will be hidden later.
+        if matches!(tier.store.settings().location, Some(Location::Directory(_))) {
+            tier.check_owner().await?;
+        }
+        Ok(Some((id, footer)))
+    }
+}

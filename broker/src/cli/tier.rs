@@ -1,0 +1,127 @@
+//! `chronik tier`: what a running cluster has in the tier, and what a store has of any cluster.
+
+mod status;
+mod store;
+mod verify;
+
+use std::io::Write;
+
+use anyhow::{Result, bail};
+use chronik_client::Client;
+use chronik_server::admin::{DeletedTopicView, TierStatus, UndeleteRequest};
+use clap::{Args, Subcommand};
+use reqwest::Method;
+
+use self::store::StoreOptions;
+use super::cluster::admin::AdminOptions;
+use super::{Server, Steady, count, runtime};
+
+#[derive(Debug, Args)]
+pub struct TierArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// A running cluster.
+#[derive(Debug, Args)]
+struct ClusterOptions {
+    #[command(flatten)]
+    server: Server,
+    #[command(flatten)]
+    admin: AdminOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show what a running cluster has in the tier, how far uploads lag, and the deleted topics that can be brought back
+    Status {
+        /// Show where the offsets of this topic are instead
+        #[arg(long, short)]
+        topic: Option<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Bring a deleted topic back with the records that it had in the tier
+    Undelete {
+        /// Name of the deleted topic, or its id if there are several
+        topic: String,
+        /// Give it another name
+        #[arg(long = "as", value_name = "NAME")]
+        name: Option<String>,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// List the clusters that can be restored from a store, with their recovery points
+    Clusters {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        store: StoreOptions,
+    },
+    /// Check that a store has all objects of a cluster's newest backup, and that they are intact
+    Verify(verify::VerifyArgs),
+}
+
+/// Runs `chronik tier`. Must not be called inside an async runtime, since it creates its own.
+///
+/// # Errors
+/// With a message for the user.
+pub fn run(args: TierArgs) -> Result<()> {
+    let mut out = Steady::new(std::io::stdout().lock());
+    runtime()?.block_on(execute(args.command, &mut out))?;
+    Ok(out.finish()?)
+}
+
+async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
+    match command {
+        Command::Status { topic, json, cluster } => {
+            let mut client = cluster.server.connect().await?;
+            let admin = cluster.admin.connect(&mut client).await?;
+            match topic {
+                Some(topic) => status::of_topic(&mut client, &admin, &topic, json, out).await,
+                None => status::of_cluster(&admin, json, out).await,
+            }
+        }
+        Command::Undelete { topic, name, cluster } => {
+            undelete(&mut cluster.server.connect().await?, &cluster.admin, &topic, name, out).await
+        }
+        Command::Clusters { json, store } => store::list_clusters(&*store.open()?, json, out).await,
+        Command::Verify(args) => verify::run(&args, out).await,
+    }
+}
+
+async fn undelete(
+    client: &mut Client,
+    admin: &AdminOptions,
+    topic: &str,
+    name: Option<String>,
+    out: &mut impl Write,
+) -> Result<()> {
+    let admin = admin.connect(client).await?;
+    let mut found: Vec<DeletedTopicView> = admin.get::<TierStatus>("/v1/tier").await?.deleted_topics;
+    found.retain(|deleted| deleted.name == topic || deleted.id == topic);
+    let deleted = match &found[..] {
+        [one] => one,
+        [] => {
+            bail!("the tier has no deleted topic {topic:?}: it was not tiered, or its grace period is over")
+        }
+        several => bail!(
+            "{} topics were named {topic:?}: give one of the ids that `chronik tier status` shows",
+            several.len()
+        ),
+    };
+    let request =
+        UndeleteRequest { id: deleted.id.clone(), name: name.unwrap_or_else(|| deleted.name.clone()) };
+    let done: UndeleteRequest =
+        admin.call(Method::POST, "/v1/tier/undelete", serde_json::to_vec(&request)?).await?;
+    let partitions = count(deleted.partitions, "partition");
+    Ok(writeln!(
+        out,
+        "Topic {} is back with {partitions}, but without the offsets of its consumer groups.",
+        done.name
+    )?)
+}

@@ -1,0 +1,95 @@
+//! `chronik tier status`
+
+use std::io::Write;
+
+use anyhow::Result;
+use chronik_client::{Client, Position, readable};
+use chronik_server::admin::{TierStatus, TieredPartition};
+use serde_json::{Value, json};
+
+use crate::cli::cluster::admin::AdminServer;
+use crate::cli::{Table, find_topic, time};
+
+pub async fn of_cluster(admin: &AdminServer, json: bool, out: &mut impl Write) -> Result<()> {
+    let status: TierStatus = admin.get("/v1/tier").await?;
+    if json {
+        return Ok(writeln!(out, "{:#}", json!(status))?);
+    }
+    if status.topics.is_empty() && status.brokers.values().all(Option::is_none) {
+        return Ok(writeln!(out, "This cluster has no tier: chronik.tier.url is not set.")?);
+    }
+    let brokers = status.brokers.iter().map(|(id, report)| match report {
+        None => [json!(id), "unknown".into(), Value::Null, Value::Null, Value::Null, Value::Null],
+        Some(tier) => {
+            let state = match (&tier.error, tier.is_behind) {
+                (Some(_), _) => "failing",
+                (None, true) => "behind",
+                (None, false) => "working",
+            };
+            let age = format!("{} s", tier.lag_ms / 1000);
+            [
+                json!(id),
+                state.into(),
+                json!(tier.url),
+                json!(tier.partitions),
+                readable(tier.lag_bytes).into(),
+                age.into(),
+            ]
+        }
+    });
+    Table::new(["BROKER", "STATE", "STORE", "LEADS", "NOT UPLOADED", "OLDEST"], brokers).print(out)?;
+    for (id, error) in
+        status.brokers.iter().filter_map(|(id, tier)| Some((id, tier.as_ref()?.error.as_ref()?)))
+    {
+        writeln!(out, "Broker {id} {error}")?;
+    }
+    if let Some(source) = &status.restored_from {
+        writeln!(out, "Restored from cluster {source}.")?;
+    }
+    writeln!(out)?;
+    let topics = status.topics.iter();
+    let topics = topics
+        .map(|it| [json!(it.name), json!(it.mode), json!(it.partitions), readable(it.size_bytes).into()]);
+    Table::new(["TOPIC", "MODE", "PARTITIONS", "IN THE TIER"], topics).list(
+        false,
+        "No topic uses the tier.",
+        out,
+    )?;
+    if status.deleted_topics.is_empty() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    let deleted = status.deleted_topics.iter().map(|it| {
+        let [deleted, expires] = [it.deleted_ms, it.expires_ms].map(|ms| json!(ms.map(time::show)));
+        [json!(it.name), json!(it.id), readable(it.size_bytes).into(), deleted, expires]
+    });
+    Table::new(["DELETED TOPIC", "ID", "IN THE TIER", "DELETED", "KEPT UNTIL"], deleted).print(out)
+}
+
+pub async fn of_topic(
+    client: &mut Client,
+    admin: &AdminServer,
+    name: &str,
+    json: bool,
+    out: &mut impl Write,
+) -> Result<()> {
+    find_topic(client, name).await?;
+    let mut rows = Vec::new();
+    for tiered in admin.get::<Vec<TieredPartition>>(&format!("/v1/tier/topics/{name}")).await? {
+        // A partition without a leader is still in the tier.
+        let local_start = client.local_start(name, tiered.partition).await.ok();
+        let end = client.list_offset(name, tiered.partition, Position::Latest).await.ok();
+        rows.push([
+            json!(tiered.partition),
+            json!(tiered.start),
+            json!(tiered.end),
+            if json { json!(tiered.size_bytes) } else { readable(tiered.size_bytes).into() },
+            json!(local_start),
+            json!(end),
+            json!(end.map(|end| (end - tiered.end).max(0))),
+        ]);
+    }
+    let names =
+        ["PARTITION", "TIER START", "TIER END", "SIZE", "LOCAL START", "LOCAL END", "OFFSETS WAITING"];
+    Table::new(names, rows).list(json, "This topic does not use the tier.", out)
+}

@@ -1,0 +1,50 @@
+//! The backups of a cluster's metadata in the store.
+
+use chronik_core::tier::Backup;
+
+use crate::keys::backups_key;
+use crate::{Store, TierError};
+
+/// Earlier ones stand in for one that is damaged.
+const BACKUPS_KEPT: usize = 10;
+
+/// A backup in a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupKey {
+    pub key: String,
+    /// [`Backup::offset`]
+    pub offset: u64,
+}
+
+impl Store {
+    /// The oldest first.
+    pub async fn backups(&self, cluster: &str) -> Result<Vec<BackupKey>, TierError> {
+        let listed = self.list(&backups_key(cluster)).await?.into_iter();
+        let backups = listed.filter_map(|it| {
+            let offset = it.name().split_once('-')?.0.parse().ok()?;
+            Some(BackupKey { offset, key: it.key })
+        });
+        Ok(backups.collect())
+    }
+
+    /// The newest backup that is intact; `None` if there is none at all.
+    pub async fn newest_backup(&self, cluster: &str) -> Result<Option<Backup>, TierError> {
+        let mut first_error = None;
+        for BackupKey { key, .. } in self.backups(cluster).await?.into_iter().rev() {
+            let read = self.get(&key).await;
+            match read.and_then(|bytes| Backup::decode(&bytes).map_err(|e| TierError::Damaged(key, e))) {
+                Err(e) if e.is_lost_object() => _ = first_error.get_or_insert(e),
+                read => return read.map(Some),
+            }
+        }
+        first_error.map_or(Ok(None), Err)
+    }
+
+    /// Adds a backup, and deletes old ones.
+    pub async fn add_backup(&self, cluster: &str, backup: &Backup) -> Result<(), TierError> {
+        let key = format!("{}/{:020}-{}", backups_key(cluster), backup.offset, backup.taken_ms);
+        self.put(&key, vec![backup.encode().into()]).await?;
+        let old = self.backups(cluster).await?.into_iter().rev().skip(BACKUPS_KEPT);
+        self.delete(&old.map(|backup| backup.key).collect::<Vec<_>>()).await
+    }
+}

@@ -1,0 +1,188 @@
+//! Downloads that are shared between readers, and kept in bounded memory.
+//!
+//! A download is *unread* until a reader has had it. Unread ones are not evicted, or many readers would each lose theirs before they
+//! return for it. Instead, no further ones begin. Only what was read ahead makes room for a reader.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use crate::TierError;
+
+/// After this time, the reader of an unread download counts as gone.
+const UNREAD_LIMIT: Duration = Duration::from_secs(5);
+/// A failure is returned for this long, before the next attempt.
+const FAILURE_KEPT: Duration = Duration::from_secs(1);
+const MEMORY_POLL: Duration = Duration::from_millis(20);
+
+type Download<V> = Shared<BoxFuture<'static, Result<V, TierError>>>;
+
+/// Who needs a download.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// Probably a reader, soon.
+    Ahead,
+    /// A reader, now.
+    Reader,
+}
+
+struct Slot<V> {
+    download: Download<V>,
+    bytes: usize,
+    need: Need,
+    /// Its key in `read` or `unread`.
+    turn: u64,
+    /// When the download has ended, and whether it has failed.
+    ended: Option<(Instant, bool)>,
+}
+
+struct Slots<K, V> {
+    slots: BTreeMap<K, Slot<V>>,
+    /// The least recently used first.
+    read: BTreeMap<u64, K>,
+    unread: BTreeMap<u64, K>,
+    bytes: usize,
+    unread_bytes: usize,
+    turns: u64,
+}
+
+/// See the module's documentation.
+pub struct Cache<K, V> {
+    limit: usize,
+    runtime: Handle,
+    weigh: fn(&V) -> usize,
+    slots: Arc<Mutex<Slots<K, V>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<K: Ord + Clone, V> Slots<K, V> {
+    fn remove(&mut self, key: &K) -> Option<Slot<V>> {
+        let slot = self.slots.remove(key)?;
+        self.bytes -= slot.bytes;
+        if self.read.remove(&slot.turn).is_none() {
+            self.unread.remove(&slot.turn);
+            self.unread_bytes -= slot.bytes;
+        }
+        Some(slot)
+    }
+
+    fn insert(&mut self, key: K, slot: Slot<V>, is_read: bool) {
+        self.turns += 1;
+        self.bytes += slot.bytes;
+        self.unread_bytes += if is_read { 0 } else { slot.bytes };
+        if is_read { &mut self.read } else { &mut self.unread }.insert(self.turns, key.clone());
+        self.slots.insert(key, Slot { turn: self.turns, ..slot });
+    }
+
+    /// Returns whether `bytes` more may be unread.
+    fn make_room(&mut self, bytes: usize, unread_limit: usize, need: Need) -> bool {
+        let can_go = |slot: &Slot<V>| {
+            let yields = (slot.need, need) == (Need::Ahead, Need::Reader);
+            slot.ended.is_some_and(|(at, _)| yields || at.elapsed() >= UNREAD_LIMIT)
+        };
+        while self.unread_bytes + bytes > unread_limit && !self.unread.is_empty() {
+            let Some(key) = self.unread.values().find(|key| self.slots.get(key).is_some_and(can_go)) else {
+                return false;
+            };
+            self.remove(&key.clone());
+        }
+        true
+    }
+
+    /// The last one that was read stays, whatever its size: its reader may be about to return for it.
+    fn evict(&mut self, limit: usize) {
+        while let Some(key) = self.read.values().next().filter(|_| self.bytes > limit && self.read.len() > 1)
+        {
+            self.remove(&key.clone());
+        }
+    }
+}
+
+impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Cache<K, V> {
+    /// Downloads run on `runtime`.
+    pub fn new(limit: usize, runtime: Handle, weigh: fn(&V) -> usize) -> Cache<K, V> {
+        let (slots, read, unread) = Default::default();
+        let slots = Slots { slots, read, unread, bytes: 0, unread_bytes: 0, turns: 0 };
+        Cache { limit, runtime, weigh, slots: Arc::new(Mutex::new(slots)) }
+    }
+
+    pub fn bytes(&self) -> usize {
+        lock(&self.slots).bytes
+    }
+
+    /// Begins a download of about `bytes`, unless there is one. `None` if there is no memory for it at the moment.
+    pub fn begin<F: Future<Output = Result<V, TierError>> + Send + 'static>(
+        &self,
+        key: &K,
+        bytes: usize,
+        need: Need,
+        download: impl FnOnce() -> F,
+    ) -> Option<Download<V>> {
+        let mut slots = lock(&self.slots);
+        match slots.slots.get_mut(key) {
+            Some(Slot { ended: Some((at, true)), .. }) if at.elapsed() >= FAILURE_KEPT => {
+                _ = slots.remove(key)
+            }
+            Some(slot) => {
+                slot.need = slot.need.max(need);
+                return Some(slot.download.clone());
+            }
+            None => {}
+        }
+        let unread_limit = if need == Need::Reader { self.limit / 4 * 3 } else { self.limit / 2 };
+        if !slots.make_room(bytes, unread_limit, need) {
+            return None;
+        }
+        let (shared, own_key, weigh, download) = (self.slots.clone(), key.clone(), self.weigh, download());
+        let task = self.runtime.spawn(async move {
+            let result = download.await;
+            let mut slots = lock(&shared);
+            if let Some(slot) = slots.remove(&own_key) {
+                let bytes = result.as_ref().map_or(size_of::<Slot<V>>() + size_of::<K>(), weigh);
+                let ended = Some((Instant::now(), result.is_err()));
+                slots.insert(own_key, Slot { bytes, ended, ..slot }, result.is_err());
+            }
+            result
+        });
+        let stopped = |e: tokio::task::JoinError| Err(TierError::Unavailable(e.to_string()));
+        let download = task.map(move |ended| ended.unwrap_or_else(stopped)).boxed().shared();
+        slots.insert(
+            key.clone(),
+            Slot { download: download.clone(), bytes, need, turn: 0, ended: None },
+            false,
+        );
+        slots.evict(self.limit);
+        Some(download)
+    }
+
+    /// Waits for memory, and for the download. That continues if this future is dropped.
+    pub async fn get<F: Future<Output = Result<V, TierError>> + Send + 'static>(
+        &self,
+        key: K,
+        bytes: usize,
+        download: impl Fn() -> F,
+    ) -> Result<V, TierError> {
+        let value = loop {
+            match self.begin(&key, bytes, Need::Reader, &download) {
+                Some(download) => break download.await?,
+                None => tokio::time::sleep(MEMORY_POLL).await,
+            }
+        };
+        let mut slots = lock(&self.slots);
+        if slots.slots.get(&key).is_some_and(|slot| slot.ended.is_some())
+            && let Some(slot) = slots.remove(&key)
+        {
+            slots.insert(key, slot, true);
+            slots.evict(self.limit);
+        }
+        Ok(value)
+    }
+}

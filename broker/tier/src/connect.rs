@@ -1,0 +1,196 @@
+//! Builds the client of a store. The library would ask the cloud's metadata service when it has no credentials, so each source
+//! must have all that it needs.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_service::http_client;
+use chronik_tls::{Role, Tls};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::client::{HttpClient, HttpConnector};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
+
+use crate::TierError;
+use crate::settings::{Credentials, Kind, Location, Settings};
+
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+/// Of the library, for throttling and lost connections. Longer failures are retried by the caller, which reports them.
+const RETRIES: usize = 3;
+const RETRY_LIMIT: Duration = Duration::from_secs(10);
+
+/// Variables and their values. No `Debug`, since these are secret.
+#[derive(Default, PartialEq, Eq)]
+pub struct Variables(BTreeMap<&'static str, String>);
+
+/// Alternative sets of required variables, and optional ones.
+type Needs = (&'static [&'static [&'static str]], &'static [&'static str]);
+
+fn needs(kind: Kind, credentials: &Credentials) -> Needs {
+    use Credentials::{Directory, Environment, Instance, WorkloadIdentity};
+    match (kind, credentials) {
+        (Kind::S3, Environment | Directory(_)) => {
+            (&[&["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]], &["AWS_SESSION_TOKEN"])
+        }
+        (Kind::S3, WorkloadIdentity) => (
+            &[
+                &["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"],
+                &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+            ],
+            &["AWS_ENDPOINT_URL_STS"],
+        ),
+        (Kind::Google, Environment | Directory(_)) => (&[&["GOOGLE_SERVICE_ACCOUNT_KEY"]], &[]),
+        (Kind::Azure, Environment | Directory(_)) => {
+            (&[&["AZURE_STORAGE_ACCOUNT_KEY"], &["AZURE_STORAGE_SAS_TOKEN"]], &[])
+        }
+        (Kind::Azure, WorkloadIdentity) => (
+            &[&["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE"]],
+            &["AZURE_AUTHORITY_HOST"],
+        ),
+        (Kind::Azure, Instance) => (&[&[]], &["AZURE_CLIENT_ID"]),
+        // On GKE, the metadata service answers for the pod's service account.
+        (Kind::Google, WorkloadIdentity) | (_, Instance) => (&[&[]], &[]),
+    }
+}
+
+/// Reads the credentials. Blocks.
+pub fn variables(settings: &Settings) -> Result<Variables, TierError> {
+    let Some(Location::Bucket { kind, .. }) = &settings.location else { return Ok(Variables::default()) };
+    let credentials = settings.credentials.as_ref();
+    let credentials =
+        credentials.ok_or_else(|| TierError::Settings("chronik.tier.credentials is not set".into()))?;
+    let read = |name: &&'static str| {
+        let text = match credentials {
+            Credentials::Directory(dir) => std::fs::read_to_string(dir.join(name)).ok()?,
+            _ => std::env::var(name).ok()?,
+        };
+        let value = text.trim_start_matches('\u{feff}').trim();
+        (!value.is_empty()).then(|| (*name, value.to_string()))
+    };
+    let (alternatives, optional) = needs(*kind, credentials);
+    let found =
+        alternatives.iter().find_map(|names| names.iter().map(read).collect::<Option<BTreeMap<_, _>>>());
+    let Some(mut found) = found else {
+        let names: Vec<String> = alternatives.iter().map(|names| names.join(" and ")).collect();
+        let place = match credentials {
+            Credentials::Directory(dir) => format!("as readable files in {}", dir.display()),
+            _ => "in the environment".to_string(),
+        };
+        return Err(TierError::Settings(format!(
+            "chronik.tier.credentials needs {} {place}",
+            names.join(", or ")
+        )));
+    };
+    found.extend(optional.iter().filter_map(read));
+    // They become headers, and the library panics if they cannot.
+    let is_header = |name: &str| name.starts_with("AWS_") || name.starts_with("AZURE_STORAGE_");
+    if let Some((name, _)) =
+        found.iter().find(|(name, value)| is_header(name) && value.contains(char::is_control))
+    {
+        return Err(TierError::Settings(format!("{name} has several lines, or control characters")));
+    }
+    Ok(Variables(found))
+}
+
+#[derive(Debug)]
+struct Connector(reqwest::Client);
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.0.clone()))
+    }
+}
+
+fn connector(settings: &Settings) -> Result<Connector, TierError> {
+    let trust = settings
+        .ca_file
+        .iter()
+        .map(|file| ("ssl.truststore.location".to_string(), file.display().to_string()));
+    let tls = Tls::new(chronik_tls::Settings::new(&trust.collect(), ""), Role::Client);
+    let is_plain = settings.endpoint.as_ref().is_some_and(|url| url.scheme() == "http");
+    let tls = match tls {
+        Err(_) if is_plain && settings.ca_file.is_none() => None,
+        tls => Some(tls.map_err(|e| TierError::Settings(format!("chronik.tier.ca.file: {e:#}")))?),
+    };
+    let client = http_client::external(tls.as_ref()).http1_only().connect_timeout(CONNECT_LIMIT).build();
+    client.map(Connector).map_err(|e| TierError::Settings(e.to_string()))
+}
+
+fn directory(path: &Path) -> Result<Arc<dyn ObjectStore>, TierError> {
+    // It is not created: it may be a volume that is not mounted.
+    let missing = |_| TierError::Unavailable(format!("the directory {} does not exist", path.display()));
+    Ok(Arc::new(
+        LocalFileSystem::new_with_prefix(path)
+            .map_err(missing)?
+            .with_fsync(true)
+            .with_automatic_cleanup(true),
+    ))
+}
+
+/// Blocks.
+pub fn connect(settings: &Settings, variables: &Variables) -> Result<Arc<dyn ObjectStore>, TierError> {
+    let (kind, bucket, prefix) = match &settings.location {
+        Some(Location::Bucket { kind, name, prefix }) => (kind, name, prefix),
+        Some(Location::Directory(path)) => return directory(path),
+        None => return Err(TierError::NoStore),
+    };
+    let retry = RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_LIMIT, ..RetryConfig::default() };
+    let (http, endpoint) = (connector(settings)?, settings.endpoint.as_ref());
+    let text = |url: &reqwest::Url| url.as_str().trim_end_matches('/').to_string();
+    let pairs = variables.0.iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
+    let build = || -> object_store::Result<Arc<dyn ObjectStore>> {
+        Ok(match kind {
+            Kind::S3 => {
+                let path_style = settings.path_style.unwrap_or(endpoint.is_some());
+                let region = settings.region.clone().or_else(|| std::env::var("AWS_REGION").ok());
+                let mut s3 = AmazonS3Builder::new()
+                    .with_bucket_name(bucket)
+                    .with_region(region.as_deref().unwrap_or("us-east-1"))
+                    .with_virtual_hosted_style_request(!path_style);
+                if let Some(endpoint) = endpoint.map(text) {
+                    let of_bucket = || endpoint.replacen("://", &format!("://{bucket}."), 1);
+                    s3 = s3.with_endpoint(if path_style { endpoint.clone() } else { of_bucket() });
+                }
+                for (name, value) in pairs {
+                    s3 = s3.with_config(name.parse::<AmazonS3ConfigKey>()?, value);
+                }
+                Arc::new(s3.with_retry(retry).with_http_connector(http).build()?)
+            }
+            Kind::Google => {
+                let mut google = GoogleCloudStorageBuilder::new().with_bucket_name(bucket);
+                if let Some(endpoint) = endpoint {
+                    google = google.with_base_url(&text(endpoint));
+                }
+                for (name, value) in pairs {
+                    google = google.with_config(name.parse::<GoogleConfigKey>()?, value);
+                }
+                Arc::new(google.with_retry(retry).with_http_connector(http).build()?)
+            }
+            Kind::Azure => {
+                let account = settings.azure_account.clone().unwrap_or_default();
+                let mut azure =
+                    MicrosoftAzureBuilder::new().with_account(account).with_container_name(bucket);
+                if let Some(endpoint) = endpoint {
+                    azure = azure.with_endpoint(text(endpoint));
+                }
+                for (name, value) in pairs {
+                    azure = azure.with_config(name.parse::<AzureConfigKey>()?, value);
+                }
+                Arc::new(azure.with_retry(retry).with_http_connector(http).build()?)
+            }
+        })
+    };
+    // The library's message may quote a key that it cannot parse.
+    let names = || variables.0.keys().copied().collect::<Vec<_>>().join(", ");
+    let store = build().map_err(|e| match variables.0.is_empty() {
+        true => TierError::Settings(e.to_string()),
+        false => TierError::Settings(format!("the credentials in {} are malformed", names())),
+    })?;
+    let prefix = object_store::path::Path::parse(prefix).map_err(|e| TierError::Settings(e.to_string()))?;
+    Ok(Arc::new(PrefixStore::new(store, prefix)))
+}

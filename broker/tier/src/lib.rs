@@ -1,0 +1,25 @@
+//! The inside of the program `chronik`, not a stable interface: the object store of the tier, what is where in it, and reading from
+//! it. Formats and decisions are in `chronik_core::tier`. It knows nothing of partitions on a broker.
+
+mod backups;
+mod cache;
+mod connect;
+mod error;
+mod garbage;
+mod keys;
+mod metrics;
+mod rate;
+mod reader;
+mod settings;
+mod store;
+#[cfg(test)]
+mod tests;
+
+pub use backups::BackupKey;
+pub use error::TierError;
+pub use keys::{Directory, owners_key, topic_key};
+pub use metrics::StoreMetrics;
+pub use rate::RateLimit;
+pub use reader::{Located, Reader};
+pub use settings::{Credentials, Location, Settings};
+pub use store::Store;

@@ -1,0 +1,35 @@
+//! What a broker asks of the store.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+
+/// Those with labels have `operation`: `put`, `get`, `list` or `delete`.
+#[derive(Clone, Debug)]
+pub struct StoreMetrics {
+    pub requests: Family<[(&'static str, &'static str); 1], Counter>,
+    pub errors: Family<[(&'static str, &'static str); 1], Counter>,
+    pub uploaded_bytes: Counter,
+    pub downloaded_bytes: Counter,
+}
+
+impl Default for StoreMetrics {
+    /// With all series, so that the first error shows as an increase.
+    fn default() -> StoreMetrics {
+        let (requests, errors, uploaded_bytes, downloaded_bytes) = Default::default();
+        let metrics = StoreMetrics { requests, errors, uploaded_bytes, downloaded_bytes };
+        for labels in ["put", "get", "list", "delete"].map(|operation| [("operation", operation)]) {
+            [&metrics.requests, &metrics.errors]
+                .iter()
+                .for_each(|family| drop(family.get_or_create(&labels)));
+        }
+        metrics
+    }
+}
+
+impl StoreMetrics {
+    pub(crate) fn count(&self, operation: &'static str, has_failed: bool) {
+        let labels = [("operation", operation)];
+        self.requests.get_or_create(&labels).inc();
+        self.errors.get_or_create(&labels).inc_by(has_failed.into());
+    }
+}

@@ -1,0 +1,170 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::http::StatusCode;
+use chronik_core::ids::{Offset, TopicId};
+use chronik_core::log::StartState;
+use chronik_core::record_batch::{BatchBuilder, patch_base};
+use chronik_core::tier::{Entry, Manifest, Mark, ObjectBuilder, ObjectId};
+use futures::FutureExt;
+use tempfile::TempDir;
+use tokio::runtime::Handle;
+
+use super::cache::{Cache, Need};
+use super::*;
+
+/// A partition in a directory. Each object has two offsets, whose timestamps are ten times as large.
+struct Tiered {
+    root: TempDir,
+    store: Arc<Store>,
+    dir: Directory,
+    objects: Vec<ObjectId>,
+    manifest: Manifest,
+}
+
+impl Tiered {
+    async fn new(objects: usize) -> Tiered {
+        let root = tempfile::tempdir().unwrap();
+        let settings =
+            Settings { location: Some(Location::Directory(root.path().into())), ..Settings::default() };
+        let store = Arc::new(Store::open(settings, StoreMetrics::default()));
+        let dir = Directory { topic: TopicId::default(), partition: 0 };
+        let mut tiered = Tiered { root, store, dir, objects: Vec::new(), manifest: Manifest::default() };
+        for number in 0..objects {
+            let (id, manifest) = tiered.upload(2 * number as Offset, number as u64, 0).await;
+            tiered.objects.push(id);
+            tiered.manifest = manifest;
+        }
+        tiered
+    }
+
+    async fn upload(&self, base: Offset, generation: u64, random: u32) -> (ObjectId, Manifest) {
+        let mut object = ObjectBuilder::new(base, 0);
+        for offset in base..base + 2 {
+            let mut batch = BatchBuilder::new().record(10 * offset, None, Some(b"v")).build();
+            patch_base(&mut batch, offset, Default::default()).unwrap();
+            object.push(&batch);
+        }
+        let (parts, footer) =
+            object.finish(Vec::new(), StartState::default(), self.manifest.continued(0), false, 0);
+        let size = parts.concat().len() as u64;
+        let id = ObjectId { cluster: "c".into(), base, end: base + 2, generation, random, size };
+        self.store.put(&self.dir.object_key(&id), parts).await.unwrap();
+        (id.clone(), footer.manifest(&id))
+    }
+
+    fn reader(&self) -> (Arc<Reader>, Entry) {
+        (Reader::new(self.store.clone(), 1 << 20, Handle::current()), self.manifest.as_page().unwrap())
+    }
+}
+
+#[tokio::test]
+async fn a_lost_object_takes_only_its_own_records_with_it() {
+    let tiered = Tiered::new(70).await;
+    // The newest object, and the last one of a page, list all others.
+    for lost in [69, 31] {
+        std::fs::remove_file(tiered.root.path().join(tiered.dir.object_key(&tiered.objects[lost]))).unwrap();
+    }
+    let (reader, page) = tiered.reader();
+    for offset in 0..140 {
+        let (number, located) = (offset as usize / 2, reader.locate(tiered.dir, &page, offset).await);
+        let expected = match number {
+            69 | 31 => Err(TierError::Missing(tiered.dir.object_key(&tiered.objects[number]))),
+            _ => Ok(tiered.objects[number].clone()),
+        };
+        assert_eq!(located.map(|it| it.unwrap().id), expected);
+    }
+    assert!(reader.locate(tiered.dir, &page, 140).await.unwrap().is_none());
+    assert_eq!(reader.find_time(tiered.dir, &page, 205, 0).await, Ok(Some(20)));
+    assert_eq!(reader.find_time(tiered.dir, &page, 205, 41).await, Ok(Some(41)));
+    assert_eq!(reader.find_time(tiered.dir, &page, 9999, 0).await, Ok(None));
+}
+
+#[tokio::test]
+async fn garbage_is_what_was_deleted_or_can_never_be_committed() {
+    let tiered = Tiered::new(4).await;
+    let (reader, page) = tiered.reader();
+    let (refused, _) = tiered.upload(4, 2, 1).await;
+    // This one may still be committed.
+    tiered.upload(8, 4, 1).await;
+    let mark = Mark { at_ms: 0, offset: 9, start: 3, generation: 4, page: Some(page) };
+    let garbage = reader.garbage(tiered.dir, &mark, "c", &[]).await.unwrap();
+    assert_eq!(garbage, [&tiered.objects[0], &refused].map(|id| tiered.dir.object_key(id)));
+    // A restored cluster deletes nothing of its source before it has adopted it.
+    assert_eq!(reader.garbage(tiered.dir, &mark, "restored", &[]).await, Ok(Vec::new()));
+    assert_eq!(reader.garbage(tiered.dir, &mark, "restored", &["c".into()]).await.unwrap().len(), 3);
+}
+
+#[tokio::test]
+async fn downloads_are_shared_outlive_their_reader_and_stay_within_the_memory() {
+    let (cache, count) = (Cache::<u32, usize>::new(100, Handle::current(), |len| *len), AtomicUsize::new(0));
+    let download = || {
+        count.fetch_add(1, Ordering::Relaxed);
+        async { Ok(20) }
+    };
+    assert!(cache.get(0, 20, download).now_or_never().is_none());
+    assert_eq!((cache.get(0, 20, download).await, count.load(Ordering::Relaxed)), (Ok(20), 1));
+    let ahead = (1..4).map(|key| cache.begin(&key, 20, Need::Ahead, download).is_some());
+    assert_eq!(Vec::from_iter(ahead), [true, true, false]);
+    for key in 1..50 {
+        assert_eq!(cache.get(key, 20, download).await, Ok(20));
+        assert!(cache.bytes() <= 100);
+    }
+    assert_eq!(count.load(Ordering::Relaxed), 50);
+}
+
+#[test]
+fn locations_are_read_as_people_write_them() {
+    for (url, shown) in [
+        ("S3://b", "s3://b"),
+        ("gs://b/p/q/", "gs://b/p/q"),
+        ("az://c/", "az://c"),
+        ("file:///d", "file:///d"),
+    ] {
+        assert_eq!(Location::parse(url).unwrap().to_string(), shown);
+    }
+    for url in ["b/p", "https://b", "s3://", "s3://key:secret@b", "s3://b/p?x=1", "s3://b/../p", "file://d"] {
+        assert_eq!(Location::parse(url), None, "{url}");
+    }
+}
+
+#[tokio::test]
+async fn failures_name_their_cause_and_no_secret() {
+    let answer = async |uri: axum::http::Uri| {
+        let (status, code) = match uri.path().rsplit('/').next().unwrap() {
+            "denied" => (StatusCode::FORBIDDEN, "SignatureDoesNotMatch"),
+            "no-bucket" => (StatusCode::NOT_FOUND, "NoSuchBucket"),
+            "no-key" => (StatusCode::NOT_FOUND, "NoSuchKey"),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, "SlowDown"),
+        };
+        (
+            status,
+            format!("<Error><Code>{code}</Code><CanonicalRequest>token:secret</CanonicalRequest></Error>"),
+        )
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let keys = tempfile::tempdir().unwrap();
+    let settings = Settings {
+        location: Location::parse("s3://b"),
+        endpoint: Settings::parse_endpoint(&format!("http://{}", listener.local_addr().unwrap())),
+        credentials: Some(Credentials::Directory(keys.path().into())),
+        ..Settings::default()
+    };
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
+    let store = Store::open(settings, StoreMetrics::default());
+    let error = async |key| store.get(key).await.unwrap_err().to_string();
+    assert!(
+        error("any").await.contains("needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY as readable files")
+    );
+    for name in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] {
+        std::fs::write(keys.path().join(name), "\u{feff}secret\r\n").unwrap();
+    }
+    store.refresh();
+    assert_eq!(
+        error("denied").await,
+        "the store refuses the credentials, or they lack a permission: 403 Forbidden, SignatureDoesNotMatch"
+    );
+    assert_eq!(error("no-bucket").await, "the bucket does not exist");
+    assert_eq!(error("no-key").await, "the object no-key is missing");
+    assert_eq!(error("busy").await, "the store is not available: 503 Service Unavailable, SlowDown");
+}

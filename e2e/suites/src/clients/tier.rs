@@ -1,0 +1,123 @@
+//! `cargo xtask tier`: real clients read from a real S3 server while brokers are killed, and wrong settings are named.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use chronik_rig::process::{Run, until};
+use chronik_rig::s3::{self, KEYS, S3};
+use chronik_rig::workspace::{build_broker, target_dir};
+use serde_json::Value;
+
+use super::cluster::{BROKERS, Cluster};
+use super::install::Places;
+use super::report::Report;
+use super::table::{CLIENTS, Client};
+use super::tests::Tests;
+use crate::bench;
+use crate::credentials::{Authority, replace};
+use crate::each::each;
+use crate::place::Place;
+
+const READERS: [&str; 3] = ["java", "confluent", "franz-go"];
+const TOPIC: &str = "tiered.franz-go.idempotent";
+/// About 12 MiB.
+const RECORDS: u32 = 60_000;
+const WITHIN: Duration = Duration::from_secs(120);
+const SETTINGS: [&str; 5] = [
+    "chronik.tier.all.topics=true",
+    "chronik.tier.upload.interval.ms=300",
+    "log.local.retention.bytes=131072",
+    "log.segment.bytes=1048576",
+    "log.retention.check.interval.ms=200",
+];
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    place: Place,
+    /// Instead, measure reads, rebuilds and restores with up to this many GiB, and count requests
+    #[arg(long, value_name = "GIB", num_args = 0..=1, default_missing_value = "10")]
+    measure: Option<u32>,
+}
+
+pub fn run(root: &Path, args: &Args) -> Result<()> {
+    let (target, server) = (target_dir(root), s3::install(root)?);
+    let program =
+        args.place.program(|| build_broker(root, if args.measure.is_some() { "release" } else { "ci" }))?;
+    let dir = args.place.run_dir(&target.join("tier"))?;
+    let authority = Authority::new(&dir, "store-authority")?;
+    let store = S3::start(&server, &dir.join("s3"), Some(&authority.issue("store", 1)?))?;
+    match args.measure {
+        Some(gib) => bench::tier::run(root, &program, &dir, &store, &args.place.set, gib)?,
+        None => {
+            fs::write(dir.join("ca.crt"), &authority.certificate)?;
+            let mut settings = store.settings(&format!("https://{}", store.tls_address));
+            settings.push(format!("chronik.tier.ca.file={}", dir.join("ca.crt").display()));
+            check_wrong_settings(&program, &settings)?;
+            let all = [&settings[..], &SETTINGS.map(String::from), &args.place.set].concat();
+            // The records stay on the brokers until the right key is back.
+            replace(&store.keys_dir.join(KEYS[1].0), "wrong-s3cr3t")?;
+            let cluster = Cluster::start(&program, &dir.join("cluster"), &all)?;
+            read_over_failovers(&Places::new(root, &target), cluster, &store)?;
+        }
+    }
+    drop(store);
+    Ok(fs::remove_dir_all(dir)?)
+}
+
+fn check_wrong_settings(program: &Path, settings: &[String]) -> Result<()> {
+    for (wrong, words) in [
+        ("chronik.tier.url=s3://another", "the bucket does not exist"),
+        ("chronik.tier.ca.file=", "certificate"),
+        ("chronik.tier.credentials=/nowhere", "needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+    ] {
+        let key = wrong.split_inclusive('=').next().unwrap_or_default();
+        let others = settings.iter().map(String::as_str).filter(|setting| !setting.starts_with(key));
+        let set = others.chain([wrong]).flat_map(|setting| ["--set", setting]);
+        let said = Run::new(program).args(["tier", "clusters"]).args(set).may_fail().output()?.stderr;
+        ensure!(said.contains(words), "with {wrong}: {said}");
+    }
+    Ok(())
+}
+
+fn read_over_failovers(places: &Places, mut cluster: Cluster, store: &S3) -> Result<()> {
+    let clients: Vec<&Client> = CLIENTS.iter().filter(|client| READERS.contains(&client.name)).collect();
+    super::install(places, &clients)?;
+    let (report, dir) = (Report::new(Instant::now()), cluster.brokers.dir.clone());
+    let tests = Tests::new(places, &cluster.brokers.bootstrap, dir.clone(), clients.clone(), &report)?;
+    let run = |client: &Client, command: &str| {
+        let since = Instant::now();
+        let output =
+            tests.program_of(client, command, 1, 0, RECORDS).and_then(|it| it.args([TOPIC]).output());
+        report.add(command, client.name, since, output.map(|output| output.last_line()));
+    };
+
+    run(clients.iter().find(|client| client.name == "franz-go").context("no franz-go")?, "write");
+    until("the wrong key is named", WITHIN, || {
+        Ok(cluster.chronik(&["tier", "status"])?.contains("the store refuses the credentials"))
+    })?;
+    let (name, secret) = KEYS[1];
+    replace(&store.keys_dir.join(name), secret)?;
+    until("nine tenths are only in the tier", WITHIN, || {
+        let offsets: Value =
+            serde_json::from_str(&cluster.chronik(&["tier", "status", "--topic", TOPIC, "--json"])?)?;
+        Ok(offsets[0]["local_start"].as_u64() >= Some(u64::from(RECORDS) / 10 * 9))
+    })?;
+
+    for broker in 1..=BROKERS {
+        let who = format!("broker {broker}");
+        report.outcome("kill", &who, || cluster.brokers.kill(broker));
+        // The programs also check single requests, which they do not repeat.
+        until("its partitions have other leaders", WITHIN, || {
+            Ok(cluster.chronik(&["cluster", "status"]).is_ok_and(|it| it.contains("fenced")))
+        })?;
+        each(clients.len(), clients.clone(), |client| run(client, "read"));
+        report.outcome("start", &who, || cluster.restart(broker));
+        let log = fs::read_to_string(dir.join(format!("broker-{broker}/log")))?;
+        ensure!(!log.contains("s3cr3t"), "the log of {who} has a secret");
+    }
+    report.outcome("stop", "cluster", || cluster.brokers.stop());
+    report.conclude()
+}
