@@ -32,10 +32,9 @@ pub(super) async fn watch(tier: Arc<Tier>) {
             let _ = tokio::task::spawn_blocking(move || store.refresh()).await;
             read = Instant::now();
         }
-        if !tier.is_owner() || checked.elapsed() >= OWNER_CHECKED_EVERY {
-            if retry.check(&tier, "use the store", tier.check_owner().await).await.is_some() {
-                checked = Instant::now();
-            }
+        let is_due = !tier.is_owner() || checked.elapsed() >= OWNER_CHECKED_EVERY;
+        if is_due && retry.check(&tier, "use the store", tier.check_owner().await).await.is_some() {
+            checked = Instant::now();
         }
         sleep(TICK).await;
     }

@@ -137,7 +137,8 @@ impl Led {
         if let Some(log) = self.partition.uploadable(self.epoch) {
             let uploaded = self.partition.tier().map_or(0, |state| state.end()).max(log.start);
             self.inherited_end.get_or_init(|| log.end);
-            let end = log.high_watermark.min(self.eligible_end.load(Ordering::Relaxed));
+            // Not the high watermark: records above it may be acknowledged.
+            let end = log.end.min(self.eligible_end.load(Ordering::Relaxed));
             let end = if self.partition.settings().topic.tier.uploads { end } else { uploaded };
             lag.observe(uploaded, end, log.committed_bytes, now);
         }
