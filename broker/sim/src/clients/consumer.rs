@@ -25,6 +25,9 @@ use crate::random::{number, one_in, pause, pick};
 use crate::report::{ensure, fail};
 use crate::run::{PATIENCE, Run, now};
 
+/// Responses are empty while a download waits for memory, which other downloads may hold for five seconds.
+const TIER_PATIENCE: Duration = Duration::from_secs(10);
+
 /// One Fetch request. `None` if there is no answer.
 pub async fn fetch(
     route: &mut Route,
@@ -166,9 +169,12 @@ async fn read_whole(run: &Run, broker: HostId, partition: Partition, known: i64)
             whole.last_stable
         ));
     }
+    let mut advanced = now();
     while whole.next < end {
         let more = read(run, &mut route, partition, whole.next, true).await?;
-        if more.next == whole.next {
+        if more.next > whole.next {
+            advanced = now();
+        } else if !run.mix.has(Feature::Tier) || now() > advanced + TIER_PATIENCE {
             return Err(format!("it returns nothing at {}, below {end}", whole.next));
         }
         whole.records.extend(more.records);
