@@ -283,9 +283,11 @@ fn conforms(api: &Value, schema: &Value, value: &Value) -> bool {
                 is("array") && items.iter().all(|item| conforms(api, &schema["items"], item))
             }
             Value::Object(members) => {
+                let of_map = schema["patternProperties"].as_object().and_then(|all| all.values().next());
+                let schema_of = |name: &str| of_map.unwrap_or(&schema["properties"][name]);
                 is("object")
                     && list("required").all(|name| members.contains_key(name.as_str().unwrap()))
-                    && members.iter().all(|(name, value)| conforms(api, &schema["properties"][name], value))
+                    && members.iter().all(|(name, value)| conforms(api, schema_of(name), value))
             }
         }
 }

@@ -185,7 +185,7 @@ mod tests {
                 ("chronik.version", 8, 8),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 7);
+            assert_eq!(response.finalized_features_epoch, 8);
         }
     }
 
