@@ -110,7 +110,7 @@ impl Cluster {
                 ("chronik.tier.endpoint", format!("http://{}", store::ADDRESS)),
                 ("chronik.tier.credentials", "/0".to_string()),
                 ("chronik.tier.all.topics", "true".to_string()),
-                ("chronik.tier.memory.bytes", one_of(&["1048576", "67108864"])),
+                ("chronik.tier.memory.bytes", one_of(&["8388608", "67108864"])),
                 ("chronik.tier.upload.interval.ms", one_of(&["300", "1000", "4000"])),
                 ("chronik.tier.grace.period.ms", one_of(&["0", "0", "4000"])),
                 ("log.local.retention.ms", one_of(&["0", "0", "3000"])),

@@ -72,7 +72,8 @@ pub(super) static KEYS: &[Key] = &[
     key(
         "chronik.tier.memory.bytes",
         "536870912",
-        int(MIB, 1024 * GIB, |c, n| c.tier.memory_bytes = n as usize),
+        // With less, the footers that one read needs can evict each other.
+        int(8 * MIB, 1024 * GIB, |c, n| c.tier.memory_bytes = n as usize),
         "The memory for the tier, in bytes: half for uploads, and half for downloads. An object has at most an eighth of it, or 64 MiB.",
     ),
     key(
