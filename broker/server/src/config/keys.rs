@@ -139,6 +139,7 @@ impl Field {
             Field::Int { max, .. } if *max <= INT_MAX => ConfigKind::Int,
             Field::Int { .. } => ConfigKind::Long,
             Field::Text { rule, .. } if [LISTENERS_RULE, SEEDS_RULE].contains(rule) => ConfigKind::List,
+            Field::OneOf { names: ["true", "false"], .. } => ConfigKind::Boolean,
             Field::Auto { .. } | Field::OneOf { .. } | Field::Text { .. } => ConfigKind::String,
             Field::Metadata(setting) => setting.kind,
         }
