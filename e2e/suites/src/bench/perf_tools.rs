@@ -67,7 +67,7 @@ impl PerfTools<'_> {
         let output = tool.args(["--timeout", "60000"]).output()?.text();
         let (found, rate) =
             parse_consumed(&output).with_context(|| format!("unexpected output: {output}"))?;
-        ensure!(found >= records, "{found} of {records} records were read back");
+        ensure!(found == records, "{found} of {records} records were read back");
         Ok(rate)
     }
 

@@ -80,12 +80,15 @@ impl Bench<'_> {
         Ok(identity["clusterId"].as_str().context("no cluster id")?.to_owned())
     }
 
+    /// A column of `chronik tier status` for the topic `old`.
+    fn offset(&self, name: &str) -> Result<u64> {
+        let offsets: Value = serde_json::from_str(&self.chronik("tier status --topic old --json")?)?;
+        Ok(offsets[0][name].as_u64().unwrap_or(0))
+    }
+
     /// Writes until the topic has this size, and the brokers have only its end.
     fn fill(&self, gib: u32) -> Result<()> {
-        let offset = |name: &str| -> Result<u64> {
-            let offsets: Value = serde_json::from_str(&self.chronik("tier status --topic old --json")?)?;
-            Ok(offsets[0][name].as_u64().unwrap_or(0))
-        };
+        let offset = |name: &str| self.offset(name);
         let load = "bench -q --topic old --producers 4 --records-per-batch 64 --record-bytes 1024 --acks all --warmup 0";
         while offset("local_end")? < u64::from(gib) * RECORDS_PER_GIB {
             self.chronik(&format!("{load} --rate 65536 --duration 4"))?;
@@ -118,7 +121,7 @@ impl Bench<'_> {
         let stored = self.sum("chronik_tier_size_bytes", &[])?;
         println!("the store itself delivers {:.0} MB/s", stored / 1e6 / begun.elapsed().as_secs_f64());
         println!("\nconsumer of old records     MB/s  producers' p50     p99  largest broker");
-        let [p50, alone] = self.latency()?;
+        let (records, [p50, alone]) = (self.offset("local_end")?, self.latency()?);
         println!("{:26}{:>6}  {p50:11.2} ms {alone:5.2} ms  {:10.0} MiB", "none", "", self.resident_mib()?);
         for (name, limit) in [("limited to 100 MB/s", 100_000_000), ("as fast as it can", i64::MAX)] {
             self.chronik(&format!(
@@ -128,7 +131,7 @@ impl Bench<'_> {
                 let producers = scope.spawn(|| self.latency());
                 let (mut rates, mut resident) = (Vec::new(), 0.0);
                 while !producers.is_finished() {
-                    rates.push(tools.consume(&self.brokers[0].bootstrap, "old", RECORDS_PER_GIB / 8 * 7)?);
+                    rates.push(tools.consume(&self.brokers[0].bootstrap, "old", records)?);
                     resident = self.resident_mib()?.max(resident);
                 }
                 let rate = rates.iter().sum::<f64>() / rates.len() as f64 * 1024.0 / 1e6;
