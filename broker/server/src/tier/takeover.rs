@@ -22,9 +22,12 @@ impl Led {
         if self.partition.settings().topic.tier.is_given_up {
             return self.continue_without_footer(&state, head).await;
         }
+        // Without the footer, a retried batch would be written twice, and the outcome of open transactions is unknown. A new cluster
+        // has neither. A compacted log would have wrong values.
+        let is_restored = self.tier.metadata.image().tier().restored_end(self.partition.id) == state.end();
+        let can_do_without = is_restored && !head.is_backup;
         match self.continue_after(&state, head).await {
-            // Only the records of that object are lost. A compacted log would have wrong values.
-            Err(Failure::Store(e)) if e.is_lost_object() && !head.is_backup && self.tier.is_owner() => {
+            Err(Failure::Store(e)) if e.is_lost_object() && can_do_without && self.tier.is_owner() => {
                 // All objects may be missing only because a volume is.
                 self.tier.check_owner().await?;
                 tracing::error!(
