@@ -3,6 +3,7 @@
 mod certificates;
 mod disk_probe;
 mod open;
+mod producers;
 mod restored;
 mod wal_setup;
 mod watchdog;
@@ -13,13 +14,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
-use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::setting;
 use chronik_service::panic::ExitOnPanic;
 use chronik_storage::filesystem::needs_space_to_overwrite;
 use chronik_storage::handle::Logs;
-use chronik_storage::logs::LogManager;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -205,7 +204,8 @@ async fn serve(
         accepting.spawn(connections.clone().accept(listener, name.into()));
     }
     accepting.spawn(connections.clone().sweep());
-    accepting.spawn(expire_producers(logs.clone(), broker.clone()));
+    accepting.spawn(producers::expire(logs.clone(), broker.clone()));
+    accepting.spawn(producers::limit(logs.clone(), broker.config.producer_memory_bytes));
     accepting.spawn(logs.clock().clone().watch(broker.config.data_dir.clone()));
     if let Some(watcher) = placement_watcher {
         accepting.spawn(placement::watch(watcher));
@@ -300,23 +300,6 @@ async fn until_restored(broker: &Broker, health: &Health) {
         tracing::warn!(
             "chronik.restore.from has no effect: only a new cluster can be restored, and this one has data of its own"
         );
-    }
-}
-
-/// Removes the state of inactive idempotent producers. Runs until dropped.
-async fn expire_producers(logs: Arc<LogManager>, broker: Arc<Broker>) {
-    let setting_ms = |setting: &'static BrokerSetting| -> u32 {
-        setting.value(&broker.metadata.image()).parse().unwrap_or(u32::MAX)
-    };
-    let expiration_ms = || setting_ms(setting!("producer.id.expiration.ms"));
-    let interval =
-        Duration::from_millis(setting_ms(setting!("producer.id.expiration.check.interval.ms")).into());
-    loop {
-        // Not at once: recovery knows producers only by the timestamps of their records, which may be old. Those that are
-        // still active write again until the first check.
-        let expiration = Duration::from_millis(u64::from(expiration_ms()));
-        tokio::time::sleep(interval.min(expiration.max(Duration::from_secs(1)))).await;
-        logs.expire_producers(&logs.clock().now(), i64::from(expiration_ms()));
     }
 }
 

@@ -13,6 +13,7 @@ pub struct Copying<'a> {
     partition: &'a Arc<Partition>,
     limits: Limits,
     state: log::CopyProgress,
+    producers_max: usize,
 }
 
 impl<'a> Copying<'a> {
@@ -20,7 +21,15 @@ impl<'a> Copying<'a> {
         let limits = Limits::of(&partition.settings().topic);
         let (producers, next) = partition.copied();
         let synced_end = partition.on_disk().segments.end();
-        Copying { partition, limits, state: log::CopyProgress::begin(producers, next, synced_end) }
+        // The records also name the producers that the log has forgotten since.
+        let (producers_max, known) = (producers.limit(), partition.state().log.producers().len());
+        let producers = producers.with_limit(producers_max.min(known + known / 4 + log::PRODUCERS_MIN));
+        Copying {
+            partition,
+            limits,
+            state: log::CopyProgress::begin(producers, next, synced_end),
+            producers_max,
+        }
     }
 
     /// Whether there are runs to copy.
@@ -64,7 +73,7 @@ impl<'a> Copying<'a> {
         let mut on_disk = self.partition.on_disk();
         on_disk.segments.sync()?;
         on_disk.segments.close();
-        on_disk.producers = producers;
+        on_disk.producers = producers.with_limit(self.producers_max);
         drop(on_disk);
         self.partition.in_segments(end).map_err(io::Error::other)
     }

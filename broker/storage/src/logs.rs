@@ -14,7 +14,7 @@ use chronik_core::expired::Expired;
 use chronik_core::ids::{
     BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, TopicId, TopicIdPartition, WalPosition,
 };
-use chronik_core::log::{Closed, LogError, PartitionLog, ProducerStateMap};
+use chronik_core::log::{Closed, LogError, PartitionLog, ProducerBudget, ProducerStateMap};
 use chronik_core::metadata::image::INTERNAL_TOPICS;
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_core::store::replay::{Replay, Replayed};
@@ -68,12 +68,12 @@ pub struct Opened {
 }
 
 /// Reads the checkpoint, and replays the write-ahead log from there.
-pub fn open(data_dir: &Path, options: WalOptions) -> Result<Opened, OpenError> {
+pub fn open(data_dir: &Path, options: WalOptions, producers: ProducerBudget) -> Result<Opened, OpenError> {
     // Make sure that the rename of the newest checkpoint is durable before anything relies on it.
     wal::files::sync_dir(data_dir)
         .map_err(|source| OpenError::Io { path: data_dir.to_path_buf(), source })?;
     let (wal, partitions) =
-        replay(data_dir, |from, sink| wal::recover(options, from, sink), |it| &it.recovered)?;
+        replay(data_dir, producers, |from, sink| wal::recover(options, from, sink), |it| &it.recovered)?;
     Ok(Opened { wal, partitions })
 }
 
@@ -83,7 +83,12 @@ pub fn inspect(
     wal_dir: &Path,
     wal_id: DiskUuid,
 ) -> Result<Vec<(TopicIdPartition, LogEnd)>, OpenError> {
-    let (_, partitions) = replay(data_dir, |from, sink| wal::inspect(wal_dir, wal_id, from, sink), |it| it)?;
+    let (_, partitions) = replay(
+        data_dir,
+        ProducerBudget::UNLIMITED,
+        |from, sink| wal::inspect(wal_dir, wal_id, from, sink),
+        |it| it,
+    )?;
     let end_of = |(id, found): (TopicIdPartition, Replayed)| {
         let Replayed { log, segments, fenced, is_incomplete, .. } = found.with_other_replicas();
         let lacks_bytes = Segments::of(data_dir, id, segments).check_lengths().is_err();
@@ -97,6 +102,7 @@ pub fn inspect(
 /// Replays what `read` finds in the write-ahead log after the checkpoint.
 fn replay<T>(
     data_dir: &Path,
+    producers: ProducerBudget,
     read: impl FnOnce(WalPosition, &mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
     recovered: fn(&T) -> &Recovered,
 ) -> Result<(T, RecoveredPartitions), OpenError> {
@@ -106,8 +112,16 @@ fn replay<T>(
     let checkpoint = checkpoint.unwrap_or_default();
     let position = checkpoint.position;
     let mut replay = Replay::new(checkpoint, PRODUCERS_MAX);
+    let mut unchecked_bytes = 0;
     let result = read(position, &mut |event| match event {
-        Event::Group(group) => replay.group(&group, &mut |_: &[u8]| -> Option<Bytes> { None }),
+        Event::Group(group) => {
+            replay.group(&group, &mut |_: &[u8]| -> Option<Bytes> { None });
+            unchecked_bytes += group.items.iter().map(|item| group.body(item).len() as u64).sum::<u64>();
+            if unchecked_bytes >= ProducerBudget::CHECK_EVERY_BYTES {
+                unchecked_bytes = 0;
+                replay.limit_producers(producers);
+            }
+        }
         Event::Hole(hole) => {
             tracing::error!(
                 from = hole.start.0,
@@ -446,6 +460,14 @@ impl LogManager {
         if producers > 0 {
             tracing::info!(producers, "{of}");
         }
+    }
+
+    /// Forgets the least recent producers if the partitions know too many. Returns how many each may keep then.
+    pub fn limit_producers(&self, budget: ProducerBudget) -> Option<usize> {
+        let all = self.all();
+        let limit = budget.limit(all.iter().map(|it| it.state().log.producers().len()).collect())?;
+        let removed: usize = all.iter().map(|it| it.state().log.keep_most_recent_producers(limit)).sum();
+        (removed > 0).then_some(limit)
     }
 
     /// The partitions whose replica here must not be in sync, because committed records may be missing in it. Those without

@@ -546,6 +546,28 @@ mod tests {
     }
 
     #[test]
+    fn producers_beyond_the_budget_are_forgotten_in_every_copy_of_their_state() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let append = |storage: &mut TestStorage, producer| {
+            let mut batch = BatchBuilder::new().producer(Producer { id: producer, epoch: 0 }, 0);
+            batch.push(NewRecord { timestamp: 0, key: None, value: None, headers: &[] });
+            storage.append(&storage.partition(id).unwrap(), &batch.build()).unwrap().1.queued
+        };
+        for first in (0..3000).step_by(100) {
+            (first..first + 100).for_each(|producer| assert!(append(&mut storage, producer)));
+            storage.settle();
+        }
+        let budget = chronik_core::log::ProducerBudget::of_bytes(1 << 20);
+        assert_eq!(storage.limit_producers(budget), Some(1000));
+        assert_eq!(storage.limit_producers(budget), None);
+        storage.checkpoint(true).unwrap();
+        storage.restart();
+        assert_eq!(storage.partition(id).unwrap().segment_producers().len(), 1000);
+        assert!((2000..3000).all(|producer| !append(&mut storage, producer)), "retries are recognized");
+    }
+
+    #[test]
     fn coordinators_leave_room_for_deletions_on_a_disk_without_a_free_byte() {
         let mut storage = TestStorage::new();
         let id = storage.create_topic("t");

@@ -15,7 +15,7 @@ use chronik_core::controller::{
 use chronik_core::ids::{
     BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
 };
-use chronik_core::log::Until;
+use chronik_core::log::{ProducerBudget, Until};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, TopicConfig};
 use chronik_core::record_batch::{
@@ -366,6 +366,10 @@ impl TestStorage {
         writer.close_for_compaction();
     }
 
+    pub fn limit_producers(&mut self, budget: ProducerBudget) -> Option<usize> {
+        self.running().logs.limit_producers(budget)
+    }
+
     /// How many partitions the segment writer looks at in every second.
     pub fn closing_early(&mut self) -> usize {
         self.running().writer.closing_early().len()
@@ -466,7 +470,7 @@ impl TestStorage {
             other_modes: Vec::new(),
             profiles: observer.profiles.definitions(),
         };
-        let (wal, recovered) = logs::open(&data_dir, options).unwrap().split();
+        let (wal, recovered) = logs::open(&data_dir, options, ProducerBudget::UNLIMITED).unwrap().split();
         let wal = wal.start(observer.clone()).unwrap();
         let mut disk = Disk::new(wal, &observer, data_dir, wal_dir, TAIL_BYTES, 0, Arc::default());
         let clock = self.clock.clone();

@@ -9,6 +9,7 @@ mod early;
 mod following;
 pub mod leader_epochs;
 pub mod partition_log;
+mod producer_budget;
 mod producer_snapshot;
 pub mod producer_state;
 pub mod read;
@@ -30,6 +31,7 @@ pub use early::EarlyLimit;
 pub use following::{Replicated, ReplicationError, StartState};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use partition_log::{Advanced, AppendError, Appended, LogError, PartitionLog, Recovered};
+pub use producer_budget::{PRODUCERS_MIN, ProducerBudget};
 pub use producer_state::{ActiveProducer, Checked, ProducerError, ProducerStateMap};
 pub use read::{
     OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampAndOffset, TimestampPlan, find_timestamp,

@@ -570,6 +570,11 @@ impl PartitionLog {
         self.producers.expire(now, expiration_ms)
     }
 
+    /// [`ProducerStateMap::keep_most_recent`]
+    pub fn keep_most_recent_producers(&mut self, count: usize) -> usize {
+        self.producers.keep_most_recent(count)
+    }
+
     /// Committed records in segments can no longer be truncated.
     fn forget_stable_transactions(&mut self) {
         self.transactions.forget_recent(self.high_watermark.min(self.segment_end));

@@ -176,10 +176,12 @@ impl ProducerStateMap {
 
     pub fn with_limit(mut self, max_producers: usize) -> ProducerStateMap {
         self.max_producers = max_producers.max(1);
-        if self.len() > self.max_producers {
-            self.remove_least_recent();
-        }
+        self.apply_limit();
         self
+    }
+
+    pub fn limit(&self) -> usize {
+        self.max_producers
     }
 
     /// The producers that are new or differ since `base`, and the ids of those that are gone.
@@ -380,9 +382,7 @@ impl ProducerStateMap {
                 self.ongoing.insert(stored.base_offset, id);
             }
         }
-        if self.producers.size() > self.max_producers {
-            self.remove_least_recent();
-        }
+        self.apply_limit();
         let (first_offset, producer_epoch, commit) = ended?;
         self.ongoing.remove(&first_offset);
         let transaction = AbortedTransaction {
@@ -462,16 +462,21 @@ impl ProducerStateMap {
         }
     }
 
-    /// Removes an eighth more than necessary, so that not every new producer needs a search. The order follows
-    /// offsets, since clocks may go backwards.
-    fn remove_least_recent(&mut self) {
+    /// Removes an eighth more than necessary, so that not every new producer needs a search.
+    fn apply_limit(&mut self) {
+        if self.len() > self.max_producers {
+            self.keep_most_recent(self.max_producers - self.max_producers / 8);
+        }
+    }
+
+    /// Removes all but `count` producers, except those in a transaction, and returns their number. The order follows offsets, since
+    /// clocks may go backwards.
+    pub fn keep_most_recent(&mut self, count: usize) -> usize {
+        let Some(surplus) = self.len().checked_sub(count).filter(|surplus| *surplus > 0) else { return 0 };
         let idle = self.producers.iter().filter(|(_, producer)| producer.ongoing.is_none());
         let mut by_age: Vec<_> = idle.map(|(id, producer)| (producer.last_offset(), *id)).collect();
-        let surplus = (self.producers.size() - self.max_producers + self.max_producers / 8).min(by_age.len());
         by_age.sort_unstable();
-        for (_, id) in by_age.into_iter().take(surplus) {
-            self.producers.remove_mut(&id);
-        }
+        by_age.into_iter().take(surplus).filter(|(_, id)| self.producers.remove_mut(id)).count()
     }
 
     fn index_ongoing(&mut self) {

@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 use super::checkpoint::{Checkpoint, PartitionState, SegmentState};
 use crate::ids::{Offset, TopicIdPartition, WalPosition};
-use crate::log::{EndedTransactions, LeaderEpochs, ProducerStateMap, Recovered, Run, UndoLog, WalSpan};
+use crate::log::{
+    EndedTransactions, LeaderEpochs, ProducerBudget, ProducerStateMap, Recovered, Run, UndoLog, WalSpan,
+};
 use crate::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
 use crate::wal::format::{EntryKind, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Row};
@@ -76,6 +78,13 @@ impl Replay {
         };
         let partitions = checkpoint.partitions.into_iter().map(open).collect();
         Replay { partitions, deleted: Default::default(), unknown_loss: None, max_producers }
+    }
+
+    /// Forgets the least recent producers if the partitions know too many.
+    pub fn limit_producers(&mut self, budget: ProducerBudget) {
+        if let Some(limit) = budget.limit(self.partitions.values().map(|it| it.producers.len()).collect()) {
+            self.partitions.values_mut().for_each(|it| _ = it.producers.keep_most_recent(limit));
+        }
     }
 
     fn partition(&mut self, id: TopicIdPartition) -> &mut Partition {

@@ -513,6 +513,12 @@ static OWN: &[Key] = &[
         "Memory for the newest records of all partitions, in bytes. Consumers that keep up are served from it without reading the disk.",
     ),
     key(
+        "chronik.producer.memory.bytes",
+        "2147483648",
+        int(MIB, 1024 * GIB, |c, n| c.producer_memory_bytes = n as usize),
+        "Memory for the state of idempotent producers, in bytes; each takes 1 KiB in each partition to which it writes. Beyond it, the partitions with the most producers forget those that have been silent for longest, and do not recognize their retries.",
+    ),
+    key(
         "chronik.request.memory.bytes",
         "268435456",
         int(MIB, 1024 * GIB, |c, n| c.request_memory_bytes = n as usize),

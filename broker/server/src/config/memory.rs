@@ -6,13 +6,14 @@ use std::path::Path;
 use super::values::Values;
 use super::{Config, Source, find};
 
-/// The buffers, and by what the limit is divided for each. At 1 GiB, these are their defaults, and at 4 GiB the tier's.
-const SHARES: [(&str, u64); 5] = [
+/// The buffers, and by what the limit is divided for each. At 1 GiB, the first four have their defaults.
+const SHARES: [(&str, u64); 6] = [
     ("chronik.request.memory.bytes", 4),
     ("chronik.fetch.memory.bytes", 8),
     ("chronik.tail.cache.bytes", 8),
     ("log.cleaner.dedupe.buffer.size", 8),
     ("chronik.tier.memory.bytes", 8),
+    ("chronik.producer.memory.bytes", 4),
 ];
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 
@@ -75,11 +76,12 @@ mod tests {
             let config = Config::load(&args, &process).unwrap();
             let keys =
                 config.local().settings.get(SHARES[3].0).map_or(128 << 20, |bytes| bytes.parse().unwrap());
-            [config.request_memory_bytes, config.fetch_memory_bytes, config.tail_cache_bytes, keys]
+            let producers = config.producer_memory_bytes;
+            [config.request_memory_bytes, config.fetch_memory_bytes, config.tail_cache_bytes, keys, producers]
                 .map(|bytes| bytes >> 20)
         };
-        assert_eq!(buffers(8192, &[]), [256, 128, 128, 128]);
-        assert_eq!(buffers(512, &[]), [128, 64, 64, 64]);
-        assert_eq!(buffers(256, &["chronik.tail.cache.bytes=134217728"]), [100, 32, 128, 32]);
+        assert_eq!(buffers(8192, &[]), [256, 128, 128, 128, 2048]);
+        assert_eq!(buffers(512, &[]), [128, 64, 64, 64, 128]);
+        assert_eq!(buffers(256, &["chronik.tail.cache.bytes=134217728"]), [100, 32, 128, 32, 64]);
     }
 }

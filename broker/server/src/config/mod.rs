@@ -101,6 +101,7 @@ pub struct Config {
     pub tail_cache_bytes: usize,
     pub request_memory_bytes: usize,
     pub fetch_memory_bytes: usize,
+    pub producer_memory_bytes: usize,
     pub requests_max: usize,
     pub responses_per_connection: usize,
     /// `None`: one fewer than the cores, at least one.

@@ -78,7 +78,8 @@ fn open_logs(dir: &std::path::Path, before: &MetadataImage) -> Arc<LogManager> {
         other_modes: Vec::new(),
         profiles: observer.profiles.definitions(),
     };
-    let (wal, recovered) = logs::open(&data_dir, options).unwrap().split();
+    let (wal, recovered) =
+        logs::open(&data_dir, options, chronik_core::log::ProducerBudget::UNLIMITED).unwrap().split();
     let wal = wal.start(observer.clone()).unwrap();
     let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, 1 << 20, 0, Arc::default()));
     LogManager::start(before.local().broker_id, disk, recovered, before).unwrap()

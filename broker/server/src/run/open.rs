@@ -10,6 +10,7 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, bail};
 use chronik_core::controller::{BrokerAnswer, BrokerRequest, Join, Registration};
 use chronik_core::ids::{BrokerEpoch, Uuid};
+use chronik_core::log::ProducerBudget;
 use chronik_core::metadata::config::CORDONED;
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{
@@ -181,7 +182,12 @@ pub(super) async fn open(
     let (logs, disk, recovered_bytes, opened_with) = {
         let (config, metadata) = (config.clone(), metadata.clone());
         tokio::task::spawn_blocking(move || -> Result<_> {
-            let (wal, partitions) = logs::open(&config.data_dir, options)?.split();
+            let (wal, partitions) = logs::open(
+                &config.data_dir,
+                options,
+                ProducerBudget::of_bytes(config.producer_memory_bytes),
+            )?
+            .split();
             let recovered_bytes = wal.recovered.replayed_bytes;
             let wal = wal.start(observer.clone())?;
             let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
