@@ -67,6 +67,8 @@ pub struct SegmentWriter {
     copied_to: WalPosition,
     /// From this end of the log on, copying all partitions is followed by a checkpoint.
     next_checkpoint: WalPosition,
+    /// The position of the last checkpoint. No later one needs the log before it.
+    released_to: WalPosition,
     copy_rate: Rate,
     checkpoints: CheckpointWriter,
 }
@@ -95,6 +97,7 @@ impl SegmentWriter {
             started: Instant::now(),
             copied_to: delivered,
             next_checkpoint: delivered,
+            released_to: WalPosition(0),
             copy_rate: Rate::default(),
             checkpoints: CheckpointWriter::default(),
         }
@@ -350,11 +353,18 @@ impl SegmentWriter {
             self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path));
         }
         // Read the positions before the states: if data is copied meanwhile, the position is only lower than necessary.
-        let position = Checkpoint::position_for(delivered, all.values().filter_map(|p| p.oldest_needed()));
+        let is_wal_short = self.is_wal_short();
+        let needed = all.values().filter_map(|partition| {
+            // The entry that replaces such a log may be waiting for the very files that its unreadable records hold.
+            let log = &partition.state().log;
+            log.oldest_needed().filter(|_| !(is_wal_short && log.is_incomplete() && log.awaits_replacement()))
+        });
+        let position = Checkpoint::position_for(delivered, needed).max(self.released_to);
         let partitions = all.values().map(|p| (p.id, state_of(p))).collect();
         let checkpoint = Checkpoint { position, partitions };
         let pressure = self.upkeep_pressure();
         let bytes = self.checkpoints.write(&self.disk, &checkpoint, pressure)?;
+        self.released_to = position;
         self.obsolete.append(&mut self.released);
         if self.truncating {
             self.remove_obsolete_of(all.values().filter(|p| p.state().log.is_truncating()));
@@ -531,21 +541,6 @@ mod tests {
     }
 
     #[test]
-    fn producers_are_refused_as_soon_as_a_segment_finds_no_space() {
-        let mut storage = TestStorage::new();
-        let id = storage.create_topic("t");
-        produce(&mut storage, id);
-        let partition = storage.partition(id).unwrap();
-        let dir = partition.on_disk().segments.dir().to_path_buf();
-        std::fs::create_dir_all(&dir).unwrap();
-        std::os::unix::fs::symlink("/dev/full", dir.join(format!("{:020}.log", 0))).unwrap();
-        partition.disk.space.check_now();
-        partition.disk.fill(true);
-        assert!(is_full(&storage.checkpoint(true).unwrap_err()));
-        assert!(partition.disk.space.refuses_produce().is_some());
-    }
-
-    #[test]
     fn producers_beyond_the_budget_are_forgotten_in_every_copy_of_their_state() {
         let mut storage = TestStorage::new();
         let id = storage.create_topic("t");
@@ -565,6 +560,21 @@ mod tests {
         storage.restart();
         assert_eq!(storage.partition(id).unwrap().segment_producers().len(), 1000);
         assert!((2000..3000).all(|producer| !append(&mut storage, producer)), "retries are recognized");
+    }
+
+    #[test]
+    fn producers_are_refused_as_soon_as_a_segment_finds_no_space() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        produce(&mut storage, id);
+        let partition = storage.partition(id).unwrap();
+        let dir = partition.on_disk().segments.dir().to_path_buf();
+        std::fs::create_dir_all(&dir).unwrap();
+        std::os::unix::fs::symlink("/dev/full", dir.join(format!("{:020}.log", 0))).unwrap();
+        partition.disk.space.check_now();
+        partition.disk.fill(true);
+        assert!(is_full(&storage.checkpoint(true).unwrap_err()));
+        assert!(partition.disk.space.refuses_produce().is_some());
     }
 
     #[test]
