@@ -209,7 +209,7 @@ impl Cleaner {
                 // The segments were deleted meanwhile, by retention, a truncation, or together with their topic.
                 if let Some(new) = &written {
                     for path in files_of(partition.on_disk().segments.path_of(new)) {
-                        std::fs::remove_file(&path).or_else(ignore_missing)?;
+                        crate::trash::unless_missing(std::fs::remove_file(&path))?;
                     }
                 }
                 return Ok(());
@@ -414,10 +414,6 @@ pub(super) fn random_id() -> u64 {
 }
 
 /// Ignores a missing file: deleting a topic removes its whole directory.
-fn ignore_missing(e: io::Error) -> io::Result<()> {
-    if e.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(e) }
-}
-
 fn policy_of(partition: &Partition) -> Policy {
     let config = &partition.settings().topic;
     Policy {

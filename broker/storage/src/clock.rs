@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chronik_core::clock::{Clock, Now, STORE_EVERY_MS, Span};
@@ -13,6 +13,7 @@ use chronik_core::metadata::TopicImage;
 use serde::{Deserialize, Serialize};
 
 use crate::durable;
+use crate::lock;
 
 /// The file in the data directory with the clock's spans, and the terms of coordinators.
 const FILE: &str = "clock.json";
@@ -66,10 +67,6 @@ fn test_offset_ms() -> i64 {
 /// Milliseconds since the first call. It never steps, and stands still while the machine is suspended.
 pub fn steady_ms() -> i64 {
     i64::try_from(STARTED.elapsed().as_millis()).unwrap_or(i64::MAX)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Both clocks at the same moment.

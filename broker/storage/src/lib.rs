@@ -42,4 +42,11 @@ pub mod trash;
 pub mod waiting;
 pub mod wal;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use blob::Blob;
+
+/// Locks a mutex, even if a thread has panicked with it.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

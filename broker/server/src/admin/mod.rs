@@ -14,7 +14,6 @@ mod restart;
 mod routes;
 mod status;
 mod tier;
-mod time;
 mod views;
 
 use std::future::Future;

@@ -9,7 +9,6 @@ use chronik_core::setting;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::time::rfc3339;
 use crate::broker::Broker;
 use crate::metrics::TierReport;
 
@@ -132,7 +131,7 @@ impl Identity {
                 .broker(broker.config.broker_id)
                 .map(|b| b.incarnation.to_string())
                 .unwrap_or_default(),
-            started_at: rfc3339(identity.started_at),
+            started_at: format!("{:.0}", jiff::Timestamp::try_from(identity.started_at).unwrap_or_default()),
             metadata_offset: image.offset(),
             config_hash: broker.config.hash(),
             tier: broker.tier_report(),

@@ -5,10 +5,11 @@
 //! request with another epoch than the expected one is rejected, because a request was lost or repeated.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use chronik_core::ids::{Offset, Uuid};
+use chronik_storage::lock;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 use prometheus_client::metrics::counter::Counter;
@@ -156,10 +157,6 @@ pub struct FetchSessions {
     sessions: Mutex<HashMap<i32, Arc<Mutex<Session>>>>,
     count: Gauge,
     evictions: Counter,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn next(epoch: i32) -> i32 {

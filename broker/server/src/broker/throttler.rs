@@ -3,11 +3,12 @@
 use std::hash::RandomState;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use chronik_core::metadata::MetadataImage;
 use chronik_core::security::quota::{Ledger, Limit, PAUSE_MAX};
+use chronik_storage::lock;
 
 use super::ConnectionInfo;
 use crate::config::Config;
@@ -45,10 +46,6 @@ pub(crate) struct ClientLimits {
     version: u64,
     pub(crate) client_id: String,
     pub(crate) limits: Vec<Limit>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn version_of(image: &MetadataImage) -> u64 {

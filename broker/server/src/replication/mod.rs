@@ -29,11 +29,12 @@ mod service;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chronik_core::ids::{BrokerEpoch, BrokerId};
 use chronik_core::replication::Throttles;
+use chronik_storage::lock;
 use chronik_storage::logs::LogManager;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -72,10 +73,6 @@ struct Tasks {
     /// The brokers that are followed, if they lead anything.
     leaders: BTreeSet<BrokerId>,
     has_stopped: bool,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Saves what unclean elections have left behind, one partition at a time. Runs until it is aborted.
