@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::{Client, CommittedOffset, Position};
+use chronik_client::{Acks, BatchBuilder, Client, CommittedOffset, NewRecord, Position, Producer};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -12,7 +12,7 @@ use crate::logs::{now_ms, produce, read};
 
 const TIERED: &str = "--config remote.storage.enable=true --config local.retention.ms=0";
 
-fn settings(store: &Path, more: &str) -> String {
+pub fn settings(store: &Path, more: &str) -> String {
     format!(
         "chronik.tier.url: file://{}\nchronik.tier.upload.interval.ms: 200\nlog.retention.check.interval.ms: 100\n\
          offsets.topic.num.partitions: 2\nlog.cleaner.backoff.ms: 100\n{more}",
@@ -76,14 +76,14 @@ async fn expect_objects(store: &TempDir, count: usize) -> Result<()> {
 }
 
 /// Runs a command that needs no broker.
-fn of_store(store: &TempDir, command: &str) -> Result<String> {
+pub fn of_store(store: &TempDir, command: &str) -> Result<String> {
     let line = format!("tier {command} --url file://{}", store.path().display());
     let output = std::process::Command::new(crate::common::PROGRAM).args(line.split(' ')).output()?;
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
 }
 
 /// Waits until a restore would have all that was written. Returns the id of the only cluster.
-async fn await_recovery_point(store: &TempDir) -> Result<String> {
+pub async fn await_recovery_point(store: &TempDir) -> Result<String> {
     let since = jiff::Timestamp::now().strftime("%F %T%.3f").to_string();
     eventually(async || {
         let clusters: Value = serde_json::from_str(&of_store(store, "clusters --json")?)?;
@@ -152,6 +152,58 @@ async fn the_tier_is_turned_off_only_on_purpose_and_a_deleted_topic_comes_back()
     expect_objects(&store, 0).await?;
     ensure!(cluster.shell.refusal("tier undelete t", b"")?.contains("grace period is over"));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_continues_after_the_tier_recognizes_retries_or_waits() -> Result<()> {
+    let (store, cluster, mut client) = start(1, "").await?;
+    let send = async |client: &mut Client, id: i64| {
+        let mut batch = BatchBuilder::new().producer(Producer { id, epoch: 0 }, 0);
+        batch.push(NewRecord { timestamp: 1000, key: None, value: None, headers: &[] });
+        client.produce("t", 0, Acks::All, batch.build()).await?.context("an offset")
+    };
+    cluster.expect("topics alter t --config retention.ms=-1", "t").await?;
+    for id in 0..1200 {
+        ensure!(send(&mut client, id).await? == id);
+    }
+    write_to_tier(&mut client, 1200..1201, 1000).await?;
+    client.delete_topic("t").await?;
+    cluster.expect("tier undelete t", "Topic t is back").await?;
+    let mut client = cluster.client().await?;
+    ensure!(eventually(async || send(&mut client, 0).await).await? == 0);
+
+    write_to_tier(&mut client, 1201..1202, 1000).await?;
+    client.delete_topic("t").await?;
+    std::fs::remove_file(objects(store.path()).pop().context("an object")?)?;
+    cluster.expect("tier undelete t", "Topic t is back").await?;
+    cluster.expect("tier status", "is missing").await?;
+    let mut client = cluster.client().await?;
+    ensure!(send(&mut client, 0).await.is_err());
+    let off =
+        "topics alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true";
+    cluster.expect(off, "t").await?;
+    ensure!(eventually(async || send(&mut client, 2000).await).await? == 1202);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_continues_without_its_newest_object() -> Result<()> {
+    let (store, old, mut client) = start(1, "log.retention.ms: -1").await?;
+    write_to_tier(&mut client, 0..1, 1000).await?;
+    write_to_tier(&mut client, 1..2, 1000).await?;
+    let id = await_recovery_point(&store).await?;
+    drop(old);
+    std::fs::remove_file(objects(store.path()).pop().context("an object")?)?;
+    let new = Cluster::new(1, &settings(store.path(), &format!("chronik.restore.from: \"{id}\"")))?;
+    let mut client = new.client().await?;
+    write_to_tier(&mut client, 2..3, 1000).await?;
+    ensure!(new.log(1).contains("continuing without the state of its producers"));
+    ensure!(read(&mut client, "t", 2).await?.len() == 1);
+    eventually(async || {
+        ensure!(!client.fetch("t", 0, 0, 1, 100).await?.records.is_empty());
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -254,8 +306,12 @@ async fn a_damaged_object_or_a_missing_store_is_named_and_local_work_continues()
     ensure!(produce(&mut client, "t", &[(now_ms() - 1000, b"k", Some(b"2"))]).await? == 2);
     cluster.expect("tier status", "it lacks this cluster's objects").await?;
     ensure!(client.local_start("t", 0).await? == 2 && read(&mut client, "t", 2).await?.len() == 1);
-    eventually(async || Ok(std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&away, &dir))?))
-        .await?;
+    eventually(async || {
+        // A request that was under way may have created it again.
+        let _ = std::fs::remove_dir_all(&dir);
+        Ok(std::fs::rename(&away, &dir)?)
+    })
+    .await?;
     write_to_tier(&mut client, 3..4, now_ms() - 1000).await?;
 
     ensure!(read(&mut client, "t", 1).await?.len() == 3);

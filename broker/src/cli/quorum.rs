@@ -164,6 +164,12 @@ fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Wri
         out,
         "these disks, their later changes and records are lost, too, and cannot be listed here.\n"
     )?;
+    if plan.outcome.image.tier().owner.is_some() {
+        writeln!(
+            out,
+            "If the tier has a newer backup, tiered topics continue with that, and lose less than is listed.\n"
+        )?;
+    }
     print_partitions(&plan.outcome, out)?;
     if !execute {
         return Ok(writeln!(
@@ -185,18 +191,17 @@ fn print_partitions(recovery: &Recovery, out: &mut impl Write) -> Result<()> {
         for (partition, p) in (0..).zip(&topic.partitions) {
             let surviving = p.replicas.iter().filter(|id| recovery.image.broker(**id).is_some());
             waiting += usize::from(surviving.count() < topic.min_in_sync(p));
-            let Some(found) = recovery.partitions.get(&TopicIdPartition { topic_id: topic.id, partition })
-            else {
-                continue;
-            };
+            let id = TopicIdPartition { topic_id: topic.id, partition };
+            let Some(found) = recovery.partitions.get(&id) else { continue };
             let loss = match found.survival {
                 Survival::InSync => continue,
                 Survival::Behind => {
                     format!("any records from offset {} on: no intact survivor was in sync", found.end)
                 }
-                Survival::Nothing => {
-                    "all records: no replica survives, and it begins again at offset 0".to_owned()
-                }
+                Survival::Nothing => match recovery.image.tier().states.get(&id).map(|state| state.end()) {
+                    None => "all records: no replica survives, and it begins again at offset 0".to_owned(),
+                    Some(end) => format!("any records from offset {end} on: only the tier survives"),
+                },
             };
             rows.push([json!(*topic.name), json!(partition), json!(found.eligible), json!(loss)]);
         }

@@ -9,6 +9,7 @@ use chronik_client::Move;
 
 use crate::common::cluster::{Cluster, eventually};
 use crate::logs::{now_ms, produce, read, topic};
+use crate::tier;
 
 fn data(cluster: &Cluster, id: u16) -> String {
     cluster.dir(id).join("data").display().to_string()
@@ -197,4 +198,40 @@ async fn a_restored_backup_neither_votes_nor_leads_until_it_has_caught_up() -> R
     has(&cluster, "orders", &["first", "second"]).await?;
     has(&cluster, "single", &["first"]).await?;
     cluster.voters(&[1, 2, 3]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_survivor_that_is_behind_continues_with_what_the_tier_has() -> Result<()> {
+    let store = tempfile::tempdir()?;
+    let more = "chronik.tier.all.topics: true\nchronik.tier.grace.period.ms: 0";
+    let mut cluster = Cluster::new(3, &tier::settings(store.path(), more))?;
+    cluster.voters(&[1, 2, 3]).await?;
+    for (name, replicas) in [("single", &[2][..]), ("all", &[1, 2, 3]), ("again", &[1, 2, 3])] {
+        create(&cluster, name, replicas).await?;
+    }
+    tier::await_recovery_point(&store).await?;
+    cluster.kill(3);
+    in_sync(&cluster, "all", &[1, 2]).await?;
+    for name in ["single", "all"] {
+        append(&cluster, name, "second").await?;
+    }
+    eventually(async || Ok(cluster.client().await?.delete_topic("again").await?)).await?;
+    for name in ["again", "late"] {
+        cluster.expect(&format!("topics create {name} --partitions 1 --replication-factor 1"), name).await?;
+        append(&cluster, name, "second").await?;
+    }
+    tier::await_recovery_point(&store).await?;
+    cluster.running.clear();
+
+    let recover = format!("quorum recover {} --lost 1,2 --execute", data(&cluster, 3));
+    contains(cluster.shell.output(&recover, b""), "If the tier has a newer backup")?;
+    cluster.start(3)?;
+    for name in ["single", "all", "again", "late"] {
+        append(&cluster, name, "third").await?;
+    }
+    let id = tier::await_recovery_point(&store).await?;
+    for (name, skipped) in [("single", 0), ("all", 0), ("again", 1), ("late", 1)] {
+        has(&cluster, name, &["first", "second", "third"][skipped..]).await?;
+    }
+    contains(tier::of_store(&store, &format!("verify {id}")), "All objects are intact")
 }

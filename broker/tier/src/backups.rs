@@ -27,14 +27,17 @@ impl Store {
         Ok(backups.collect())
     }
 
-    /// The newest backup that is intact; `None` if there is none at all.
-    pub async fn newest_backup(&self, cluster: &str) -> Result<Option<Backup>, TierError> {
+    pub async fn backup(&self, key: &str) -> Result<Backup, TierError> {
+        Backup::decode(&self.get(key).await?).map_err(|e| TierError::Damaged(key.to_string(), e))
+    }
+
+    /// The newest backup that is intact, and its key; `None` if there is none at all.
+    pub async fn newest_backup(&self, cluster: &str) -> Result<Option<(Backup, String)>, TierError> {
         let mut first_error = None;
         for BackupKey { key, .. } in self.backups(cluster).await?.into_iter().rev() {
-            let read = self.get(&key).await;
-            match read.and_then(|bytes| Backup::decode(&bytes).map_err(|e| TierError::Damaged(key, e))) {
+            match self.backup(&key).await {
                 Err(e) if e.is_lost_object() => _ = first_error.get_or_insert(e),
-                read => return read.map(Some),
+                read => return Ok(Some((read?, key))),
             }
         }
         first_error.map_or(Ok(None), Err)

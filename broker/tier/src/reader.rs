@@ -172,13 +172,30 @@ impl Reader {
         let mut left = begin(&located.id, located.footer.chunks_from(offset), CHUNKS_AHEAD);
         for entry in &located.following {
             let Some(count) = left else { return };
-            left = match self.locate(dir, entry, entry.extent.base).now_or_never() {
-                Some(Ok(Some(next))) => {
-                    begin(&next.id, &next.footer.chunks, count).filter(|_| !entry.is_page())
-                }
-                Some(_) => None,
+            left = match self.first_object_ahead(dir, entry.clone()) {
+                Some((id, footer)) => begin(&id, &footer.chunks, count).filter(|_| !entry.is_page()),
                 None => count.checked_sub(1 + entry.extent.bytes() as usize / CHUNK_BYTES),
             };
+        }
+    }
+
+    /// The first object of an entry, if its footer has arrived. Otherwise, begins the download that is needed next.
+    fn first_object_ahead(
+        self: &Arc<Self>,
+        dir: Directory,
+        mut entry: Entry,
+    ) -> Option<(ObjectId, Arc<Footer>)> {
+        loop {
+            let (id, download) = (&entry.object, || self.clone().download_footer(dir, entry.object.clone()));
+            let footer = self
+                .footers
+                .begin(&(dir, id.clone()), TAIL_BYTES as usize, Need::Ahead, download)?
+                .now_or_never()?
+                .ok()?;
+            if !entry.is_page() {
+                return Some((entry.object, footer));
+            }
+            entry = footer.manifest(id).within(&entry.extent).0.into_iter().next()?;
         }
     }
 

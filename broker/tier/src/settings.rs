@@ -16,6 +16,8 @@ pub struct Settings {
     pub ca_file: Option<PathBuf>,
     pub credentials: Option<Credentials>,
     pub memory_bytes: usize,
+    /// Smaller objects than the memory allows, for the simulator.
+    pub object_bytes_max: Option<usize>,
 }
 
 /// A bucket and a prefix in it, or a directory.

@@ -1,5 +1,5 @@
 //! Applies live settings and WAL profiles to the running brokers, as Kafka's cluster-wide broker defaults. The spec
-//! owns all of these defaults: what it does not name is removed.
+//! owns all of these defaults: what it does not name is removed, except for the retention of a restored cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,7 +88,7 @@ pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> V
         step(false, vec![(name.clone(), Some(value.clone()))]);
     }
     let plain = set.keys().filter(|key| profile_field(key).is_none());
-    for name in plain.filter(|key| !wanted.settings.contains_key(**key)) {
+    for name in plain.filter(|key| !wanted.keeps(key)) {
         match *name {
             MIN_IN_SYNC if has_safe_defaults => step(true, vec![(name.to_string(), None)]),
             // An older cluster always has this one, as in Kafka. It goes back to its default instead.
@@ -246,6 +246,22 @@ mod tests {
         assert!(changes("1").is_empty());
         let removal = super::steps(&Live::default(), &set(&[(MIN_IN_SYNC, "1")]), true);
         assert_eq!(describe(&removal[0].changes[0]), "min.insync.replicas removed");
+    }
+
+    #[test]
+    fn a_restored_cluster_keeps_its_retention_unless_the_spec_has_another() {
+        let found = set(&[
+            ("log.retention.ms", "-1"),
+            ("log.retention.bytes", "9"),
+            ("log.cleanup.policy", "compact"),
+            ("message.max.bytes", "9"),
+        ]);
+        let mut spec = small().spec;
+        (spec.restore_from, spec.config) =
+            (Some("old".into()), [("log.retention.bytes".into(), "7".into())].into());
+        let changes =
+            Vec::from_iter(steps(&settings::live(&spec), &found).iter().map(|it| describe(&it.changes[0])));
+        assert_eq!(changes, ["log.retention.bytes=7", "message.max.bytes removed"]);
     }
 
     #[test]

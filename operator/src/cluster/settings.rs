@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::metadata::config::tier::ALL_TOPICS;
+use chronik_core::metadata::config::tier::{ALL_TOPICS, decides_retention};
 
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
@@ -151,6 +151,15 @@ pub struct Live {
     pub profiles: BTreeMap<String, BTreeMap<&'static str, String>>,
     /// Other settings, including the default profile.
     pub settings: BTreeMap<String, String>,
+    /// The brokers may have settings of the cluster from which they were restored.
+    pub is_restored: bool,
+}
+
+impl Live {
+    /// Whether a setting that the brokers have stays. Without the old cluster's retention, restored records could be deleted.
+    pub fn keeps(&self, name: &str) -> bool {
+        self.settings.contains_key(name) || self.is_restored && decides_retention(name)
+    }
 }
 
 pub fn live(spec: &ChronikClusterSpec) -> Live {
@@ -164,7 +173,7 @@ pub fn live(spec: &ChronikClusterSpec) -> Live {
     }
     let profiles =
         spec.wal_profiles.iter().map(|(name, profile)| (name.clone(), profile_fields(name, profile)));
-    Live { profiles: profiles.collect(), settings }
+    Live { profiles: profiles.collect(), settings, is_restored: spec.restore_from.is_some() }
 }
 
 fn profile_fields(name: &str, profile: &WalProfile) -> BTreeMap<&'static str, String> {

@@ -32,6 +32,7 @@ mod restore;
 mod sessions;
 mod starts;
 mod tier;
+mod tier_recovery;
 mod topics;
 mod unclean;
 mod voters;
@@ -69,6 +70,7 @@ pub use restore::{brokers_awaited, restore_steps, undelete_topic};
 pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
 pub use starts::DiskClaim;
 pub use tier::{TierChange, change_tiers};
+pub use tier_recovery::catch_up_with_backup;
 pub use topics::{
     Admit, CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
     check_topic_name, create_partitions, create_partitions_within, create_topics, create_topics_within,

@@ -12,10 +12,11 @@ use super::replicas::all_partitions;
 use super::{ControllerError, after, unregister_broker};
 use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, ProducerId, TopicIdPartition};
 use crate::metadata::image::{NO_LEADER, PartitionImage};
+use crate::metadata::tier::TierOwner;
 use crate::metadata::{AckRule, EarlyAcks, MetadataImage, MetadataRecord};
 
-/// Broker epochs and the numbers of leases are offsets of the metadata log.
-const SKIPPED_OFFSETS: u64 = 1_000_000;
+/// Broker epochs, the numbers of leases and the names of backups are offsets of the metadata log.
+const SKIPPED_OFFSETS: u64 = 1_000_000_000;
 /// Clients ignore a leader whose epoch is lower than one that they have seen.
 pub(super) const SKIPPED_EPOCHS: i32 = 10_000;
 pub(super) const SKIPPED_PRODUCER_IDS: i64 = 1_000_000_000;
@@ -118,6 +119,11 @@ pub fn recover(
         image.to_records().into_iter().take_while(|r| !matches!(r, MetadataRecord::DecidedIn { .. }));
     let mut records: Vec<_> = records.filter_map(|record| carry_over(record, offset, &partitions)).collect();
 
+    let owner = image.tier().owner.filter(|owner| owner.is_stored);
+    records.extend(owner.map(|owner| {
+        let recovered_from = owner.recovered_from.or(Some(image.offset()));
+        MetadataRecord::TierOwner(TierOwner { recovered_from, ..owner })
+    }));
     let next_producer_id = ProducerId(image.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
     records.push(MetadataRecord::ProducerIds {
         broker_id: BrokerId(-1),

@@ -56,7 +56,7 @@ impl Definition<'_> {
 }
 
 /// The record for a state that comes from another cluster or topic.
-fn moved(image: &MetadataImage, partition: TopicIdPartition, state: &TierState) -> MetadataRecord {
+pub(super) fn moved(image: &MetadataImage, partition: TopicIdPartition, state: &TierState) -> MetadataRecord {
     let state =
         TierState { generation: next_generation(image), mark: None, is_marked: false, ..state.clone() };
     MetadataRecord::Tier { partition, state: Some(Box::new(state)) }
@@ -127,8 +127,8 @@ pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Ve
         let written = image.topic_by_id(topic.id).map_or(0, |begun| 1 + begun.partitions.len());
         steps.extend(of_topic.into_iter().skip(written));
     }
-    let restore = Restore { cluster_id: source.cluster_id().to_string(), is_complete: true };
-    steps.push(vec![MetadataRecord::Restore(restore)]);
+    let complete = image.tier().restore.clone().map(|restore| Restore { is_complete: true, ..restore });
+    steps.push(Vec::from_iter(complete.map(MetadataRecord::Restore)));
     Ok(steps)
 }
 

@@ -128,7 +128,7 @@ pub(super) fn check_altered(
     let ConfigResource::Topic(name) = resource else { return Ok(()) };
     let Some((topic, altered)) = image.topic(name).zip(next.topic(name)) else { return Ok(()) };
     let (before, after) = (&topic.config, &altered.config);
-    if before.tier.is_enabled && !after.tier.is_enabled && !after.tier.is_given_up {
+    if before.tier.is_enabled && !after.tier.is_enabled && !after.tier.is_turned_off {
         return invalid(format!(
             "The tier cannot be turned off without deleting the topic's records there. To do that, set {ENABLE}=false and \
              remote.log.delete.on.disable=true. To keep them and stop uploads, set remote.log.copy.disable=true."
@@ -137,7 +137,8 @@ pub(super) fn check_altered(
     let is_read_from_tier = || image.tier().states_of(topic.id).any(|(_, state)| state.readable().is_some());
     if after.cleanup.compact && !before.cleanup.compact && is_read_from_tier() {
         return invalid(format!(
-            "Records in the tier cannot be compacted. First delete them with {ENABLE}=false and remote.log.delete.on.disable=true."
+            "Records in the tier cannot be compacted. First delete them, in a request of its own, with {ENABLE}=false and \
+             remote.log.delete.on.disable=true."
         ));
     }
     check_own_bounds(next, next.config(resource))

@@ -17,6 +17,9 @@ pub struct TierOwner {
     pub id: Uuid,
     /// The store has an object of this name.
     pub is_stored: bool,
+    /// After `chronik quorum recover`: the offset of the surviving metadata, until it was compared with the newest backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered_from: Option<u64>,
 }
 
 /// A deleted topic that has objects in the tier.
@@ -40,6 +43,9 @@ pub struct DeletedTopic {
 #[serde(deny_unknown_fields)]
 pub struct Restore {
     pub cluster_id: String,
+    /// The key of the backup, once it is chosen. The source may still add newer ones, which must not be mixed with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
     /// Until then, no broker accepts clients.
     pub is_complete: bool,
 }

@@ -383,7 +383,11 @@ impl MetadataStore {
                     vec![cluster, MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }, defaults];
                 let source = options.local.settings.get(RESTORE_FROM).filter(|id| !id.is_empty());
                 records.extend(source.map(|id| {
-                    MetadataRecord::Restore(Restore { cluster_id: id.clone(), is_complete: false })
+                    MetadataRecord::Restore(Restore {
+                        cluster_id: id.clone(),
+                        backup: None,
+                        is_complete: false,
+                    })
                 }));
                 Ok((records, ()))
             };

@@ -152,6 +152,7 @@ pub(super) async fn open(
             (opened, _) => break (opened?, metadata_wal),
         }
     };
+    tier::finish_recovery(&store, &metadata).await;
     let controller = Controller::start(config.broker_id, metadata.clone(), config.session_timeout_ms);
     if !data_id.bootstrapped {
         store_bootstrapped(&config, &mut data_id, &mut wal_id)?;

@@ -12,7 +12,7 @@ use chronik_core::metadata::record::TIER_LEVEL;
 use chronik_core::metadata::tier::TierOwner;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::setting;
-use chronik_tier::owners_key;
+use chronik_tier::{Location, owners_key};
 use tokio::time::{Instant, sleep};
 
 use super::{Failure, Retry, Tier};
@@ -60,12 +60,20 @@ impl Tier {
         self.is_owner.store(is_owner, Ordering::Relaxed);
         is_owner.then_some(true).ok_or_else(|| {
             Failure::Other(format!(
-                "it lacks this cluster's objects. Correct chronik.tier.url, or copy them there. If they are lost, create the empty \
-                 object {}/{} to continue without them",
+                "it lacks this cluster's objects. Correct chronik.tier.url, mount its volume, or copy them there. If they are lost, \
+                 create the empty object {}/{} to continue without them",
                 owners_key(&self.cluster_id),
                 owner.id
             ))
         })
+    }
+
+    /// If its volume is not mounted, a directory lacks all objects, and accepts new ones that will be hidden later.
+    pub(super) async fn check_mounted(&self) -> Result<(), Failure> {
+        if matches!(self.store.settings().location, Some(Location::Directory(_))) {
+            self.check_owner().await?;
+        }
+        Ok(())
     }
 
     async fn owners(&self) -> Result<Vec<String>, Failure> {
@@ -77,13 +85,13 @@ impl Tier {
     async fn claim(&self, image: &MetadataImage) -> Result<(), Failure> {
         let known = image.tier().owner;
         let owner = match known {
-            None => TierOwner { id: Uuid::new_v4(), is_stored: false },
+            None => TierOwner { id: Uuid::new_v4(), is_stored: false, recovered_from: None },
             Some(TierOwner { id, .. }) => {
                 self.check_no_other_owner(id).await?;
                 self.store.put(&format!("{}/{id}", owners_key(&self.cluster_id)), Vec::new()).await?;
                 // Two clusters may have begun at the same time.
                 self.check_no_other_owner(id).await?;
-                TierOwner { id, is_stored: true }
+                TierOwner { id, is_stored: true, recovered_from: None }
             }
         };
         let record =

@@ -110,9 +110,7 @@ impl Led {
         if !garbage.is_empty()
             && store.backups(cluster_id).await?.last().is_none_or(|newest| newest.offset < mark.offset)
         {
-            return Err(Failure::Overtaken(
-                "the newest backup of the metadata may refer to them".to_string(),
-            ));
+            return Err(Failure::Stale("the newest backup of the metadata may refer to them".to_string()));
         }
         Ok(store.delete(&garbage).await?)
     }

@@ -1,13 +1,14 @@
-//! A broker's work for the tier (ADR 0013): a task for each partition that it leads ([`leaders`]), the duties of the active controller
-//! ([`duties`]), and reads for clients ([`reading`]). With a store, all of it runs on threads with a lower priority.
+//! A broker's work for the tier (ADR 0013): a task for each partition that it leads ([`leaders`]), the tasks of the active controller
+//! ([`controller`]), and reads for clients ([`reading`]). With a store, all of it runs on threads with a lower priority.
 
 mod access;
 mod cleanup;
 mod commits;
-mod duties;
+mod controller;
 mod lag;
 mod leaders;
 mod reading;
+mod recovery;
 mod recovery_point;
 mod restore;
 mod takeover;
@@ -16,7 +17,7 @@ mod upload;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chronik_core::controller::ControllerError;
@@ -24,6 +25,7 @@ use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::setting;
 use chronik_storage::handle::{Logs, ReadError};
+use chronik_storage::lock;
 use chronik_storage::logs::LogManager;
 use chronik_storage::priority::lower_priority;
 use chronik_tier::{RateLimit, Reader, Store, TierError};
@@ -34,6 +36,7 @@ use tokio::time::Instant;
 
 use self::commits::Commit;
 use self::leaders::Led;
+pub use self::recovery::finish_recovery;
 pub use self::restore::check_source;
 use crate::metrics::{TierMetrics, TierReport};
 use crate::quorum::MetadataStore;
@@ -55,14 +58,14 @@ enum Failure {
     Store(#[from] TierError),
     /// It is based on an old state, or there is no active controller, which others report.
     #[error("{0}")]
-    Overtaken(String),
+    Stale(String),
     #[error("{0}")]
     Other(String),
 }
 
 impl From<ControllerError> for Failure {
     fn from(e: ControllerError) -> Failure {
-        Failure::Overtaken(e.message)
+        Failure::Stale(e.message)
     }
 }
 
@@ -70,7 +73,7 @@ impl From<ReadError> for Failure {
     fn from(e: ReadError) -> Failure {
         match e {
             ReadError::OutOfRange { .. } | ReadError::NotLeader | ReadError::Repairing => {
-                Failure::Overtaken(e.to_string())
+                Failure::Stale(e.to_string())
             }
             e => Failure::Other(e.to_string()),
         }
@@ -80,7 +83,7 @@ impl From<ReadError> for Failure {
 impl From<io::Error> for Failure {
     fn from(e: io::Error) -> Failure {
         match e.kind() {
-            io::ErrorKind::Interrupted => Failure::Overtaken(e.to_string()),
+            io::ErrorKind::Interrupted => Failure::Stale(e.to_string()),
             _ => Failure::Other(e.to_string()),
         }
     }
@@ -116,10 +119,6 @@ pub struct Tier {
     tasks: Mutex<JoinSet<()>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Starts the threads, which last as long as the process.
 fn start_runtime() -> io::Result<Handle> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -147,6 +146,8 @@ impl Tier {
         let has_store = store.settings().location.is_some();
         let runtime = if has_store { start_runtime()? } else { Handle::current() };
         let (image, half_of_memory) = (metadata.image(), store.settings().memory_bytes / 2);
+        let object_bytes_max =
+            store.settings().object_bytes_max.unwrap_or(OBJECT_BYTES_MAX).min(half_of_memory / 4);
         let (commits, waiting) = mpsc::unbounded_channel();
         let tier = Arc::new(Tier {
             broker_id: image.local().broker_id,
@@ -158,7 +159,7 @@ impl Tier {
             metrics,
             is_owner: AtomicBool::new(false),
             backed_up: AtomicU64::new(0),
-            object_bytes_max: (half_of_memory / 4).min(OBJECT_BYTES_MAX),
+            object_bytes_max,
             upload_memory: Semaphore::new(half_of_memory),
             uploads: Semaphore::new(UPLOADS_MAX),
             upload_rate: RateLimit::default(),
@@ -174,7 +175,7 @@ impl Tier {
         tasks.spawn_on(leaders::supervise(tier.clone()), &runtime);
         if has_store {
             tasks.spawn_on(access::watch(tier.clone()), &runtime);
-            tasks.spawn_on(duties::run(tier.clone()), &runtime);
+            tasks.spawn_on(controller::run(tier.clone()), &runtime);
         }
         drop(tasks);
         Ok(tier)
@@ -203,7 +204,7 @@ impl Tier {
 
     /// Notes that something has failed, for the log, the metrics and the status page.
     fn failed(&self, what: impl std::fmt::Display, failure: &Failure) {
-        if matches!(failure, Failure::Overtaken(_)) {
+        if matches!(failure, Failure::Stale(_)) {
             return tracing::debug!("tier: cannot {what}: {failure}");
         }
         let (text, mut failures) = (format!("cannot {what}: {failure}"), lock(&self.failures));
@@ -212,6 +213,16 @@ impl Tier {
             tracing::error!("tier: {text}");
         }
         failures.last = Some((Instant::now(), text));
+    }
+
+    /// Stops reporting the last failure, if this is what had failed.
+    fn succeeded(&self, what: impl std::fmt::Display) {
+        let is_over = |(_, text): &mut (Instant, String)| {
+            self.is_owner() && text.starts_with(&format!("cannot {what}:"))
+        };
+        if lock(&self.failures).last.take_if(is_over).is_some() {
+            tracing::info!("tier: it can {what} again");
+        }
     }
 
     /// What this broker knows; `None` if it has nothing to do with the tier.
@@ -266,14 +277,16 @@ impl Retry {
     ) -> Option<T> {
         let failure = match result {
             Ok(value) => {
-                self.0 = Retry::FIRST;
+                if std::mem::replace(&mut self.0, Retry::FIRST) != Retry::FIRST {
+                    tier.succeeded(what);
+                }
                 return Some(value);
             }
             Err(failure) => failure,
         };
         tier.failed(what, &failure);
         tokio::time::sleep(self.0).await;
-        let is_passing = matches!(failure, Failure::Overtaken(_));
+        let is_passing = matches!(failure, Failure::Stale(_));
         self.0 = (self.0 * 2).min(if is_passing { Retry::FIRST * 8 } else { Retry::LONGEST });
         None
     }

@@ -17,11 +17,20 @@ fn place(log: &TieredLog) -> Result<(Directory, &Entry), ReadError> {
 
 impl Tier {
     /// Reports a failure. A store that fails must not look like a log that is gone.
-    fn read_failed(&self, log: &TieredLog, e: TierError) -> ReadError {
-        let error =
-            if e.is_lost_object() { ReadError::Damaged(e.to_string()) } else { ReadError::TierUnavailable };
-        self.failed(format_args!("read {}-{}", log.topic, log.partition), &e.into());
-        error
+    async fn reported<T>(&self, log: &TieredLog, result: Result<T, TierError>) -> Result<T, ReadError> {
+        let e = match result {
+            Ok(value) => return Ok(value),
+            Err(e) => e,
+        };
+        let (error, failure) = match e.is_lost_object() {
+            true => match self.check_mounted().await {
+                Ok(()) => (ReadError::Damaged(e.to_string()), e.into()),
+                Err(failure) => (ReadError::TierUnavailable, failure),
+            },
+            false => (ReadError::TierUnavailable, e.into()),
+        };
+        self.failed(format_args!("read {}-{}", log.topic, log.partition), &failure);
+        Err(error)
     }
 
     async fn read_chunk(
@@ -51,7 +60,7 @@ impl chronik_storage::tier::Tier for Tier {
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
         Box::pin(async move {
             let (dir, page) = place(&log)?;
-            self.read_chunk(dir, page, from, reads_ahead).await.map_err(|e| self.read_failed(&log, e))
+            self.reported(&log, self.read_chunk(dir, page, from, reads_ahead).await).await
         })
     }
 
@@ -63,7 +72,7 @@ impl chronik_storage::tier::Tier for Tier {
     ) -> BoxFuture<'_, Result<Option<Offset>, ReadError>> {
         Box::pin(async move {
             let (dir, page) = place(&log)?;
-            self.reader.find_time(dir, page, timestamp, from).await.map_err(|e| self.read_failed(&log, e))
+            self.reported(&log, self.reader.find_time(dir, page, timestamp, from).await).await
         })
     }
 
@@ -71,7 +80,7 @@ impl chronik_storage::tier::Tier for Tier {
         Box::pin(async move {
             let (dir, page) = place(&log)?;
             let found = self.reader.latest_timestamp(dir, page, log.state.start).await;
-            let (known_from, timestamp) = found.map_err(|e| self.read_failed(&log, e))?;
+            let (known_from, timestamp) = self.reported(&log, found).await?;
             Ok(LatestTimestamp { known_from, timestamp })
         })
     }

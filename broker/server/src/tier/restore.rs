@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use chronik_core::controller::{brokers_awaited, restore_steps};
-use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::tier::Restore;
+use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_core::tier::Backup;
 use chronik_tier::Store;
 use tokio::time::sleep;
 
@@ -20,7 +22,7 @@ const STEPS_MAX: usize = 100;
 /// If it has none, or cannot be read.
 pub async fn check_source(store: &Store, cluster_id: &str) -> anyhow::Result<()> {
     let context = || format!("cannot restore cluster {cluster_id} (chronik.restore.from)");
-    let Some(backup) = store.newest_backup(cluster_id).await.with_context(context)? else {
+    let Some((backup, _)) = store.newest_backup(cluster_id).await.with_context(context)? else {
         let others = store.clusters().await.with_context(context)?.join(", ");
         let others = if others.is_empty() { "It is empty".to_string() } else { format!("It has: {others}") };
         bail!("{}: the store has no backup of it. {others}", context());
@@ -58,10 +60,35 @@ impl Tier {
         }
     }
 
+    /// The backup with which the restore has begun, or else the newest.
+    async fn chosen_backup(&self, source: &str) -> Result<Backup, Failure> {
+        let chosen = |image: &MetadataImage| image.tier().restore.as_ref()?.backup.clone();
+        let key = match chosen(&self.metadata.image()) {
+            Some(key) => key,
+            None => {
+                let newest = self.store.newest_backup(source).await?;
+                let (_, key) =
+                    newest.ok_or_else(|| Failure::Other("the store has no backup of it".to_string()))?;
+                let restore =
+                    Restore { cluster_id: source.to_string(), backup: Some(key.clone()), is_complete: false };
+                let choose = |image: &MetadataImage| match chosen(image) {
+                    Some(earlier) => Ok((Vec::new(), earlier)),
+                    None => Ok((vec![MetadataRecord::Restore(restore.clone())], key.clone())),
+                };
+                self.metadata.change(choose).await?
+            }
+        };
+        self.store.backup(&key).await.map_err(|e| match e.is_lost_object() {
+            true => {
+                Failure::Other(format!("{e}. The restore has begun with it: start again with empty disks"))
+            }
+            false => e.into(),
+        })
+    }
+
     async fn copy_metadata(&self, source: &str) -> Result<(), Failure> {
         let other = |why: &dyn std::fmt::Display| Failure::Other(why.to_string());
-        let backup =
-            self.store.newest_backup(source).await?.ok_or_else(|| other(&"the store has no backup of it"))?;
+        let backup = self.chosen_backup(source).await?;
         let source = backup.image().map_err(|e| other(&e))?;
         let steps = restore_steps(&self.metadata.image(), &source).map_err(|e| other(&e))?;
         for steps in steps.chunks(STEPS_MAX) {

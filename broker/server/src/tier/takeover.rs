@@ -4,6 +4,7 @@ use chronik_core::ids::{Offset, ProducerId};
 use chronik_core::log::{EpochStart, StartState};
 use chronik_core::tier::object::CHUNK_BYTES;
 use chronik_core::tier::{Footer, Head, TierState};
+use chronik_tier::TierError;
 use futures::{StreamExt, stream};
 
 use super::Failure;
@@ -19,17 +20,8 @@ impl Led {
         let Some(head) = &state.head else {
             return Ok(self.partition.restart_at(self.epoch, state.start, &StartState::default()).await?);
         };
-        if self.partition.settings().topic.tier.is_given_up {
-            return self.continue_without_footer(&state, head).await;
-        }
-        // Without the footer, a retried batch would be written twice, and the outcome of open transactions is unknown. A new cluster
-        // has neither. A compacted log would have wrong values.
-        let is_restored = self.tier.metadata.image().tier().restored_end(self.partition.id) == state.end();
-        let can_do_without = is_restored && !head.is_backup;
         match self.continue_after(&state, head).await {
-            Err(Failure::Store(e)) if e.is_lost_object() && can_do_without && self.tier.is_owner() => {
-                // All objects may be missing only because a volume is.
-                self.tier.check_owner().await?;
+            Err(Failure::Store(e)) if self.can_do_without_footer(&state, head, &e).await? => {
                 tracing::error!(
                     partition = self.partition.name(),
                     "continuing without the state of its producers: {e}"
@@ -38,6 +30,24 @@ impl Led {
             }
             result => result,
         }
+    }
+
+    /// Without the footer, a retried batch is written twice, the outcome of open transactions is unknown, and a compacted log is empty.
+    async fn can_do_without_footer(
+        &self,
+        state: &TierState,
+        head: &Head,
+        e: &TierError,
+    ) -> Result<bool, Failure> {
+        // An administrator has asked for the tier's records to be deleted.
+        let is_turned_off = self.partition.settings().topic.tier.is_turned_off;
+        // A new cluster has neither retries nor open transactions.
+        let is_restored = self.tier.metadata.image().tier().restored_end(self.partition.id) == state.end();
+        if !e.is_lost_object() {
+            return Ok(is_turned_off && *e == TierError::NoStore);
+        }
+        // All objects may be missing only because this is another store.
+        Ok(self.tier.check_owner().await? && (is_turned_off || is_restored && !head.is_backup))
     }
 
     async fn continue_after(&self, state: &TierState, head: &Head) -> Result<(), Failure> {

@@ -13,7 +13,7 @@ use chronik_core::tier::{Footer, Head, Manifest, ObjectBuilder, ObjectId, TierOp
 use chronik_storage::clock::now_ms;
 use chronik_storage::handle::Logs;
 use chronik_storage::tier::Uploadable;
-use chronik_tier::{Location, TierError};
+use chronik_tier::TierError;
 use tokio::time::{Instant, sleep};
 
 use super::leaders::Led;
@@ -51,8 +51,8 @@ struct Next {
     is_backup: bool,
 }
 
-fn overtaken(why: &str) -> Failure {
-    Failure::Overtaken(why.to_string())
+fn stale(why: &str) -> Failure {
+    Failure::Stale(why.to_string())
 }
 
 impl Led {
@@ -72,7 +72,7 @@ impl Led {
     }
 
     fn log(&self) -> Result<Uploadable, Failure> {
-        self.partition.uploadable(self.epoch).ok_or_else(|| overtaken("this broker does not lead it"))
+        self.partition.uploadable(self.epoch).ok_or_else(|| stale("this broker does not lead it"))
     }
 
     /// Returns whether it has done anything.
@@ -134,7 +134,8 @@ impl Led {
         let Some(state) = state else { return config.tier.is_enabled.then_some(start) };
         let generation = state.generation;
         // A backup that is not kept current would bring deleted keys back.
-        let is_unwanted = |head: &Head| config.tier.is_given_up || head.is_backup && !config.tier.is_enabled;
+        let is_unwanted =
+            |head: &Head| config.tier.is_turned_off || head.is_backup && !config.tier.is_enabled;
         if state.head.as_ref().is_some_and(is_unwanted) {
             Some(TierOp::Clear { generation, start: self.partition.common_start() })
         } else if !config.tier.is_enabled && state.is_unused() && log.committed_start >= state.start {
@@ -243,7 +244,7 @@ impl Led {
             return Ok(None);
         };
         if is_backup && self.log()?.removals.exact_from > offsets.start {
-            return Err(overtaken("compaction has removed tombstones meanwhile"));
+            return Err(stale("compaction has removed tombstones meanwhile"));
         }
         let Some(mut head) = Head::of(&id, &footer) else { return Ok(None) };
         let extent = &mut head.page.extent;
@@ -275,7 +276,7 @@ impl Led {
             }
         }
         if self.log()?.removals != before.removals {
-            return Err(overtaken("compaction has removed tombstones meanwhile"));
+            return Err(stale("compaction has removed tombstones meanwhile"));
         }
         let Some(head) = last.and_then(|(id, footer)| Head::of(&id, &footer)) else { return Ok(None) };
         let end = head.page.extent.end;
@@ -314,16 +315,14 @@ impl Led {
         let (aborted, log_state) = self.partition.footer_state(base, end);
         // This also shows that all was read from a leader's log. A backup needs only the transactions that span its end.
         if self.log()?.aborted_removals != before.aborted_removals && !is_backup {
-            return Err(overtaken("aborted transactions were removed meanwhile"));
+            return Err(stale("aborted transactions were removed meanwhile"));
         }
         let (parts, footer) = object.finish(aborted, log_state, earlier, is_backup, now_ms());
         let (size, random) = (parts.iter().map(|part| part.len() as u64).sum(), Uuid::new_v4().as_fields().0);
         let id = ObjectId { cluster: tier.cluster_id.clone(), base, end, generation, random, size };
+        tier.check_mounted().await?;
         tier.store.put(&self.directory(state).object_key(&id), parts).await?;
-        // If its volume is not mounted, a directory accepts objects that will be hidden later.
-        if matches!(tier.store.settings().location, Some(Location::Directory(_))) {
-            tier.check_owner().await?;
-        }
+        tier.check_mounted().await?;
         Ok(Some((id, footer)))
     }
 }

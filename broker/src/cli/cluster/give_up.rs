@@ -63,7 +63,7 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
     let rows = offline.iter().map(|(topic, p)| {
         let lost = match p.replicas.iter().any(|id| cluster.brokers.contains_key(id)) {
             true => "what the running replica lacks",
-            false => "all records; offsets begin at 0 again",
+            false => "all records that are not in a tier; their offsets are used again",
         };
         [topic.as_str().into(), p.index.into(), p.replicas.as_slice().into(), lost.into()]
     });

@@ -46,7 +46,11 @@ pub async fn list_clusters(store: &Store, json: bool, out: &mut impl Write) -> R
     for id in store.clusters().await? {
         let read = async {
             anyhow::Ok(
-                store.newest_backup(&id).await?.map(|it| it.image().map(|image| (it, image))).transpose()?,
+                store
+                    .newest_backup(&id)
+                    .await?
+                    .map(|(it, _)| it.image().map(|image| (it, image)))
+                    .transpose()?,
             )
         };
         let (backup, image) = match read.await {

@@ -49,7 +49,7 @@ struct Verifier<'a, W> {
 
 pub async fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<()> {
     let store = args.store.open()?;
-    let backup = store.newest_backup(&args.cluster).await?;
+    let backup = store.newest_backup(&args.cluster).await?.map(|(backup, _)| backup);
     let backup = backup.with_context(|| format!("the store has no backup of cluster {}", args.cluster))?;
     let image = backup.image()?;
     let topics = image.topics().filter(|topic| args.topic.as_ref().is_none_or(|name| **name == *topic.name));

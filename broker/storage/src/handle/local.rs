@@ -139,7 +139,10 @@ impl PartitionHandle for Partition {
         Offsets {
             log_start,
             local_start: log.log_start().max(log_start),
-            tier_end: log.tier().map(|tier| tier.end()),
+            tier_end: log
+                .tier()
+                .filter(|it| it.head.is_some() || self.settings().topic.tier.is_enabled)
+                .map(|it| it.end()),
             last_stable: log.stable_up_to(log.readable_end()).max(log_start),
             high_watermark: log.readable_end().max(log_start),
             acknowledged: log.acknowledged_end().max(log_start),

@@ -18,7 +18,7 @@ use crate::partition::{Partition, State, check_own};
 
 const POLL: Duration = Duration::from_millis(5);
 
-fn overtaken() -> io::Error {
+fn stale() -> io::Error {
     io::Error::new(io::ErrorKind::Interrupted, "the partition has changed meanwhile")
 }
 
@@ -43,7 +43,7 @@ impl Partition {
             .is_some_and(|it| (it.image.leader, it.image.leader_epoch) == (it.links.me, epoch));
         let log = &state.log;
         let is_idle = state.closed().is_none() && log.leading().is_none() && !log.is_truncating();
-        (is_elected && is_idle).then_some((assignment, state)).ok_or_else(overtaken)
+        (is_elected && is_idle).then_some((assignment, state)).ok_or_else(stale)
     }
 
     /// Sets all records aside, unless the tier, whose state at its end is `tiered`, has them, too.

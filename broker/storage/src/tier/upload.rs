@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use chronik_core::ids::{LeaderEpoch, Offset};
-use chronik_core::log::{AbortedTransaction, PartitionLog, Removals, StartState};
+use chronik_core::log::{AbortedTransaction, PRODUCERS_MIN, PartitionLog, Removals, StartState};
 
 use crate::handle::ReadError;
 use crate::partition::Partition;
 
-/// Each object has a snapshot of the producers. Only those that have written last can still repeat a batch.
-const PRODUCERS_MAX: usize = 1_000;
+/// Each object has a snapshot of the producers. A large one leaves out those that have been silent for far longer than clients retry.
+const PRODUCERS_SILENT_MS: i64 = 3_600_000;
 
 /// A leader's log at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -77,11 +77,14 @@ impl Partition {
 
     /// What the footer of an object with these offsets says of the log.
     pub fn footer_state(&self, base: Offset, end: Offset) -> (Vec<AbortedTransaction>, StartState) {
-        let (aborted, (state, producers)) = {
+        let (aborted, (state, mut producers)) = {
             let log = &self.state().log;
             (log.aborted_between(base, end), log.state_at(end))
         };
-        (aborted, StartState { producers: producers.with_limit(PRODUCERS_MAX).encode().into(), ..state })
+        if producers.len() > PRODUCERS_MIN {
+            producers.expire(self.disk.now(), PRODUCERS_SILENT_MS);
+        }
+        (aborted, StartState { producers: producers.encode().into(), ..state })
     }
 
     /// For the time in which a new backup of a compacted log is made.

@@ -19,7 +19,7 @@ pub struct Tiering {
     /// It is enabled, and new records are uploaded.
     pub uploads: bool,
     /// It was turned off on the topic itself, with `remote.log.delete.on.disable`.
-    pub is_given_up: bool,
+    pub is_turned_off: bool,
     /// While it uploads: what the brokers keep of the records that are in the tier.
     pub local: Option<Retention>,
     /// If uploads are delayed: only what this retention would delete is uploaded.
@@ -50,7 +50,7 @@ impl Tiering {
         Tiering {
             is_enabled,
             uploads,
-            is_given_up: own_enable == Some("false") && value("remote.log.delete.on.disable") == "true",
+            is_turned_off: own_enable == Some("false") && value("remote.log.delete.on.disable") == "true",
             local: uploads.then_some(local),
             copy_lag: is_delayed.then_some(lag),
         }
@@ -79,6 +79,11 @@ impl Tiering {
         }
         Ok(())
     }
+}
+
+/// Whether a cluster-wide setting decides how long records are kept.
+pub fn decides_retention(name: &str) -> bool {
+    ["retention", "compaction.lag", "cleanup.policy"].iter().any(|part| name.contains(part))
 }
 
 /// Whether the broker that holds this image has a store.

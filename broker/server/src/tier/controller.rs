@@ -30,7 +30,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
 }
 
 impl Tier {
-    async fn until_on_duty(&self) {
+    async fn wait_until_active(&self) {
         sleep(TICK).await;
         while !(self.metadata.leads() && self.is_owner()) {
             sleep(TICK).await;
@@ -40,7 +40,7 @@ impl Tier {
     async fn back_up_regularly(&self) {
         let (mut retry, mut last, mut point) = (Retry::new(), None::<Instant>, None);
         loop {
-            self.until_on_duty().await;
+            self.wait_until_active().await;
             let every = (self.upload_interval() / BACKUPS_PER_INTERVAL).min(BACKUP_EVERY_MAX);
             let has_changed = self.metadata.applied_offset() > self.backed_up.load(Ordering::SeqCst);
             // Without a change, only the recovery point advances.
@@ -57,6 +57,7 @@ impl Tier {
     async fn back_up(&self, point: Option<&RecoveryPoint>) -> Result<(), Failure> {
         let image = self.metadata.image();
         let backup = Backup::of(&image, now_ms(), point.and_then(|point| point.ms_for(&image)));
+        self.check_mounted().await?;
         self.store.add_backup(&self.cluster_id, &backup).await?;
         self.backed_up.store(backup.offset, Ordering::SeqCst);
         Ok(())
@@ -65,7 +66,7 @@ impl Tier {
     async fn end_deleted_topics(&self) {
         let mut retry = Retry::new();
         loop {
-            self.until_on_duty().await;
+            self.wait_until_active().await;
             retry
                 .check(self, "delete the objects of a deleted topic", self.delete_expired_topics().await)
                 .await;
@@ -95,7 +96,7 @@ impl Tier {
         for (topic_id, topic) in image.tier().deleted_topics.iter().filter(|(_, topic)| topic.is_expired) {
             // A cluster that is restored from an earlier backup would have the topic.
             while self.backed_up.load(Ordering::SeqCst) < image.offset() {
-                self.until_on_duty().await;
+                self.wait_until_active().await;
             }
             let directories: BTreeSet<TopicId> =
                 image.tier().states_of(*topic_id).map(|(_, it)| it.directory).collect();

@@ -1,0 +1,56 @@
+//! The first start after `chronik quorum recover` takes the tier's state from the newest backup.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use chronik_core::controller::{ControllerError, catch_up_with_backup};
+use chronik_core::metadata::tier::TierOwner;
+use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_tier::{Store, owners_key};
+use tokio::time::sleep;
+
+use crate::quorum::MetadataStore;
+
+const TICK: Duration = Duration::from_millis(50);
+const RETRY_EVERY: Duration = Duration::from_secs(5);
+
+/// Returns once that is done. To be called before any partition can get a leader.
+pub async fn finish_recovery(store: &Store, metadata: &MetadataStore) {
+    while let Some(owner) = metadata.image().tier().owner.filter(|owner| owner.recovered_from.is_some()) {
+        if !metadata.leads() {
+            sleep(TICK).await;
+        } else if let Err(e) = catch_up(store, metadata, owner).await {
+            tracing::error!(
+                "the recovery waits for the tier, which may have newer records than this disk: {e}. To give those up, start once without \
+                 chronik.tier.url"
+            );
+            sleep(RETRY_EVERY).await;
+        }
+    }
+}
+
+async fn catch_up(store: &Store, metadata: &MetadataStore, owner: TierOwner) -> Result<()> {
+    let (image, mut newer) = (metadata.image(), None);
+    if store.settings().location.is_some() {
+        let owners = store.list(&owners_key(image.cluster_id())).await?;
+        ensure!(owners.iter().any(|it| it.name() == owner.id.to_string()), "it lacks this cluster's objects");
+        let newest = store.newest_backup(image.cluster_id()).await?.map(|(backup, _)| backup);
+        newer =
+            newest.filter(|it| Some(it.offset) > owner.recovered_from).map(|it| it.image()).transpose()?;
+    }
+    let decide = |image: &MetadataImage| -> Result<_, ControllerError> {
+        let host = image.local().broker_id;
+        let mut records =
+            newer.as_ref().map_or(Ok(Vec::new()), |newer| catch_up_with_backup(image, newer, host))?;
+        records.push(MetadataRecord::TierOwner(TierOwner { recovered_from: None, ..owner }));
+        Ok((records, ()))
+    };
+    metadata.change(decide).await?;
+    if let Some(backup) = newer {
+        tracing::warn!(
+            "the tier has newer metadata than this disk: tiered topics continue as of entry {}",
+            backup.offset()
+        );
+    }
+    Ok(())
+}
