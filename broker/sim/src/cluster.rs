@@ -112,7 +112,14 @@ impl Cluster {
                 ("chronik.tier.all.topics", "true".to_string()),
                 ("chronik.tier.memory.bytes", one_of(&["8388608", "67108864"])),
                 ("chronik.tier.upload.interval.ms", one_of(&["300", "1000", "4000"])),
-                ("chronik.tier.grace.period.ms", one_of(&["0", "0", "4000"])),
+                (
+                    "chronik.tier.grace.period.ms",
+                    one_of(if mix.has(Feature::TierChanges) {
+                        &["0", "4000", "20000"]
+                    } else {
+                        &["0", "0", "4000"]
+                    }),
+                ),
                 ("log.local.retention.ms", one_of(&["0", "0", "3000"])),
             ]);
         }
@@ -168,6 +175,7 @@ impl Cluster {
             if self.has_tiny_logs { (64 << 10, 20) } else { (1 << 20, 10_000) };
         (config.wal_file_bytes, config.wal_size_bytes) = (file_bytes, 6 * file_bytes);
         config.tail_cache_bytes = 2 * file_bytes as usize;
+        config.tier.object_bytes_max = self.has_tiny_logs.then_some(4 << 10);
         config.metadata_limits = MetadataLimits { file_bytes: 256 << 10, snapshot_every };
         config
     }

@@ -42,6 +42,8 @@ listed! {
         ReplicatedAcks,
         /// All topics are uploaded to an object store, and the brokers keep little.
         Tier,
+        /// Topics turn the tier off and on, and are brought back from it after their deletion.
+        TierChanges,
         /// At the end, a new cluster is restored from a copy of that store.
         Restore,
         /// Write-ahead logs and caches of a few groups, and frequent snapshots of the metadata.
@@ -126,7 +128,8 @@ impl Mix {
             faults: BTreeSet::new(),
         };
         let has_tier = mix.has(Feature::Tier);
-        mix.features.retain(|feature| has_tier || *feature != Feature::Restore);
+        mix.features
+            .retain(|feature| has_tier || !matches!(feature, Feature::Restore | Feature::TierChanges));
         let is_drawn = |fault: &&Fault| match fault {
             Fault::FailingStore => has_tier && one_in(2),
             fault => one_in(4) && !(is_single && fault.needs_replicas()),

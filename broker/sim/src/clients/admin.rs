@@ -6,10 +6,11 @@ use kafka_protocol::messages::alter_partition_reassignments_request::{
 };
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, BrokerId, CreateTopicsRequest, DeleteRecordsRequest,
-    ElectLeadersRequest, MetadataRequest, TopicName,
+    DeleteTopicsRequest, ElectLeadersRequest, MetadataRequest, TopicName,
 };
 use uuid::Uuid;
 
@@ -74,6 +75,14 @@ pub async fn create_topic(route: &mut Route, topic: CreatableTopic) -> Uuid {
         }
         route.move_on().await;
     }
+}
+
+pub async fn delete_topic(route: &mut Route, id: Uuid) {
+    let topic = DeleteTopicState::default().with_name(None).with_topic_id(id);
+    let request = DeleteTopicsRequest::default().with_timeout_ms(2500).with_topics(vec![topic]);
+    // After an attempt without an answer, the topic is unknown.
+    let code = |code: i16| if code == ResponseError::UnknownTopicId.code() { 0 } else { code };
+    route.retry(6, &request, |response| code(response.responses[0].error_code)).await;
 }
 
 pub async fn delete_records(run: &Run) {

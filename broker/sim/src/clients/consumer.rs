@@ -10,7 +10,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest};
+use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest, TopicName};
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -146,15 +146,19 @@ pub async fn consume(run: &Run) {
     }
 }
 
+/// The offset for a time or a special value, according to the leader.
+pub async fn list_offset(route: &mut Route, topic: TopicName, partition: i32, timestamp: i64) -> i64 {
+    let wanted = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
+    let topic = ListOffsetsTopic::default().with_name(topic).with_partitions(vec![wanted]);
+    let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+    let answer = route.retry(9, &request, |response| response.topics[0].partitions[0].error_code).await;
+    answer.response.topics[0].partitions[0].offset
+}
+
 /// The first offset, according to the leader.
 async fn log_start(run: &Run, partition: Partition) -> i64 {
     const EARLIEST: i64 = -2;
-    let wanted = ListOffsetsPartition::default().with_partition_index(partition.1).with_timestamp(EARLIEST);
-    let topic = ListOffsetsTopic::default().with_name(name_of(partition.0)).with_partitions(vec![wanted]);
-    let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
-    let answer =
-        Route::new(run).retry(7, &request, |response| response.topics[0].partitions[0].error_code).await;
-    answer.response.topics[0].partitions[0].offset
+    list_offset(&mut Route::new(run), name_of(partition.0), partition.1, EARLIEST).await
 }
 
 /// Reads a whole replica with `read_committed`. An error if it lacks something so far, or has an undecided transaction.

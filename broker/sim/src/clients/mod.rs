@@ -10,6 +10,7 @@ mod profiles;
 mod recreator;
 mod route;
 mod set_aside;
+mod tier;
 mod transactor;
 
 use std::rc::Rc;
@@ -72,6 +73,7 @@ pub async fn start(run: &Rc<Run>) {
             Feature::ReplicatedAcks => run.start_client(name(0), profiles::change_replicated),
             Feature::Offsets => run.start_client(name(0), offsets::commit_to_new_groups),
             Feature::RecreatedTopics => run.start_client(name(0), recreator::recreate),
+            Feature::TierChanges => run.start_client(name(0), tier::change),
             Feature::Drains => {
                 (0..2).for_each(|number| run.start_client(name(number), operator::restart_brokers))
             }

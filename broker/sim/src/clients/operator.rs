@@ -17,31 +17,45 @@ use crate::run::{Run, now};
 
 const LEASE: &str = "disruption-lease";
 
-struct Operator<'a> {
+pub struct Operator<'a> {
     run: &'a Run,
     http: Client,
 }
 
 pub async fn restart_brokers(run: &Run) {
-    let http = http_client::internal(None).timeout(Duration::from_secs(3)).build().expect("an HTTP client");
-    let (operator, until) = (Operator { run, http }, now() + STORM / 2);
+    let (operator, until) = (Operator::new(run), now() + STORM / 2);
     while let Some(broker) = pick(run.cluster.brokers()).filter(|_| now() < until) {
         operator.restart(broker).await;
     }
 }
 
 impl Operator<'_> {
+    pub fn new(run: &Run) -> Operator<'_> {
+        let http =
+            http_client::internal(None).timeout(Duration::from_secs(3)).build().expect("an HTTP client");
+        Operator { run, http }
+    }
+
+    /// One call of any broker. `None` if there is no answer.
+    pub async fn attempt(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Option<(StatusCode, Option<Value>)> {
+        let url = format!("http://{}:{ADMIN_PORT}/v1/{path}", address_of(pick(self.run.cluster.brokers())?));
+        let request = self.http.request(method.clone(), url).bearer_auth(TOKEN).body(body.to_string());
+        let response = http_client::send(request, 1 << 20).await;
+        tracing::trace!("{method} {path}: {response:?}");
+        response.ok().map(|(status, body)| (status, serde_json::from_slice(&body).ok()))
+    }
+
     /// Calls any broker, until one accepts the request or says that it conflicts with the lease.
     async fn call(&self, method: Method, path: &str, body: &Value) -> Option<Value> {
         loop {
-            let url =
-                format!("http://{}:{ADMIN_PORT}/v1/{path}", address_of(pick(self.run.cluster.brokers())?));
-            let request = self.http.request(method.clone(), url).bearer_auth(TOKEN).body(body.to_string());
-            let response = http_client::send(request, 1 << 20).await;
-            tracing::trace!("{method} {path}: {response:?}");
-            match response {
-                Ok((status, body)) if status.is_success() => return serde_json::from_slice(&body).ok(),
-                Ok((StatusCode::CONFLICT, _)) => return None,
+            match self.attempt(method.clone(), path, body).await {
+                Some((status, body)) if status.is_success() => return body,
+                Some((StatusCode::CONFLICT, _)) => return None,
                 _ => pause(50..=300).await,
             }
         }

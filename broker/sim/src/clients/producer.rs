@@ -214,3 +214,14 @@ fn is_accepted(partition: Partition, error: Option<ResponseError>) -> bool {
     }
     error.is_none()
 }
+
+/// Writes a record to the first partition of a topic that the oracle does not know, perhaps twice. Returns its offset.
+pub async fn produce_one(route: &mut Route, topic_id: Uuid, record: usize) -> i64 {
+    let (mut batch, id) = (chronik_client::BatchBuilder::new(), record.to_string());
+    let (timestamp, headers) = (chronik_storage::clock::now_ms(), &[("id", Some(id.as_bytes()))]);
+    batch.push(chronik_client::NewRecord { timestamp, key: None, value: None, headers });
+    let request = produce_request(topic_id, 0, batch.build());
+    let answer = route.retry(BY_ID, &request, |response| result_of(response).error_code).await;
+    ensure!(answer.error.is_none(), "retries succeed", "{topic_id} refuses a batch: {:?}", answer.error);
+    result_of(&answer.response).base_offset
+}

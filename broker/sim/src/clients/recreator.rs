@@ -2,18 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use chronik_client::{BatchBuilder, NewRecord};
-use chronik_storage::clock::now_ms;
-use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
-use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
-use kafka_protocol::messages::{DeleteTopicsRequest, TopicName};
 use uuid::Uuid;
 
-use super::admin::create_topic;
+use super::admin::{create_topic, delete_topic};
 use super::consumer::{fetch, visible};
 use super::offsets::{commit, commit_request, fetch_request, has_offset};
-use super::producer::{BY_ID, produce_request, result_of};
+use super::producer::produce_one;
 use super::{Route, text};
 use crate::mix::Feature;
 use crate::random::{one_in, pause};
@@ -47,12 +43,7 @@ pub async fn recreate(run: &Run) {
         let committed = commit(&mut route, &commit_request(&group, NAME, 0)).await;
         old_groups.extend((committed.unanswered == 0).then_some(group));
         pause(100..=3000).await;
-        let request = DeleteTopicsRequest::default().with_timeout_ms(2500);
-        let request =
-            request.with_topics(vec![DeleteTopicState::default().with_name(None).with_topic_id(id)]);
-        // After an attempt without an answer, the topic is unknown.
-        let code = |code: i16| if code == ResponseError::UnknownTopicId.code() { 0 } else { code };
-        route.retry(6, &request, |response| code(response.responses[0].error_code)).await;
+        delete_topic(&mut route, id).await;
         deleted.insert(id);
         count_feature(Feature::RecreatedTopics);
     }
@@ -74,17 +65,7 @@ pub async fn recreate(run: &Run) {
 
 /// The topic has the record of this round, and none of another.
 async fn write_and_read(route: &mut Route, id: Uuid, round: usize) {
-    let mut batch = BatchBuilder::new();
-    batch.push(NewRecord {
-        timestamp: now_ms(),
-        key: None,
-        value: None,
-        headers: &[("id", Some(round.to_string().as_bytes()))],
-    });
-    let answer = route
-        .retry(BY_ID, &produce_request(id, 0, batch.build()), |response| result_of(response).error_code)
-        .await;
-    ensure!(answer.error.is_none(), "retries succeed", "{NAME} refuses a batch: {:?}", answer.error);
+    produce_one(route, id, round).await;
     if let Some(data) = fetch(route, id, 0, 0, false).await {
         let (records, _) = visible(&data, 0);
         ensure!(
