@@ -6,6 +6,8 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::http;
+use crate::metrics::Metrics;
 use crate::ports::{address, free_ports};
 use crate::process::{Run, Running};
 use crate::server::add_settings;
@@ -16,6 +18,7 @@ pub struct DevCluster {
     pub bootstrap: String,
     pub program: PathBuf,
     pub dir: PathBuf,
+    port: u16,
 }
 
 /// The first port for a cluster. Those for peers are 100 higher, those of the admin servers 200.
@@ -48,13 +51,17 @@ impl DevCluster {
         let bootstrap = (port..port + brokers).map(address).collect::<Vec<_>>().join(",");
         let line = process.wait_for_line(&["bootstrap.servers="])?;
         ensure!(line == format!("bootstrap.servers={bootstrap}"), "{line}");
-        Ok(DevCluster { process, bootstrap, program: program.to_owned(), dir: dir.to_owned() })
+        Ok(DevCluster { process, bootstrap, program: program.to_owned(), dir: dir.to_owned(), port })
     }
 
     pub fn pid(&self, broker: u16) -> Result<Pid> {
         let file = self.dir.join(format!("broker-{broker}/pid"));
         let pid = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         Pid::from_raw(pid.trim().parse()?).context("no process id")
+    }
+
+    pub fn metrics(&self, broker: u16) -> Result<Metrics> {
+        Ok(Metrics { text: http::get(&address(self.port + 200 + broker - 1), "/metrics")? })
     }
 
     /// Sends SIGKILL to a broker, which stays down.

@@ -17,7 +17,6 @@ use super::table::{CLIENTS, Client};
 use super::tests::Tests;
 use crate::bench;
 use crate::credentials::{Authority, replace};
-use crate::each::each;
 use crate::place::Place;
 
 const READERS: [&str; 3] = ["java", "confluent", "franz-go"];
@@ -25,12 +24,15 @@ const TOPIC: &str = "tiered.franz-go.idempotent";
 /// About 12 MiB.
 const RECORDS: u32 = 60_000;
 const WITHIN: Duration = Duration::from_secs(120);
-const SETTINGS: [&str; 5] = [
+const SETTINGS: [&str; 7] = [
     "chronik.tier.all.topics=true",
     "chronik.tier.upload.interval.ms=300",
     "log.local.retention.bytes=131072",
     "log.segment.bytes=1048576",
     "log.retention.check.interval.ms=200",
+    // So that each read takes seconds.
+    "chronik.tier.memory.bytes=8388608",
+    "remote.log.manager.fetch.max.bytes.per.second=4000000",
 ];
 
 #[derive(clap::Args)]
@@ -82,6 +84,12 @@ fn check_wrong_settings(program: &Path, settings: &[String]) -> Result<()> {
     Ok(())
 }
 
+/// The bytes that each broker has read from the store.
+fn downloaded(cluster: &Cluster) -> Result<Vec<f64>> {
+    let of = |broker| Ok(cluster.brokers.metrics(broker)?.sum("chronik_tier_downloaded_bytes_total", &[]));
+    (1..=BROKERS).map(of).collect()
+}
+
 fn read_over_failovers(places: &Places, mut cluster: Cluster, store: &S3) -> Result<()> {
     let clients: Vec<&Client> = CLIENTS.iter().filter(|client| READERS.contains(&client.name)).collect();
     super::install(places, &clients)?;
@@ -106,14 +114,21 @@ fn read_over_failovers(places: &Places, mut cluster: Cluster, store: &S3) -> Res
         Ok(offsets[0]["local_start"].as_u64() >= Some(u64::from(RECORDS) / 10 * 9))
     })?;
 
-    for broker in 1..=BROKERS {
-        let who = format!("broker {broker}");
-        report.outcome("kill", &who, || cluster.brokers.kill(broker));
-        // The programs also check single requests, which they do not repeat.
-        until("its partitions have other leaders", WITHIN, || {
-            Ok(cluster.chronik(&["cluster", "status"]).is_ok_and(|it| it.contains("fenced")))
+    for client in &clients {
+        let before = downloaded(&cluster)?;
+        let broker = std::thread::scope(|scope| {
+            let (reading, mut serving) = (scope.spawn(|| run(client, "read")), None);
+            until("a broker has downloaded a third", WITHIN, || {
+                ensure!(!reading.is_finished(), "{} has ended before the failover", client.name);
+                let mut counts = (1..).zip(downloaded(&cluster)?.into_iter().zip(&before));
+                serving = counts.find(|(_, (now, before))| now - *before >= 4e6).map(|(broker, _)| broker);
+                Ok(serving.is_some())
+            })?;
+            let broker = serving.context("no broker")?;
+            report.outcome("kill", &format!("broker {broker}"), || cluster.brokers.kill(broker));
+            anyhow::Ok(broker)
         })?;
-        each(clients.len(), clients.clone(), |client| run(client, "read"));
+        let who = format!("broker {broker}");
         report.outcome("start", &who, || cluster.restart(broker));
         let log = fs::read_to_string(dir.join(format!("broker-{broker}/log")))?;
         ensure!(!log.contains("s3cr3t"), "the log of {who} has a secret");

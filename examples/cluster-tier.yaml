@@ -1,0 +1,35 @@
+# A cluster whose topics are larger than its disks, and which can be restored from its bucket. Create the keys first:
+#   kubectl create secret generic tier-keys --from-literal=AWS_ACCESS_KEY_ID=… --from-literal=AWS_SECRET_ACCESS_KEY=…
+apiVersion: chronik.io/v1alpha1
+kind: ChronikCluster
+metadata:
+  name: tiered
+spec:
+  pools:
+    - name: main
+      replicas: 3
+      storage:
+        size: 100Gi
+  tier:
+    url: s3://bucket/prefix
+    region: eu-central-1
+    secretName: tier-keys
+    allTopics: true
+  # To restore a lost cluster, apply this file with its status.clusterId:
+  # restoreFrom: 3q2PDKHuTUqvcxJM-WVxsA
+  config:
+    # A restore lacks about this much of the newest records.
+    chronik.tier.upload.interval.ms: "60000"
+---
+# Keeps 90 days, of which the brokers have the last six hours.
+apiVersion: chronik.io/v1alpha1
+kind: ChronikTopic
+metadata:
+  name: clicks
+spec:
+  clusterRef:
+    name: tiered
+  partitions: 6
+  config:
+    retention.ms: "7776000000"
+    local.retention.ms: "21600000"
