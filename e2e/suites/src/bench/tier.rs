@@ -23,6 +23,8 @@ const DEFAULT_INTERVAL_S: u64 = 300;
 const RECORDS_PER_GIB: u64 = 1 << 20;
 const MIB: f64 = (1 << 20) as f64;
 const WITHIN: Duration = Duration::from_secs(600);
+const FILL: &str =
+    "bench -q --producers 4 --records-per-batch 64 --record-bytes 1024 --acks all --warmup 0 --rate 65536";
 const OLD: &str = "old --partitions 1 -c remote.storage.enable=true -c local.retention.bytes=67108864 -c segment.bytes=67108864";
 
 struct Bench<'a> {
@@ -33,8 +35,18 @@ struct Bench<'a> {
     brokers: Vec<Server>,
 }
 
+/// Does some work, and starts its threads and programs, with the lowest priority: they stand for other machines.
+pub fn in_background<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    let lowered = || {
+        rustix::process::setpriority_process(None, 19)?;
+        work()
+    };
+    thread::scope(|scope| scope.spawn(lowered).join().ok().context("a panic")?)
+}
+
 pub fn run(root: &Path, program: &Path, dir: &Path, store: &S3, more: &[String], gib: u32) -> Result<()> {
-    let proxy = Proxy::start(TcpListener::bind("127.0.0.1:0")?, &store.address, DELAY)?;
+    let address = store.address.clone();
+    let proxy = in_background(|| Ok(Proxy::start(TcpListener::bind("127.0.0.1:0")?, &address, DELAY)?))?;
     let of_store = store.settings(&format!("http://{}", proxy.address));
     let frequent = [
         format!("chronik.tier.upload.interval.ms={INTERVAL_S}000"),
@@ -89,9 +101,8 @@ impl Bench<'_> {
     /// Writes until the topic has this size, and the brokers have only its end.
     fn fill(&self, gib: u32) -> Result<()> {
         let offset = |name: &str| self.offset(name);
-        let load = "bench -q --topic old --producers 4 --records-per-batch 64 --record-bytes 1024 --acks all --warmup 0";
         while offset("local_end")? < u64::from(gib) * RECORDS_PER_GIB {
-            self.chronik(&format!("{load} --rate 65536 --duration 4"))?;
+            self.chronik(&format!("{FILL} --topic old --duration 4"))?;
             until("uploads keep up", WITHIN, || Ok(offset("offsets_waiting")? < RECORDS_PER_GIB / 4))?;
         }
         until("all is uploaded", WITHIN, || Ok(offset("offsets_waiting")? == 0))?;
@@ -102,8 +113,8 @@ impl Bench<'_> {
 
     /// The median and the p99 of a light load on another topic, in milliseconds.
     fn latency(&self) -> Result<[f64; 2]> {
-        let load = "bench -q --producers 4 --rate 1000 --record-bytes 1024 --acks all --partitions 6 --replication-factor 3";
-        let report: Value = serde_json::from_str(&self.chronik(&format!("{load} --duration 20 --json -"))?)?;
+        let load = "bench -q --producers 4 --rate 250 --accumulate 64 --record-bytes 1024 --acks all --partitions 6 --replication-factor 3";
+        let report: Value = serde_json::from_str(&self.chronik(&format!("{load} --duration 40 --json -"))?)?;
         Ok(["p50_us", "p99_us"].map(|name| report["latency"][name].as_f64().unwrap_or(f64::NAN) / 1000.0))
     }
 
@@ -120,10 +131,23 @@ impl Bench<'_> {
         self.of_store(&format!("tier verify {}", self.cluster_id()?))?;
         let stored = self.sum("chronik_tier_size_bytes", &[])?;
         println!("the store itself delivers {:.0} MB/s", stored / 1e6 / begun.elapsed().as_secs_f64());
+        let (bootstrap, tiered) = (self.brokers[0].bootstrap.as_str(), self.offset("local_end")?);
+        let consume =
+            |topic, records| in_background(|| Ok(tools.consume(bootstrap, topic, records)? * 1024.0 / 1e6));
+        println!("one consumer, without producers, reads {:.0} MB/s", consume("old", tiered)?);
+        self.chronik("topics create local --partitions 1 --replication-factor 1")?;
+        self.chronik(&format!("{FILL} --topic local --duration 16"))?;
+        let described: Value = serde_json::from_str(&self.chronik("topics describe local --json")?)?;
+        let local = described["partitions"][0]["end"].as_u64().with_context(|| described.to_string())?;
+
         println!("\nconsumer of old records     MB/s  producers' p50     p99  largest broker");
-        let (records, [p50, alone]) = (self.offset("local_end")?, self.latency()?);
+        let [p50, alone] = self.latency()?;
         println!("{:26}{:>6}  {p50:11.2} ms {alone:5.2} ms  {:10.0} MiB", "none", "", self.resident_mib()?);
-        for (name, limit) in [("limited to 100 MB/s", 100_000_000), ("as fast as it can", i64::MAX)] {
+        for (name, topic, records, limit) in [
+            ("from the broker's disk", "local", local, i64::MAX),
+            ("from the tier", "old", tiered, i64::MAX),
+            ("the same, limited", "old", tiered, 50_000_000),
+        ] {
             self.chronik(&format!(
                 "configs alter --cluster -c remote.log.manager.fetch.max.bytes.per.second={limit}"
             ))?;
@@ -131,10 +155,10 @@ impl Bench<'_> {
                 let producers = scope.spawn(|| self.latency());
                 let (mut rates, mut resident) = (Vec::new(), 0.0);
                 while !producers.is_finished() {
-                    rates.push(tools.consume(&self.brokers[0].bootstrap, "old", records)?);
+                    rates.push(consume(topic, records)?);
                     resident = self.resident_mib()?.max(resident);
                 }
-                let rate = rates.iter().sum::<f64>() / rates.len() as f64 * 1024.0 / 1e6;
+                let rate = rates.iter().sum::<f64>() / rates.len() as f64;
                 anyhow::Ok((rate, resident, producers.join().ok().context("a panic")??))
             })?;
             println!(
@@ -142,7 +166,7 @@ impl Bench<'_> {
                 p99 / alone
             );
         }
-        Ok(())
+        self.chronik("topics delete local").map(drop)
     }
 
     /// The seconds until a broker with an empty disk is in sync, and the MiB that it has copied.

@@ -50,7 +50,9 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         args.place.program(|| build_broker(root, if args.measure.is_some() { "release" } else { "ci" }))?;
     let dir = args.place.run_dir(&target.join("tier"))?;
     let authority = Authority::new(&dir, "store-authority")?;
-    let store = S3::start(&server, &dir.join("s3"), Some(&authority.issue("store", 1)?))?;
+    let certificate = authority.issue("store", 1)?;
+    let start = || S3::start(&server, &dir.join("s3"), Some(&certificate));
+    let store = if args.measure.is_some() { bench::tier::in_background(start) } else { start() }?;
     match args.measure {
         Some(gib) => bench::tier::run(root, &program, &dir, &store, &args.place.set, gib)?,
         None => {
