@@ -132,7 +132,7 @@ function showBrokers({ cluster, caughtUpVoters, reports }) {
 
 function showTier({ reports }) {
   const state = ({ error, isBehind }) => {
-    if (error) return span("", badge("bad", "failing"), span("cause", error));
+    if (error) return span("", badge("bad", "failing"), span("cause", ` ${error}`));
     return isBehind ? badge("warn", "behind") : badge("good", "working");
   };
   const brokers = reports.filter(({ tier }) => tier).map(({ brokerId, tier }) => ({ brokerId, ...tier }));
