@@ -209,6 +209,7 @@ impl Cleaner {
                 // The segments were deleted meanwhile, by retention, a truncation, or together with their topic.
                 if let Some(new) = &written {
                     for path in files_of(partition.on_disk().segments.path_of(new)) {
+                        // Deleting a topic removes its whole directory.
                         crate::trash::unless_missing(std::fs::remove_file(&path))?;
                     }
                 }
@@ -413,7 +414,6 @@ pub(super) fn random_id() -> u64 {
     uuid::Uuid::new_v4().as_u64_pair().0
 }
 
-/// Ignores a missing file: deleting a topic removes its whole directory.
 fn policy_of(partition: &Partition) -> Policy {
     let config = &partition.settings().topic;
     Policy {
