@@ -209,9 +209,12 @@ async fn a_survivor_that_is_behind_continues_with_what_the_tier_has() -> Result<
     for (name, replicas) in [("single", &[2][..]), ("all", &[1, 2, 3]), ("again", &[1, 2, 3])] {
         create(&cluster, name, replicas).await?;
     }
+    cluster.shell.output("users set alice", b"secret\n")?;
     tier::await_recovery_point(&store).await?;
     cluster.kill(3);
     in_sync(&cluster, "all", &[1, 2]).await?;
+    eventually(async || cluster.shell.output("users set bob", b"secret\n")).await?;
+    cluster.expect("users delete alice", "").await?;
     for name in ["single", "all"] {
         append(&cluster, name, "second").await?;
     }
@@ -233,5 +236,6 @@ async fn a_survivor_that_is_behind_continues_with_what_the_tier_has() -> Result<
     for (name, skipped) in [("single", 0), ("all", 0), ("again", 1), ("late", 1)] {
         has(&cluster, name, &["first", "second", "third"][skipped..]).await?;
     }
+    ensure!(!cluster.expect("users list", "bob").await?.contains("alice"), "a removed user is back");
     contains(tier::of_store(&store, &format!("verify {id}")), "All objects are intact")
 }

@@ -26,13 +26,13 @@ pub fn catch_up_with_backup(
     host: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let is_tiered = |topic: &&TopicImage| uses_tier(image, topic.id) || uses_tier(backup, topic.id);
-    let has_lost_its_name =
+    let is_name_reused =
         |topic: &&TopicImage| backup.topic(&topic.name).is_some_and(|it| uses_tier(backup, it.id));
     let deleted = image
         .topics()
         .map(|topic| -> &TopicImage { topic })
         .filter(|topic| backup.topic_by_id(topic.id).is_none());
-    let deleted = deleted.filter(|topic| is_tiered(topic) || has_lost_its_name(topic));
+    let deleted = deleted.filter(|topic| is_tiered(topic) || is_name_reused(topic));
     let mut records: Vec<_> =
         deleted.map(|topic| MetadataRecord::RemoveTopic { topic_id: topic.id }).collect();
     let rest = after(image, &records)?;
@@ -46,7 +46,10 @@ pub fn catch_up_with_backup(
     records.extend(forgotten);
     let unused = rest.tier().states.keys().filter(|id| !backup.tier().states.contains_key(id));
     records.extend(unused.map(|&partition| MetadataRecord::Tier { partition, state: None }));
+    // The older ACLs and passwords may admit users who were never allowed to read the newer records.
+    records.extend(image.to_records().into_iter().filter_map(access_removal));
     records.extend(backup.to_records().into_iter().filter(|record| match record {
+        MetadataRecord::Acl { .. } | MetadataRecord::ScramCredential { .. } => true,
         MetadataRecord::WalProfile { name, .. } => image.wal_profile(name).is_none(),
         record => matches!(record, MetadataRecord::DeletedTopic { .. }),
     }));
@@ -58,6 +61,17 @@ pub fn catch_up_with_backup(
     }
     records.extend(backup.tier().states.iter().map(|(id, state)| moved(image, *id, state)));
     Ok(records)
+}
+
+/// The record that removes this one, if it is an ACL or a password.
+fn access_removal(record: MetadataRecord) -> Option<MetadataRecord> {
+    match record {
+        MetadataRecord::Acl { acl, .. } => Some(MetadataRecord::Acl { acl, exists: false }),
+        MetadataRecord::ScramCredential { user, mechanism, .. } => {
+            Some(MetadataRecord::ScramCredential { user, mechanism, credential: None })
+        }
+        _ => None,
+    }
 }
 
 /// The changes that give a resource those settings of the backup whose names are wanted.
