@@ -14,6 +14,7 @@ use chronik_broker::cli::consume::{self, ConsumeArgs};
 use chronik_broker::cli::dev_cluster::{self, DevClusterArgs};
 use chronik_broker::cli::familiar::{with_client_files, with_familiar_flags};
 use chronik_broker::cli::groups::{self, GroupsArgs};
+use chronik_broker::cli::link::{self, LinkArgs};
 use chronik_broker::cli::log_dirs::{self, LogDirsArgs};
 use chronik_broker::cli::produce::{self, ProduceArgs};
 use chronik_broker::cli::quorum::{self, QuorumArgs};
@@ -76,6 +77,8 @@ enum Command {
     Quorum(QuorumArgs),
     /// Show what is in the tier, bring deleted topics back, and list and verify backups
     Tier(TierArgs),
+    /// Copy topics from another cluster with the same offsets, to move from Kafka or to keep a standby
+    Link(Box<LinkArgs>),
     /// Show and alter settings of brokers and topics, and log levels
     Configs(ConfigsArgs),
     /// Show the disk space used by each partition
@@ -132,6 +135,7 @@ fn main() {
         Some(Command::Cluster(args)) => cluster::run(args),
         Some(Command::Quorum(args)) => quorum::run(args),
         Some(Command::Tier(args)) => tier::run(args),
+        Some(Command::Link(args)) => link::run(*args),
         Some(Command::Configs(args)) => configs::run(args),
         Some(Command::LogDirs(args)) => log_dirs::run(args),
         Some(Command::Users(args)) => users::run(args),

@@ -181,10 +181,10 @@ impl Client {
     }
 
     /// Sends a request to any broker.
-    pub(super) async fn call_any<R: RequestVersion>(
-        &mut self,
-        request: &R,
-    ) -> Result<R::Response, ClientError> {
+    ///
+    /// # Errors
+    /// [`ClientError`]. Error codes in the response are left to the caller.
+    pub async fn call_any<R: RequestVersion>(&mut self, request: &R) -> Result<R::Response, ClientError> {
         self.any_connection().await?.call(request).await
     }
 
@@ -198,7 +198,10 @@ impl Client {
     }
 
     /// The connection to a broker, if the cluster lists it.
-    pub(super) async fn listed_broker(&mut self, id: i32) -> Result<Option<&mut Connection>, ClientError> {
+    ///
+    /// # Errors
+    /// [`ClientError`] if it cannot be reached.
+    pub async fn listed_broker(&mut self, id: i32) -> Result<Option<&mut Connection>, ClientError> {
         let Some(address) = self.address_of(id).await? else { return Ok(None) };
         self.connection_to(&address).await.map(Some)
     }
@@ -282,7 +285,7 @@ pub(super) fn topic_name(name: &str) -> TopicName {
 }
 
 /// `host:port`. An IPv6 address needs brackets if a port follows.
-pub(super) fn address(host: &str, port: i32) -> String {
+pub fn address(host: &str, port: i32) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

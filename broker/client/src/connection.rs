@@ -4,7 +4,9 @@ mod sasl;
 
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use chronik_core::wire::guard;
+use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::messages::{AddPartitionsToTxnRequest, DeleteRecordsRequest, EndTxnRequest};
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AlterPartitionReassignmentsRequest, AlterUserScramCredentialsRequest, ApiKey,
@@ -25,7 +27,6 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::error::{ClientError, check};
-use super::guard;
 use super::transport::{Login, Plaintext, Stream, Transport};
 
 /// The client id, which appears in the server's logs.
@@ -39,7 +40,7 @@ const IDLE: Duration = Duration::from_millis(500);
 /// How long to look for the end of an idle connection.
 const LOOK: Duration = Duration::from_millis(1);
 
-/// A request that this client supports. [`guard`] knows the structure of the responses in these versions.
+/// A request that this client supports.
 pub trait RequestVersion: Request {
     /// Lowest and highest.
     const SUPPORTED: VersionRange;
@@ -53,28 +54,28 @@ macro_rules! supported {
     };
 }
 
-// Flexible versions that identify topics by name. Every broker since Kafka 2.8 supports them.
+// Versions that identify topics by name. Every broker since Kafka 2.8 supports them, and since 2.0 those that links read with.
 supported! {
     SaslHandshakeRequest => 1..=1,
-    SaslAuthenticateRequest => 2..=2,
+    SaslAuthenticateRequest => 0..=2,
     AlterUserScramCredentialsRequest => 0..=0,
     DescribeUserScramCredentialsRequest => 0..=0,
-    MetadataRequest => 11..=12,
+    MetadataRequest => 4..=12,
     ProduceRequest => 9..=9,
-    FetchRequest => 12..=12,
-    ListOffsetsRequest => 6..=9,
+    FetchRequest => 4..=12,
+    ListOffsetsRequest => 2..=9,
     CreateTopicsRequest => 7..=7,
     DeleteTopicsRequest => 6..=6,
     CreatePartitionsRequest => 2..=3,
-    DescribeConfigsRequest => 4..=4,
-    DescribeLogDirsRequest => 4..=4,
+    DescribeConfigsRequest => 1..=4,
+    DescribeLogDirsRequest => 1..=4,
     IncrementalAlterConfigsRequest => 1..=1,
     InitProducerIdRequest => 2..=4,
     AddPartitionsToTxnRequest => 3..=3,
     EndTxnRequest => 3..=3,
     DeleteRecordsRequest => 2..=2,
     FindCoordinatorRequest => 4..=4,
-    ListGroupsRequest => 4..=5,
+    ListGroupsRequest => 0..=5,
     DescribeGroupsRequest => 5..=5,
     ConsumerGroupHeartbeatRequest => 1..=1,
     ConsumerGroupDescribeRequest => 1..=1,
@@ -88,10 +89,10 @@ supported! {
     AlterPartitionReassignmentsRequest => 0..=0,
     ListPartitionReassignmentsRequest => 0..=0,
     ElectLeadersRequest => 2..=2,
-    DescribeAclsRequest => 2..=3,
+    DescribeAclsRequest => 1..=3,
     CreateAclsRequest => 2..=3,
     DeleteAclsRequest => 2..=3,
-    DescribeClientQuotasRequest => 1..=1,
+    DescribeClientQuotasRequest => 0..=1,
     AlterClientQuotasRequest => 1..=1,
     UnregisterBrokerRequest => 0..=0,
     UpdateFeaturesRequest => 2..=2,
@@ -191,19 +192,36 @@ impl Connection {
     /// # Errors
     /// [`ClientError`]. After an I/O error, a timeout or an invalid response the connection [is broken](Self::is_broken).
     pub async fn call<R: RequestVersion>(&mut self, request: &R) -> Result<R::Response, ClientError> {
-        self.authenticate_if_due().await?;
-        self.call_now(request).await
+        self.call_in(R::SUPPORTED, request).await
     }
 
-    async fn call_now<R: RequestVersion>(&mut self, request: &R) -> Result<R::Response, ClientError> {
-        let (api, frame, version) = self.frame(request)?;
+    /// Like [`Connection::call`], for a request that is built for these versions.
+    ///
+    /// # Errors
+    /// As [`Connection::call`].
+    pub async fn call_in<R: Request>(
+        &mut self,
+        versions: VersionRange,
+        request: &R,
+    ) -> Result<R::Response, ClientError> {
+        self.authenticate_if_due().await?;
+        self.call_now(versions, request).await
+    }
+
+    async fn call_now<R: Request>(
+        &mut self,
+        versions: VersionRange,
+        request: &R,
+    ) -> Result<R::Response, ClientError> {
+        let (api, frame, version) = self.frame(versions, request)?;
         let response = self.exchange(&frame, api).await?;
         let mut body = self.without_header(response, R::Response::header_version(version))?;
         let malformed = |what: String| ClientError::Malformed {
             address: self.address.clone(),
             what: format!("{api:?} {what}"),
         };
-        guard::check_version(api, version, &body).map_err(|what| malformed(what.to_owned()))?;
+        // The codec would reserve memory for as many elements as the server claims.
+        guard::check_response(R::KEY, version, &body).map_err(|error| malformed(error.to_string()))?;
         R::Response::decode(&mut body, version).map_err(|error| malformed(error.to_string()))
     }
 
@@ -213,16 +231,20 @@ impl Connection {
     /// [`ClientError`]. Success does not mean that the server has received the request.
     pub async fn send<R: RequestVersion>(&mut self, request: &R) -> Result<(), ClientError> {
         self.authenticate_if_due().await?;
-        let (_, frame, _) = self.frame(request)?;
+        let (_, frame, _) = self.frame(R::SUPPORTED, request)?;
         let result = write(&mut self.stream, &frame).await;
         self.last_call = Instant::now();
         result.map_err(|source| self.io(source))
     }
 
-    fn frame<R: RequestVersion>(&mut self, request: &R) -> Result<(ApiKey, Bytes, i16), ClientError> {
+    fn frame<R: Request>(
+        &mut self,
+        versions: VersionRange,
+        request: &R,
+    ) -> Result<(ApiKey, Bytes, i16), ClientError> {
         let bad = |what: String| ClientError::Request { api: format!("API {}", R::KEY), what };
         let api = ApiKey::try_from(R::KEY).map_err(|()| bad("unknown API".into()))?;
-        let both = self.offered(api).map(|offered| R::SUPPORTED.intersect(&offered));
+        let both = self.offered(api).map(|offered| versions.intersect(&offered));
         let Some(versions) = both.filter(|both| !both.is_empty()) else {
             return Err(ClientError::Unsupported { address: self.address.clone(), api: format!("{api:?}") });
         };
@@ -270,19 +292,15 @@ impl Connection {
         Ok(response)
     }
 
-    fn without_header(&mut self, response: Bytes, header_version: i16) -> Result<Bytes, ClientError> {
+    fn without_header(&mut self, mut response: Bytes, header_version: i16) -> Result<Bytes, ClientError> {
         let malformed =
             |what: &str| ClientError::Malformed { address: self.address.clone(), what: what.to_owned() };
-        let mut rest = response.as_ref();
-        let correlation = rest.try_get_i32().map_err(|_| malformed("the response is too short"))?;
-        if correlation != self.correlation {
+        let header = ResponseHeader::decode(&mut response, header_version);
+        if header.map_err(|_| malformed("the response is too short"))?.correlation_id != self.correlation {
             self.broken = true;
             return Err(malformed("the correlation id is that of another request"));
         }
-        if header_version >= 1 {
-            guard::tags(&mut rest).map_err(malformed)?;
-        }
-        Ok(response.slice_ref(rest))
+        Ok(response)
     }
 
     /// Uses ApiVersions version 0, which every server supports.

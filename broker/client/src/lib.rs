@@ -15,7 +15,6 @@ mod connection;
 mod coordinators;
 mod error;
 mod groups;
-mod guard;
 mod plan;
 mod quorum;
 mod quotas;
@@ -33,7 +32,7 @@ pub use batch::{
     Batch, BatchBuilder, BatchError, NewRecord, Producer, Record, batches, header as batch_header,
 };
 pub use chronik_core::compression;
-pub use cluster::{Broker, Client, Cluster, Partition, Topic};
+pub use cluster::{Broker, Client, Cluster, Partition, Topic, address};
 pub use configs::{ConfigDetails, ConfigSynonym};
 pub use connection::{Connection, RequestVersion};
 pub use error::{ClientError, Refusal, error_name};

@@ -13,6 +13,11 @@ use super::reassignments::Reassignment;
 pub struct Sizes(HashMap<(String, i32), HashMap<i32, u64>>);
 
 impl Sizes {
+    /// The size of a partition's largest replica, if any broker has reported one.
+    pub fn largest(&self, topic: &str, partition: i32) -> Option<u64> {
+        self.0.get(&(topic.to_owned(), partition))?.values().copied().max()
+    }
+
     /// How much the replicas on the brokers `adding` lack of the largest one.
     pub fn to_copy(&self, topic: &str, partition: i32, adding: &[i32]) -> u64 {
         let Some(replicas) = self.0.get(&(topic.to_owned(), partition)) else { return 0 };

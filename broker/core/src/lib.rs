@@ -11,6 +11,7 @@ pub mod coordinator;
 pub mod expired;
 pub mod group;
 pub mod ids;
+pub mod link;
 pub mod log;
 pub mod metadata;
 mod pattern;

@@ -126,6 +126,10 @@ bugs! {
     LiveObjectSwept,
     /// A leader whose log ends below the tier's end uses these offsets again.
     TierEndIgnored,
+    /// After a promotion, a new producer is taken for the copied one with the same id.
+    CopiedProducersCount,
+    /// After a promotion by force, the copied transactions stay open.
+    CopiedTransactionsStayOpen,
 }
 
 impl Bug {

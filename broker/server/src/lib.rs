@@ -25,6 +25,7 @@ pub mod tier;
 pub mod config;
 pub mod group;
 
+pub mod link;
 pub mod placement;
 pub mod txn;
 

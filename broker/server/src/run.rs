@@ -248,6 +248,7 @@ async fn serve(
     let limit = Duration::from_millis(broker.config.shutdown_timeout_ms);
     controller.hand_over(HAND_OVER_LIMIT.min(limit)).await;
     accepting.shutdown().await;
+    broker.links.iter().for_each(|links| links.stop());
     // Requests of group members that wait for a rebalance would delay the shutdown.
     broker.groups.stop();
     broker.txn.stop();

@@ -38,7 +38,7 @@ pub const DATA_DIR: &str = "data";
 const FAILURES_MAX: u32 = 3;
 
 /// Times are short, so that much happens in a run.
-const SETTINGS: &[(&str, &str)] = &[
+pub const SETTINGS: &[(&str, &str)] = &[
     ("chronik.admin.token.file", TOKEN_FILE),
     ("chronik.wal.engine", "disabled"),
     ("chronik.worker.threads", "2"),

@@ -16,6 +16,7 @@ mod random;
 mod report;
 mod restore;
 mod run;
+mod source;
 mod store;
 
 use std::process::ExitCode;

@@ -46,6 +46,8 @@ listed! {
         TierChanges,
         /// At the end, a new cluster is restored from a copy of that store.
         Restore,
+        /// A link copies a topic from another cluster, and is promoted.
+        Links,
         /// Write-ahead logs and caches of a few groups, and frequent snapshots of the metadata.
         TinyLogs,
         /// One broker instead of a cluster.

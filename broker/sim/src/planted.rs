@@ -77,6 +77,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::TieredReplicaWithoutProducers => (&[Tier, Moves], &[WipedDisk, Kill]),
         Bug::LiveObjectSwept => (&[SingleBroker, Tier, DeleteRecords], &[Kill]),
         Bug::TierEndIgnored => (&[SingleBroker, Tier, Restore], &[Kill]),
+        Bug::CopiedProducersCount | Bug::CopiedTransactionsStayOpen => (&[SingleBroker, Links], &[Kill]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
     Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }

@@ -17,12 +17,12 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::cluster::{BROKERS_MAX, Cluster};
+use crate::cluster::Cluster;
 use crate::mix::{Feature, Mix};
 use crate::oracle::{Groups, Records};
 use crate::report::{self, NO_PANIC, ensure};
 use crate::store::Store;
-use crate::{clients, faults, os, planted, restore};
+use crate::{clients, faults, os, planted, restore, source};
 
 /// How long anything may take while there is no fault.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -81,7 +81,7 @@ pub fn run(plan: Plan, trace: Option<&str>) -> Result<bool> {
         report::fail(NO_PANIC, panic.to_string());
     }));
     plan.planted.inspect(|bug| bug.plant());
-    os::enter(Seed::new(plan.seed).fork(1), 1 + BROKERS_MAX, move || {
+    os::enter(Seed::new(plan.seed).fork(1), 1 + source::HOST, move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let mix = plan.mix_of.map_or_else(Mix::draw, planted::mix_for);
         LocalSet::new().block_on(&runtime, simulate(mix));
@@ -110,6 +110,9 @@ async fn simulate(mix: Mix) {
     });
     if run.mix.has(Feature::Tier) {
         spawn_local(run.store.clone().serve());
+    }
+    if run.mix.has(Feature::Links) {
+        spawn_local(source::supervise());
     }
     for broker in run.cluster.brokers() {
         let run = run.clone();

@@ -5,7 +5,7 @@ mod give_up;
 mod maintenance;
 mod members;
 pub(super) mod plan;
-mod progress;
+pub(super) mod progress;
 mod reassignments;
 mod recopy;
 mod status;

@@ -1,11 +1,10 @@
 //! The command line tools: `chronik topics`, `produce`, `consume`, `groups`, `transactions`, `cluster`, `configs`,
-//! `log-dirs`, `quorum`, `segment`, `tier`, `wal` and `dev-cluster`. `install` has what belongs to an installed program: completions and manual pages.
+//! `link`, `log-dirs`, `quorum`, `segment`, `tier`, `wal` and `dev-cluster`. `install` has what belongs to an installed program: completions and manual pages.
 //!
 //! Each consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
 //! They return the error of a closed pipe like any other; `main` ends the program quietly then.
 
 pub mod acls;
-mod client_config;
 pub mod cluster;
 pub mod configs;
 pub mod consume;
@@ -13,6 +12,7 @@ pub mod dev_cluster;
 pub mod familiar;
 pub mod groups;
 pub mod install;
+pub mod link;
 pub mod log_dirs;
 mod output;
 pub mod produce;
@@ -31,9 +31,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use chronik_client::{Client, ClientError, Topic};
 use chronik_core::controller::check_topic_name;
+pub use chronik_server::config::ClientConfig;
 use clap::Args;
 
-pub use self::client_config::ClientConfig;
 pub use self::output::{Steady, Table, count, is_closed_pipe, note, table};
 
 /// The servers to connect to.

@@ -13,22 +13,13 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 
 use self::store::StoreOptions;
-use super::cluster::admin::AdminOptions;
-use super::{Server, Steady, count, runtime};
+use super::cluster::admin::{AdminOptions, ClusterOptions};
+use super::{Steady, count, runtime};
 
 #[derive(Debug, Args)]
 pub struct TierArgs {
     #[command(subcommand)]
     command: Command,
-}
-
-/// A running cluster.
-#[derive(Debug, Args)]
-struct ClusterOptions {
-    #[command(flatten)]
-    server: Server,
-    #[command(flatten)]
-    admin: AdminOptions,
 }
 
 #[derive(Debug, Subcommand)]

@@ -336,7 +336,8 @@ impl LogManager {
     fn update_leadership(&self, partition: &Arc<Partition>, topic: &TopicImage) {
         let Some(image) = topic.partition(partition.id.partition) else { return };
         let (had_others, awaits_tier) = {
-            let log = &partition.state().log;
+            let log = &mut partition.state().log;
+            log.set_writers(topic.writers(partition.id.partition));
             (log.has_other_replicas(), log.awaits_tier())
         };
         if !image.replicas.contains(&self.broker_id) {

@@ -4,6 +4,7 @@
 //! The role is locked before the state of the log.
 
 mod comparison;
+mod link;
 mod moved_away;
 mod set_aside;
 mod takeover;
@@ -38,6 +39,7 @@ use crate::free_space;
 use crate::partition::{Partition, State};
 use crate::waiting::{Unconfirmed, Waiter};
 use crate::wal::Entry;
+pub use link::CopiedLog;
 pub use withdrawal::{CopyRefused, OwnRecords};
 
 /// Whom the replicated partitions of this broker have something to tell.
@@ -282,6 +284,7 @@ impl Partition {
                 links.controller.add(self.id);
             }
         }
+        self.abort_copied_transactions(&mut state);
         self.commit(&mut state, role, subscribers);
         drop(state);
         // A follower has something to ask, and followers may have asked before this broker knew that it leads. Whoever was asked
@@ -519,10 +522,7 @@ impl Partition {
             return Ok((false, 0));
         };
         let entries = state.replicate(&batches, now_ms())?;
-        for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in &entries {
-            let body = batches.slice(bytes.clone());
-            self.submit(EntryKind::Append, *first..*last_offset, *leader_epoch, *records, body);
-        }
+        self.submit_all(&batches, &entries);
         if state.set_commit_limit(high_watermark, answer) {
             self.listeners.wake();
         }
@@ -530,6 +530,18 @@ impl Partition {
         // An error means that the partition was closed.
         let _ = self.begin_deletion(state, log_start);
         Ok((!entries.is_empty(), high_watermark))
+    }
+
+    fn submit_all(self: &Arc<Self>, batches: &Bytes, entries: &[Replicated]) {
+        for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in entries {
+            self.submit(
+                EntryKind::Append,
+                *first..*last_offset,
+                *leader_epoch,
+                *records,
+                batches.slice(bytes.clone()),
+            );
+        }
     }
 
     /// Writes an entry for which no producer waits.

@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use kafka_protocol::protocol::StrBytes;
 
-use super::Connection;
+use super::{Connection, RequestVersion};
 use crate::error::{ClientError, check};
 use crate::transport::Login;
 
@@ -30,7 +30,7 @@ impl Connection {
         })?;
         let handshake =
             SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(login.mechanism()));
-        let response = self.call_now(&handshake).await?;
+        let response = self.call_now(SaslHandshakeRequest::SUPPORTED, &handshake).await?;
         let offered: Vec<&str> = response.mechanisms.iter().map(StrBytes::as_str).collect();
         let hint = match response.error_code == ResponseError::IllegalSaslState.code() {
             true => "this listener has no SASL; check security.protocol".to_owned(),
@@ -38,8 +38,12 @@ impl Connection {
         };
         check(response.error_code, Some(&hint), || what.clone())?;
         loop {
-            let response =
-                self.call_now(&SaslAuthenticateRequest::default().with_auth_bytes(message.into())).await?;
+            let response = self
+                .call_now(
+                    SaslAuthenticateRequest::SUPPORTED,
+                    &SaslAuthenticateRequest::default().with_auth_bytes(message.into()),
+                )
+                .await?;
             check(response.error_code, response.error_message.as_deref(), || what.clone())?;
             message = match login.step(&String::from_utf8_lossy(&response.auth_bytes)) {
                 Ok(Some(next)) => next,

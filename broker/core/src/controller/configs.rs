@@ -13,6 +13,7 @@ use crate::metadata::config::{
     CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, MIN_IN_SYNC, Update, broker_value,
     broker_value_of, check_cordoned, groups, table, topic_fallbacks,
 };
+use crate::metadata::link::LinkedTopic;
 use crate::metadata::record::{
     CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL,
 };
@@ -309,7 +310,9 @@ fn each_resource<T>(
     let mut answers = Vec::new();
     for (resource, request) in requests {
         let decided = if seen.insert(resource) {
-            edits(&image, resource, request).and_then(|edits| alter(&image, resource, &edits))
+            edits(&image, resource, request)
+                .and_then(|edits| alter(&image, resource, &edits))
+                .and_then(|altered| check_not_followed(&image, &altered.0).map(|()| altered))
         } else {
             Err(invalid_request("Each resource must appear at most once."))
         };
@@ -324,6 +327,34 @@ fn each_resource<T>(
         answers.push((resource.clone(), result));
     }
     (if validate_only { Vec::new() } else { records }, answers)
+}
+
+/// Refuses changes that a link would undo.
+fn check_not_followed(image: &MetadataImage, records: &[MetadataRecord]) -> Result<(), Refusal> {
+    for record in records {
+        if let MetadataRecord::Config { resource: ConfigResource::Topic(topic), name, .. } = record
+            && let Some(LinkedTopic { link, .. }) = image.topic(topic).and_then(|topic| topic.mirror())
+            && image
+                .link(link)
+                .and_then(|link| link.spec.check().ok())
+                .is_some_and(|it| it.follows_setting(name))
+        {
+            let why = format!(
+                "The link {link} copies {name} from its source. Change it there, or exclude it from the link's settings."
+            );
+            return Err(ControllerError::new(ResponseError::PolicyViolation, why).into());
+        }
+    }
+    Ok(())
+}
+
+/// The records by which a link gives a topic the settings of its source.
+pub(super) fn copy_settings(
+    image: &MetadataImage,
+    topic: &ConfigResource,
+    edits: &Edits<'_>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    alter(image, topic, edits).map(|(records, _)| records).map_err(|refusal| refusal.on(topic))
 }
 
 /// The records for the changes of one resource, and the image they lead to.

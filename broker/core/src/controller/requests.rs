@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlterOp, Comparison, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest,
+    AlterOp, Comparison, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest, LinkChange,
     MaintenanceRequest, ProducerIdBlock, Registration, TierChange, Withdrawal, acquire_lease,
-    allocate_producer_ids, auto_create_topics, change_isrs, change_registration, change_tiers,
+    allocate_producer_ids, auto_create_topics, change_isrs, change_link, change_registration, change_tiers,
     create_internal_topic, elect_longest, give_up, incremental_alter_configs, join, maintain,
     register_broker, release_lease, undelete_topic, withdraw,
 };
@@ -62,6 +62,8 @@ pub enum BrokerRequest {
         topic_id: TopicId,
         name: String,
     },
+    /// Changes the link of this name. From feature level 9 on.
+    ChangeLink(String, LinkChange),
     /// Creates an internal topic unless it exists.
     CreateInternalTopic {
         name: String,
@@ -155,6 +157,9 @@ pub fn decide(
         }
         BrokerRequest::UndeleteTopic { topic_id, name } => {
             Ok((undelete_topic(image, *topic_id, name, fresh_id())?, BrokerAnswer::Done))
+        }
+        BrokerRequest::ChangeLink(name, change) => {
+            Ok((change_link(image, name, change)?, BrokerAnswer::Done))
         }
         BrokerRequest::CreateInternalTopic { name } => {
             let (records, created) = create_internal_topic(image, name, fresh_id);

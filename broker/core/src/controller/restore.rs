@@ -10,8 +10,10 @@ use super::tier::next_generation;
 use super::topics::{NewPartition, check_new_name};
 use super::{ControllerError, is_active};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, ProducerId, TopicId, TopicIdPartition};
+use crate::link::status::State;
 use crate::metadata::config::tier::ADOPTED;
 use crate::metadata::image::{ConfigMap, INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::metadata::link::{Link, LinkedTopic};
 use crate::metadata::tier::Restore;
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use crate::tier::TierState;
@@ -25,6 +27,7 @@ struct Definition<'a> {
     id: TopicId,
     replicas: usize,
     settings: Option<&'a ConfigMap>,
+    link: Option<LinkedTopic>,
     /// The first leader epoch and the state of each partition.
     partitions: Vec<(LeaderEpoch, Option<&'a TierState>)>,
 }
@@ -35,6 +38,7 @@ impl Definition<'_> {
         let topic_id = self.id;
         let factor = self.replicas.min(image.uncordoned().count());
         let mut topic = vec![MetadataRecord::Topic { name: self.name.to_string(), topic_id }];
+        topic.extend(self.link.clone().map(|linked| linked.record(topic_id)));
         if factor < self.replicas {
             topic.push(MetadataRecord::WantedReplicas { topic_id, count: u16::try_from(self.replicas).ok() });
         }
@@ -76,6 +80,14 @@ pub fn brokers_awaited(image: &MetadataImage) -> usize {
 pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Vec<Step>, ControllerError> {
     let mut steps: Vec<Step> =
         source.to_records().into_iter().filter(|record| is_missing(image, record)).map(|r| vec![r]).collect();
+    let links = source.links().links.iter().filter(|(name, _)| image.link(name).is_none());
+    steps.extend(
+        links.map(|(name, link)| vec![Link { state: paused(link.state), ..Link::clone(link) }.record(name)]),
+    );
+    for name in source.links().links.keys() {
+        let missing = source.links().copied_by(name).filter(|item| !image.links().has_copied(name, item));
+        steps.extend(missing.map(|item| vec![item.clone().record(name, true)]));
+    }
     let resource = ConfigResource::BrokerDefault;
     let is_set = |name: &String| {
         let has = |image: &MetadataImage| {
@@ -114,6 +126,7 @@ pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Ve
             id: topic.id,
             replicas: topic.partitions.first().map_or(1, |p| p.target().len()),
             settings: source.config(&ConfigResource::Topic(topic.name.to_string())),
+            link: topic.link.as_deref().map(|it| LinkedTopic { state: paused(it.state), ..it.clone() }),
             partitions: partitions.collect(),
         };
         let mut of_topic = definition.steps(image)?;
@@ -130,6 +143,11 @@ pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Ve
     let complete = image.tier().restore.clone().map(|restore| Restore { is_complete: true, ..restore });
     steps.push(Vec::from_iter(complete.map(MetadataRecord::Restore)));
     Ok(steps)
+}
+
+/// A restore may be a drill, which must not put load on the sources of links.
+fn paused(state: State) -> State {
+    if state.is_active() { State::Paused } else { state }
 }
 
 /// Whether this is a record that is taken over as it is, and the new cluster has none of its own for the same thing.
@@ -180,6 +198,10 @@ pub fn undelete_topic(
         id: new_id,
         replicas: topic.replicas,
         settings: Some(&topic.settings),
+        link: topic
+            .link
+            .as_ref()
+            .map(|it| it.promoted(numbers.clone().map(|_| LeaderEpoch(topic.leader_epoch)))),
         partitions: numbers.map(|n| (LeaderEpoch(topic.leader_epoch), state_of(n).map(|it| &**it))).collect(),
     };
     let mut records = definition.steps(image)?.concat();

@@ -51,12 +51,15 @@ pub fn catch_up_with_backup(
     records.extend(backup.to_records().into_iter().filter(|record| match record {
         MetadataRecord::Acl { .. } | MetadataRecord::ScramCredential { .. } => true,
         MetadataRecord::WalProfile { name, .. } => image.wal_profile(name).is_none(),
+        MetadataRecord::Link { name, .. } => image.link(name).is_none(),
+        MetadataRecord::Copied { .. } => true,
         record => matches!(record, MetadataRecord::DeletedTopic { .. }),
     }));
     let is_for_tier = |name: &str| name == ALL_TOPICS || decides_retention(name);
     records.extend(settings(&rest, backup, &ConfigResource::BrokerDefault, is_for_tier));
     for topic in backup.topics().map(|topic| -> &TopicImage { topic }).filter(is_tiered) {
         records.extend(missing_partitions(&rest, topic, host));
+        records.extend(topic.link.as_deref().map(|linked| linked.clone().record(topic.id)));
         records.extend(settings(&rest, backup, &ConfigResource::Topic(topic.name.to_string()), |_| true));
     }
     records.extend(backup.tier().states.iter().map(|(id, state)| moved(image, *id, state)));

@@ -443,6 +443,8 @@ pub fn create_partitions_within(
     for topic in topics {
         let result = if repeated.contains(topic.name.as_str()) {
             duplicate()
+        } else if let Some(linked) = image.topic(&topic.name).and_then(|topic| topic.mirror()) {
+            reject(ResponseError::PolicyViolation, linked.refusal())
         } else {
             grow_topic(image, topic).and_then(|new| {
                 if records.len() + new.len() > MAX_PARTITIONS_PER_REQUEST {
@@ -461,7 +463,7 @@ pub fn create_partitions_within(
     (if validate_only { Vec::new() } else { records }, answers)
 }
 
-fn grow_topic(
+pub(super) fn grow_topic(
     image: &MetadataImage,
     request: &NewPartitions,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {

@@ -73,6 +73,8 @@ pub enum Call {
     LeaveGroup(LeaveGroupRequest, i16),
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest, i16, Caller),
     OffsetCommit(OffsetCommitRequest, i16),
+    /// The offsets of the same group on the source of a link.
+    CopyOffsets(OffsetCommitRequest),
     /// With the result of the transaction coordinator's verification. The caller must check first that the
     /// partition's log accepts the batch.
     TxnOffsetCommit(TxnOffsetCommitRequest, Verified, i16),
@@ -101,6 +103,7 @@ pub enum Answer {
     LeaveGroup(LeaveGroupResponse),
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatResponse),
     OffsetCommit(OffsetCommitResponse),
+    CopyOffsets(Result<(), kafka_protocol::error::ResponseError>),
     TxnOffsetCommit(TxnOffsetCommitResponse),
     Marker,
     OffsetFetch(OffsetFetchResponseGroup),
@@ -319,6 +322,9 @@ impl Shard {
             }
             Call::OffsetCommit(request, version) => {
                 Answer::OffsetCommit(offsets::commit(&mut ctx, groups, offsets, &request, version))
+            }
+            Call::CopyOffsets(request) => {
+                Answer::CopyOffsets(offsets::copy(&mut ctx, groups, offsets, request))
             }
             Call::TxnOffsetCommit(request, _, version) => Answer::TxnOffsetCommit(
                 offsets::commit_in_transaction(&mut ctx, groups, offsets, &request, version),

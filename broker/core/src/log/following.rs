@@ -53,6 +53,8 @@ pub enum ReplicationError {
     Epoch { found: LeaderEpoch, min: LeaderEpoch, max: LeaderEpoch },
     #[error("this broker leads the partition, or is truncating its log")]
     NotFollowing,
+    #[error("the partition has another leader, or was promoted")]
+    NotCopying,
 }
 
 /// A truncation that is not in a checkpoint yet.
@@ -117,9 +119,19 @@ impl PartitionLog {
         if self.leading().is_some() || self.is_truncating() {
             return Err(ReplicationError::NotFollowing);
         }
+        self.append_stored(batches, Crc::Check, now_ms)
+    }
+
+    /// Appends batches that have their offsets and epochs.
+    pub(super) fn append_stored(
+        &mut self,
+        batches: &[u8],
+        crc: Crc,
+        now_ms: i64,
+    ) -> Result<Vec<Replicated>, ReplicationError> {
         let mut entries: Vec<Replicated> = Vec::new();
         let (mut next, mut epoch) = (self.log_end(), self.last_epoch().unwrap_or(NO_EPOCH));
-        for batch in Batches::new(batches, Crc::Check) {
+        for batch in Batches::new(batches, crc) {
             let (header, range) = batch?;
             if header.base_offset < next {
                 return Err(ReplicationError::Offset { found: header.base_offset, expected: next });
@@ -141,7 +153,7 @@ impl PartitionLog {
             }
             if let Some(entry) = entries.last_mut() {
                 entry.last_offset = header.last_offset();
-                entry.records += header.record_count.unsigned_abs();
+                entry.records = entry.records.saturating_add(header.record_count.unsigned_abs());
                 entry.max_timestamp = entry.max_timestamp.max(header.max_timestamp);
                 entry.bytes.end = range.end;
             }

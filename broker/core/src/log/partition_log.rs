@@ -8,6 +8,7 @@ use thiserror::Error;
 use super::early::Early;
 use super::following::{Replacement, Truncation};
 use super::leader_epochs::LeaderEpochs;
+use super::linked::Writers;
 use super::producer_state::{Checked, ProducerError, ProducerStateMap};
 use super::removals::Removals;
 use super::sealed::Sealed;
@@ -164,6 +165,7 @@ pub struct PartitionLog {
     /// That of the last truncation that is in a checkpoint.
     pub(super) truncated_at: WalPosition,
     pub(super) tier: Option<Arc<TierState>>,
+    pub(super) writers: Writers,
 }
 
 pub(super) const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
@@ -223,6 +225,7 @@ impl PartitionLog {
             replacement: None,
             truncation: None,
             tier: None,
+            writers: Writers::Clients,
             truncated_at,
         };
         log.transactions.start_at(log_start);
@@ -256,6 +259,7 @@ impl PartitionLog {
             replacement: None,
             truncation: None,
             tier: None,
+            writers: Writers::Clients,
             truncated_at: WalPosition(0),
         }
     }
@@ -421,10 +425,8 @@ impl PartitionLog {
     /// # Errors
     /// See [`AppendError`]; nothing has changed then.
     pub fn append(&mut self, batch: &BatchSummary, now_ms: i64) -> Result<Appended, AppendError> {
-        let leader_epoch = self.leading().ok_or(AppendError::NotLeader)?;
-        if let Checked::Duplicate { base_offset, last_offset, append_time_ms } =
-            self.producers.check(&batch.header, batch.marker.as_ref(), batch.verified)?
-        {
+        let leader_epoch = self.writable_epoch()?;
+        if let Checked::Duplicate { base_offset, last_offset, append_time_ms } = self.check_producer(batch)? {
             return Ok(Appended::Duplicate { base_offset, last_offset, append_time_ms });
         }
         let base_offset = self.log_end;
@@ -436,6 +438,11 @@ impl PartitionLog {
         self.assert_order();
         let append_time_ms = batch.log_append_time_ms();
         Ok(Appended::New { base_offset, last_offset: self.log_end - 1, leader_epoch, append_time_ms })
+    }
+
+    fn check_producer(&self, batch: &BatchSummary) -> Result<Checked, ProducerError> {
+        let start = if Bug::CopiedProducersCount.is_planted() { 0 } else { self.own_start() };
+        self.producers.check_since(start, &batch.header, batch.marker.as_ref(), batch.verified)
     }
 
     /// Applies a stored batch to the state of producers and transactions.
@@ -451,8 +458,8 @@ impl PartitionLog {
     /// # Errors
     /// Those of the append.
     pub fn check_append(&self, batch: &BatchSummary) -> Result<(), AppendError> {
-        self.leading().ok_or(AppendError::NotLeader)?;
-        self.producers.check(&batch.header, batch.marker.as_ref(), batch.verified)?;
+        self.writable_epoch()?;
+        self.check_producer(batch)?;
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 //! rejected. The records of a transactional producer are undecided from the first one of a transaction to the marker
 //! that ends it.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use kafka_protocol::error::ResponseError;
@@ -12,6 +13,7 @@ use rpds::RedBlackTreeMapSync;
 use thiserror::Error;
 
 use super::codec::SnapshotError;
+use super::linked::NO_COORDINATOR;
 use super::transactions::{AbortedTransaction, Ended, EndedTransactions};
 use crate::clock::Now;
 use crate::ids::{Offset, ProducerEpoch, ProducerId};
@@ -285,11 +287,23 @@ impl ProducerStateMap {
         marker: Option<&EndMarker>,
         verified: Verified,
     ) -> Result<Checked, ProducerError> {
+        self.check_since(0, header, marker, verified)
+    }
+
+    /// Like [`ProducerStateMap::check`], without regard to the batches below `start`, which are from another cluster.
+    pub(super) fn check_since(
+        &self,
+        start: Offset,
+        header: &BatchHeader,
+        marker: Option<&EndMarker>,
+        verified: Verified,
+    ) -> Result<Checked, ProducerError> {
         let BatchHeader { producer_id: id, producer_epoch: epoch, base_sequence: sequence, .. } = *header;
         if !header.has_producer() {
             return Ok(Checked::Accept);
         }
-        let known = self.producers.get(&id);
+        let known = self.producers.get(&id).and_then(|known| known.since(start));
+        let known = known.as_deref();
         let numbered = sequence >= 0;
         if let Some(first) = known.filter(|_| numbered).and_then(|known| known.duplicate_of(header)) {
             return Ok(Checked::Duplicate {
@@ -303,7 +317,7 @@ impl ProducerStateMap {
             return stale(known.epoch);
         }
         if header.is_transactional() && marker.is_none() && !self.has_ongoing(id, epoch) {
-            self.check_verified(id, sequence, verified)?;
+            self.check_verified(id, known.is_some(), sequence, verified)?;
         }
         let Some(known) = known else {
             return if epoch < NO_EPOCH { stale(NO_EPOCH) } else { Ok(Checked::Accept) };
@@ -331,12 +345,18 @@ impl ProducerStateMap {
     }
 
     /// Checks a batch that would start a transaction in this partition.
-    fn check_verified(&self, id: ProducerId, sequence: i32, verified: Verified) -> Result<(), ProducerError> {
+    fn check_verified(
+        &self,
+        id: ProducerId,
+        is_known: bool,
+        sequence: i32,
+        verified: Verified,
+    ) -> Result<(), ProducerError> {
         match verified {
             Verified::Own => Ok(()),
             _ if Bug::ZombieAccepted.is_planted() => Ok(()),
             Verified::Since { marker_offset, from_zero } if marker_offset == self.marker_offset(id) => {
-                match from_zero && sequence != 0 && !self.producers.contains_key(&id) {
+                match from_zero && sequence != 0 && !is_known {
                     true => Err(ProducerError::OutOfOrder { id, sequence, expected: 0 }),
                     false => Ok(()),
                 }
@@ -486,6 +506,25 @@ impl ProducerStateMap {
 }
 
 impl Producer {
+    /// What the batches from `start` on say about it, if anything.
+    fn since(&self, start: Offset) -> Option<Cow<'_, Producer>> {
+        let has_marker = self.marker_offset >= start && self.coordinator_epoch != NO_COORDINATOR;
+        let is_own = |batch: &Batch| batch.base_offset >= start;
+        if start == 0
+            || self.batches.front().is_some_and(is_own)
+                && (has_marker || self.coordinator_epoch == NO_COORDINATOR)
+        {
+            return Some(Cow::Borrowed(self));
+        }
+        let batches: VecDeque<Batch> = self.batches.iter().copied().filter(is_own).collect();
+        let coordinator_epoch = if has_marker { self.coordinator_epoch } else { NO_COORDINATOR };
+        (has_marker || !batches.is_empty()).then_some(Cow::Owned(Producer {
+            batches,
+            coordinator_epoch,
+            ..*self
+        }))
+    }
+
     fn duplicate_of(&self, header: &BatchHeader) -> Option<&Batch> {
         self.batches.iter().find(|batch| {
             header.producer_epoch == self.epoch

@@ -171,14 +171,29 @@ impl<W> Replica<W> {
     /// # Errors
     /// See [`ReplicationError`]; nothing has changed then.
     pub fn replicate(&mut self, batches: &[u8], now_ms: i64) -> Result<Vec<Replicated>, ReplicationError> {
-        let entries = self.log.replicate(batches, now_ms)?;
+        self.log.replicate(batches, now_ms).inspect(|entries| self.writing(entries))
+    }
+
+    /// Appends the checked batches of a link, which have this `epoch`. Returns them as they are to be written.
+    ///
+    /// # Errors
+    /// See [`ReplicationError`]; nothing has changed then.
+    pub fn append_copied(
+        &mut self,
+        epoch: LeaderEpoch,
+        batches: Bytes,
+        now_ms: i64,
+    ) -> Result<(Bytes, Vec<Replicated>), ReplicationError> {
+        self.log.append_copied(epoch, batches, now_ms).inspect(|(_, entries)| self.writing(entries))
+    }
+
+    fn writing(&mut self, entries: &[Replicated]) {
         self.written.extend(entries.iter().map(|entry| Written {
             last_offset: entry.last_offset,
             max_timestamp: entry.max_timestamp,
             waiter: None,
             duplicates: Vec::new(),
         }));
-        Ok(entries)
     }
 
     /// Whether the batch that ends at `last_offset` is durable or committed already, so that it may be acknowledged

@@ -7,9 +7,11 @@ use super::config::{self, MIN_IN_SYNC, TopicConfig};
 use super::image::{
     BrokerRegistration, ConfigMap, INTERNAL_TOPICS, MetadataImage, NO_LEADER, PartitionImage, TopicImage,
 };
+use super::link::Copied;
 use super::record::{ConfigResource, FEATURE_LEVEL, MetadataError, MetadataRecord, SAFE_DEFAULTS_LEVEL};
 use super::tier::DeletedTopic;
 use crate::ids::{BrokerId, TopicId, TopicIdPartition};
+use crate::link::status::State;
 use crate::wal::profile;
 
 /// The differences between two images, for components that must react to them.
@@ -35,6 +37,8 @@ pub struct Changes {
     pub acls_changed: bool,
     pub feature_level_changed: bool,
     pub quotas_changed: bool,
+    /// A link, or the state of one of its topics.
+    pub links_changed: bool,
 }
 
 impl Changes {
@@ -71,6 +75,7 @@ impl Changes {
         changes.feature_level_changed = base.feature_level() != next.feature_level();
         changes.acls_changed = base.acls() != next.acls();
         changes.quotas_changed = base.quotas() != next.quotas();
+        changes.links_changed |= base.links.links != next.links.links;
         changes
     }
 
@@ -79,6 +84,7 @@ impl Changes {
             (None, Some(created)) => self.topics_created.push(created.clone()),
             (Some(deleted), None) => self.topics_deleted.push(deleted.clone()),
             (Some(before), Some(after)) => {
+                self.links_changed |= before.link != after.link;
                 for (number, partition) in (0..).zip(&after.partitions) {
                     let key = TopicIdPartition { topic_id: after.id, partition: number };
                     match before.partition(number) {
@@ -379,6 +385,17 @@ impl<'a> MetadataDelta<'a> {
             MetadataRecord::RestoredEnd { partition, end } => {
                 self.next.tier.restored_ends.insert_mut(*partition, *end);
             }
+            MetadataRecord::Link { name, link } => {
+                self.next.links.set(name, link.as_deref());
+                self.changes.links_changed = true;
+            }
+            MetadataRecord::LinkedTopic { topic_id, state } => self.edit_topic(*topic_id, |topic| {
+                topic.link = Some(Arc::from(state.clone()));
+                Ok(())
+            })?,
+            MetadataRecord::Copied { link, item, exists } => {
+                self.next.links.set_copied(link, item.clone(), *exists)
+            }
             MetadataRecord::ProducerIds { next_producer_id, .. } => {
                 if *next_producer_id < self.next.next_producer_id {
                     return inconsistent(format!(
@@ -449,6 +466,7 @@ impl<'a> MetadataDelta<'a> {
             partitions: Vec::new(),
             is_internal: INTERNAL_TOPICS.contains(&&*name),
             kafka_placement: false,
+            link: None,
             config: Arc::new(TopicConfig::unresolved()),
         };
         self.next.topic_names.insert_mut(id, name.clone());
@@ -463,12 +481,17 @@ impl<'a> MetadataDelta<'a> {
         };
         let settings = self.next.configs.get(&ConfigResource::Topic(name.to_string()));
         let partitions = self.next.topics.get(&name).map_or(&[][..], |topic| &topic.partitions);
+        let link = self.next.topics.get(&name).and_then(|topic| topic.link.clone());
+        if let Some(linked) = link.as_ref().filter(|linked| linked.state == State::Promoted) {
+            self.next.links.set_copied(&linked.link, Copied::Topic(name.to_string()), true);
+        }
         self.next.tier.topic_removed(id, || DeletedTopic {
             name: name.to_string(),
             partitions: partitions.len(),
             replicas: partitions.first().map_or(1, |p| p.target().len()),
             leader_epoch: partitions.iter().map(|p| p.leader_epoch.0).max().unwrap_or(0).saturating_add(1),
             settings: settings.map(|settings| ConfigMap::clone(settings)).unwrap_or_default(),
+            link,
             deleted_ms: None,
             is_expired: false,
         });

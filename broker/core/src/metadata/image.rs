@@ -12,6 +12,7 @@ use super::batch::Unfinished;
 use super::config::{CORDONED, LocalConfig, TopicConfig};
 use super::delta::MetadataDelta;
 use super::early_acks::{AckRule, EarlyAcks};
+use super::link::{LinkedTopic, LinksImage};
 use super::record::{
     ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataError,
     MetadataRecord, Reassignment,
@@ -148,6 +149,8 @@ pub struct TopicImage {
     pub is_internal: bool,
     /// See [`MetadataRecord::KafkaPlacement`].
     pub kafka_placement: bool,
+    /// If a link has created it.
+    pub link: Option<Arc<LinkedTopic>>,
     /// The effective configuration on this broker: the topic's own settings, then the broker's, then the defaults.
     pub config: Arc<TopicConfig>,
 }
@@ -196,6 +199,7 @@ pub struct MetadataImage {
     pub(super) users: Users,
     pub(super) quotas: Quotas,
     pub(super) tier: TierImage,
+    pub(super) links: LinksImage,
     pub(super) chosen_voters: Option<Arc<BTreeSet<BrokerId>>>,
     pub(super) unfinished: Option<Unfinished>,
     /// This broker's static configuration. It is not replicated, but effective settings depend on it.
@@ -226,6 +230,7 @@ impl MetadataImage {
             users: Users::default(),
             quotas: Quotas::default(),
             tier: TierImage::default(),
+            links: LinksImage::default(),
             chosen_voters: None,
             unfinished: None,
             local,
@@ -492,6 +497,7 @@ impl MetadataImage {
             if topic.kafka_placement {
                 records.push(MetadataRecord::KafkaPlacement { topic_id: topic.id });
             }
+            records.extend(topic.link.as_deref().map(|linked| linked.clone().record(topic.id)));
             if let Some(count) = self.wanted_replicas.get(&topic.id) {
                 records.push(MetadataRecord::WantedReplicas { topic_id: topic.id, count: Some(*count) });
             }
@@ -530,6 +536,7 @@ impl MetadataImage {
             }
         }
         records.extend(self.tier.to_records());
+        records.extend(self.links.to_records());
         if self.next_producer_id > ProducerId(0) {
             records.push(MetadataRecord::ProducerIds {
                 broker_id: BrokerId(-1),

@@ -9,6 +9,7 @@ pub mod config;
 pub mod delta;
 mod early_acks;
 pub mod image;
+pub mod link;
 pub mod record;
 pub mod tier;
 

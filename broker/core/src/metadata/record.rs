@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::EarlyAcks;
+use super::link::{Copied, Link, LinkedTopic};
 use super::tier::{DeletedTopic, Restore, TierOwner};
 use crate::ids::{
     BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, ProducerId, TopicId,
@@ -22,7 +23,7 @@ use crate::tier::TierState;
 use crate::wal::profile::WalProfile;
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 8;
+pub const FEATURE_LEVEL: u16 = 9;
 
 /// From this feature level on, [`MetadataRecord::KafkaPlacement`] may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -59,6 +60,9 @@ pub const EARLY_ACKS_LEVEL: u16 = 7;
 
 /// From this feature level on, topics can use the tier, and the records of [`super::tier`] may occur.
 pub const TIER_LEVEL: u16 = 8;
+
+/// From this feature level on, the records of [`super::link`] may occur.
+pub const LINKS_LEVEL: u16 = 9;
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -412,6 +416,22 @@ pub enum MetadataRecord {
         partition: TopicIdPartition,
         end: Offset,
     },
+    /// A link; `None` removes it.
+    Link {
+        name: String,
+        link: Option<Box<Link>>,
+    },
+    /// The state of a topic that a link has created.
+    LinkedTopic {
+        topic_id: TopicId,
+        state: Box<LinkedTopic>,
+    },
+    /// Notes what a link has added to the cluster, or forgets it.
+    Copied {
+        link: String,
+        item: Copied,
+        exists: bool,
+    },
 }
 
 /// Why a metadata record could not be read or applied.
@@ -433,7 +453,7 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 38] = [
+    pub const NAMES: [&'static str; 41] = [
         "Cluster",
         "FeatureLevel",
         "SafeDefaults",
@@ -472,6 +492,9 @@ impl MetadataRecord {
         "DeletedTopic",
         "Restore",
         "RestoredEnd",
+        "Link",
+        "LinkedTopic",
+        "Copied",
     ];
 
     /// The record as one line of JSON.

@@ -6,6 +6,7 @@ use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
 use super::image::ConfigMap;
+use super::link::LinkedTopic;
 use super::record::MetadataRecord;
 use crate::ids::{Offset, TopicId, TopicIdPartition, Uuid};
 use crate::tier::TierState;
@@ -32,6 +33,9 @@ pub struct DeletedTopic {
     /// Greater than those of all its partitions.
     pub leader_epoch: i32,
     pub settings: ConfigMap,
+    /// If a link had created it. It comes back promoted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<Arc<LinkedTopic>>,
     /// When its grace period has begun; `None` until the active controller has noticed it.
     pub deleted_ms: Option<i64>,
     /// Its objects are being deleted, so it cannot be brought back.

@@ -32,7 +32,7 @@ impl From<ControllerError> for Failure {
         use ResponseError::*;
         let status = match e.code {
             InvalidRequest => StatusCode::BAD_REQUEST,
-            BrokerIdNotRegistered => StatusCode::NOT_FOUND,
+            BrokerIdNotRegistered | ResourceNotFound => StatusCode::NOT_FOUND,
             OperationNotAttempted | PolicyViolation | UnsupportedVersion => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };

@@ -7,6 +7,7 @@ mod access;
 mod audit;
 mod failure;
 mod give_up;
+mod link;
 mod maintenance;
 mod page;
 mod recopy;
@@ -39,7 +40,7 @@ use tokio::net::TcpListener;
 use crate::audit::AuditLog;
 use crate::broker::Broker;
 use crate::health::Health;
-use crate::metrics::Metrics;
+use crate::metrics::{LinkSeries, Metrics};
 use crate::monitoring;
 pub use access::{Access, Caller, Denied, read_token};
 pub use failure::Failure;
@@ -167,6 +168,11 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
         let (lags, space) = monitoring::measure(broker).await;
         let image = broker.metadata.image();
         measured = admin.metrics.measured(&image, lags, space);
+        if let Some(links) =
+            broker.links.as_ref().map(|links| links.metrics()).filter(|links| !links.is_empty())
+        {
+            measured.register_collector(Box::new(LinkSeries(links)));
+        }
         admin.metrics.observe(&image);
         let (partitions, metrics) = (PartitionCounts::of(&image), &admin.metrics);
         for (gauge, count) in [

@@ -7,11 +7,14 @@ use axum::handler::Handler;
 use axum::routing::{MethodFilter, get, on};
 use axum::{Json, Router};
 use chronik_core::controller::Operation;
+use chronik_core::link::LinkSpec;
+use chronik_core::link::status::{LinkStatus, Preview, Selection};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
 use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
+use super::link;
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
 use super::status::{Status, status};
@@ -93,6 +96,8 @@ pub fn v1() -> Router<Arc<Admin>> {
     api.add::<UndeleteRequest, _>(POST, "/v1/tier/undelete", tier::undelete, "Bring a deleted topic back")
         ["requestBody"] = json!({ "required": true, "content": topic });
 
+    add_links(&mut api);
+
     const LEASE: &str = "/v1/disruption-lease";
     api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Who holds the lease?");
     api.add::<LeaseResponse, _>(DELETE, LEASE, maintenance::release_lease, "End the lease");
@@ -101,6 +106,33 @@ pub fn v1() -> Router<Arc<Admin>> {
         api.add::<LeaseResponse, _>(POST, LEASE, maintenance::acquire_lease, "Take or renew the lease");
     acquire["requestBody"] = json!({ "required": true, "content": holder });
     api.finish()
+}
+
+fn add_links(api: &mut Routes) {
+    const LINK: &str = "/v1/links/{name}";
+    let name = json!({ "name": "name", "in": "path", "required": true, "schema": { "type": "string" } });
+    let (spec, selection) = (api.content::<LinkSpec>(), api.content::<Selection>());
+    let describe = |call: &mut Value, body: Option<&Value>| {
+        call["parameters"] = json!([name]);
+        body.into_iter().for_each(|content| call["requestBody"] = json!({ "content": content }));
+    };
+    api.add::<Vec<LinkStatus>, _>(GET, "/v1/links", link::list, "All links");
+    describe(api.add::<LinkStatus, _>(GET, LINK, link::status, "A link, its lag and its problems"), None);
+    describe(api.add::<LinkStatus, _>(PUT, LINK, link::put, "Create a link, or change it"), Some(&spec));
+    describe(
+        api.add::<Preview, _>(POST, &format!("{LINK}/preview"), link::preview, "What would a link copy?"),
+        Some(&spec),
+    );
+    for action @ (verb, _) in link::ACTIONS {
+        let (path, summary) =
+            (format!("{LINK}/{verb}"), format!("Ask to {verb} a link, or some of its topics"));
+        describe(
+            api.add::<LinkStatus, _>(POST, &path, move |request| link::act(action, request), &summary),
+            Some(&selection),
+        );
+    }
+    let topics = json!({ "name": "topics", "in": "query", "description": "Also delete its read-only topics", "schema": { "type": "boolean" } });
+    api.add::<Value, _>(DELETE, LINK, link::delete, "Delete a link")["parameters"] = json!([name, topics]);
 }
 
 struct Routes {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use chronik_core::ids::BrokerId;
+use chronik_core::link::status::{Lag, LinkStatus, State as LinkState};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -34,8 +35,36 @@ pub struct Status {
     moves: Vec<PartitionStatus>,
     /// The first thousand topics.
     topics: Vec<TopicStatus>,
+    links: Vec<LinkSummary>,
     /// Of the brokers that have answered.
     reports: Vec<BrokerReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct LinkSummary {
+    name: String,
+    source: String,
+    state: LinkState,
+    topics: usize,
+    lag: Lag,
+    /// The first problem or warning.
+    problem: Option<String>,
+}
+
+impl LinkSummary {
+    fn of(link: LinkStatus) -> LinkSummary {
+        let problem =
+            link.all_problems().chain(link.warnings()).next().filter(|_| link.state != LinkState::Promoted);
+        LinkSummary {
+            problem,
+            state: link.state,
+            topics: link.topics.len(),
+            lag: link.lag,
+            name: link.name,
+            source: link.spec.source,
+        }
+    }
 }
 
 /// The worst first.
@@ -121,7 +150,8 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
     let broker = admin.started()?;
     let brokers: Vec<BrokerId> = broker.metadata.image().brokers().keys().copied().collect();
     let reports = join_all(brokers.into_iter().map(|id| report::of(broker, id)));
-    let (reports, quorum) = tokio::join!(reports, broker.metadata.quorum());
+    let links = OptionFuture::from(broker.links.as_ref().map(|links| links.statuses()));
+    let (reports, quorum, links) = tokio::join!(reports, broker.metadata.quorum(), links);
     let image = broker.metadata.image();
     let mut attention: Vec<_> = partitions(&image).filter(|(.., problem)| problem.is_some()).collect();
     attention.sort_by_key(|(.., problem)| *problem);
@@ -142,6 +172,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
         attention: attention.into_iter().take(PARTITIONS_MAX).map(describe).collect(),
         moves: moves.take(PARTITIONS_MAX).map(describe).collect(),
         topics: topics.collect(),
+        links: links.into_iter().flatten().map(LinkSummary::of).collect(),
         reports: reports.into_iter().flatten().collect(),
     };
     Ok(Json(status))

@@ -35,6 +35,10 @@ impl Service for Broker {
                     Some(tier) => tier.upload_lag(offset).await,
                     None => None,
                 })),
+                PeerRequest::Link(request) => match &self.links {
+                    Some(links) => Ok(PeerResponse::Link(links.answer(request).await)),
+                    None => Err(ServiceError::Starting),
+                },
                 PeerRequest::Relay(request) => {
                     relay::answer(self, caller, *request).await.map_err(ServiceError::refused)
                 }

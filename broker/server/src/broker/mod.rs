@@ -30,6 +30,7 @@ use crate::audit::AuditLog;
 use crate::config::Config;
 use crate::controller::Controller;
 use crate::group;
+use crate::link::LinkService;
 use crate::logging::LineLimit;
 use crate::metrics::{Lags, Metrics, Space, TierReport};
 use crate::quorum::MetadataStore;
@@ -64,6 +65,8 @@ pub struct Broker {
     pub controller: Option<Arc<Controller>>,
     /// `None` in a new broker.
     pub tier: Option<Arc<Tier>>,
+    /// `None` in a new broker.
+    pub links: Option<Arc<LinkService>>,
     /// The last measurements for metrics and the status page.
     pub(crate) lags: Recent<Lags>,
     pub(crate) space: Recent<Space>,
@@ -115,6 +118,7 @@ impl Broker {
             metrics,
             controller: None,
             tier: None,
+            links: None,
             lags: Recent::default(),
             space: Recent::default(),
             fetch_sessions,

@@ -112,6 +112,7 @@ impl Machine for Shard {
         matches!(
             call,
             Call::OffsetCommit(..)
+                | Call::CopyOffsets(_)
                 | Call::TxnOffsetCommit(..)
                 | Call::Marker(_)
                 | Call::OffsetDelete(_)

@@ -36,6 +36,7 @@ use crate::config::Config;
 use crate::control;
 use crate::controller::Controller;
 use crate::health::Health;
+use crate::link::LinkService;
 use crate::metrics::Metrics;
 use crate::net::listener::bind;
 use crate::peer::{Introduction, PEER_LISTENER, Part, Peers};
@@ -285,6 +286,12 @@ pub(super) async fn open(
     });
     let mut broker = Broker::new(config, identity, metadata, logs.clone(), metrics.clone());
     (broker.audit, broker.tier) = (audit, Some(tier));
+    broker.links = Some(LinkService::start(
+        &broker.config,
+        broker.metadata.clone(),
+        logs.clone(),
+        broker.groups.clone(),
+    ));
     broker.controller = peers.is_some().then(|| controller.clone());
     let broker = Arc::new(broker);
     if let Some((peers, _)) = &peers {

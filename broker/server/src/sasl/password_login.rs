@@ -1,4 +1,4 @@
-//! The client's side of PLAIN and SCRAM, for the tools.
+//! The client's side of PLAIN and SCRAM, for the tools and for links.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};

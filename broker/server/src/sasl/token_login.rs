@@ -1,4 +1,4 @@
-//! The client's side of OAUTHBEARER, for the tools. The token comes from a file, or from the issuer for a client id and a secret
+//! The client's side of OAUTHBEARER, for the tools and for links. The token comes from a file, or from the issuer for a client id and a secret
 //! (RFC 6749, section 4.4).
 
 use std::collections::BTreeMap;

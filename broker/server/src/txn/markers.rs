@@ -239,10 +239,13 @@ impl Writer {
         if current.by_id.get(&markers.transactional_id) != Some(task) {
             return None;
         }
-        let led = image.topic(topic).and_then(|topic| topic.partition(index));
+        let led = image
+            .topic(topic)
+            .filter(|topic| topic.mirror().is_none())
+            .and_then(|topic| topic.partition(index));
         let leader_epoch = led.map(|led| led.leader_epoch).unwrap_or_default();
         let appended: Appended = match led.map(|led| led.leader) {
-            // The partition was deleted.
+            // The partition was deleted, or is the copy of a link, in which a marker would take an offset of the source.
             None => Box::pin(std::future::ready(Ok(()))),
             Some(NO_LEADER) => Box::pin(std::future::ready(Err(ResponseError::LeaderNotAvailable))),
             Some(leader) if leader == self.log.broker_id => {

@@ -2,6 +2,7 @@
 
 mod admin;
 mod consumer;
+mod link;
 mod member;
 mod offsets;
 mod operator;
@@ -74,6 +75,7 @@ pub async fn start(run: &Rc<Run>) {
             Feature::Offsets => run.start_client(name(0), offsets::commit_to_new_groups),
             Feature::RecreatedTopics => run.start_client(name(0), recreator::recreate),
             Feature::TierChanges => run.start_client(name(0), tier::change),
+            Feature::Links => run.start_client(name(0), link::copy_and_promote),
             Feature::Drains => {
                 (0..2).for_each(|number| run.start_client(name(number), operator::restart_brokers))
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use chronik_storage::clock::now_ms;
 use uuid::Uuid;
 
+use crate::cluster::BROKERS_MAX;
 use crate::mix::{Fault, Feature, Mix};
 use crate::os::world;
 use crate::random::one_in;
@@ -374,5 +375,5 @@ impl Records {
 
 /// How many brokers have lost their memory since `time`.
 fn crashed_since(time: Duration) -> usize {
-    world(|world| world.hosts.iter().filter(|host| host.ended_at >= Some(time)).count())
+    world(|world| world.hosts[..=BROKERS_MAX].iter().filter(|host| host.ended_at >= Some(time)).count())
 }

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::cli::ClientConfig;
+use crate::cli::{ClientConfig, Server};
 
 const CALL_LIMIT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -32,6 +32,15 @@ pub struct AdminOptions {
     token_file: Option<PathBuf>,
     #[arg(from_global)]
     client_config: Option<ClientConfig>,
+}
+
+/// A running cluster, for commands that need its admin server.
+#[derive(Debug, Args)]
+pub struct ClusterOptions {
+    #[command(flatten)]
+    pub server: Server,
+    #[command(flatten)]
+    pub admin: AdminOptions,
 }
 
 /// The admin server of one broker.

@@ -215,7 +215,9 @@ impl Partition {
         if state.log.leading() == Some(epoch) {
             return Ok(());
         }
-        state.log.become_leader(epoch)
+        state.log.become_leader(epoch)?;
+        self.abort_copied_transactions(&mut state);
+        Ok(())
     }
 
     pub fn resign(&self) {
@@ -267,6 +269,20 @@ impl Partition {
         }
     }
 
+    /// Must be called without the lock, since it may ask the file system.
+    pub(super) fn check_space_for(&self, bytes: u64) -> Result<(), Refused> {
+        if !self.disk.space.admits(bytes) {
+            return Err(Refused::Storage(free_space::REFUSED.to_string()));
+        }
+        if self.has_full_replica.load(Ordering::Relaxed) {
+            return Err(Refused::Storage(format!(
+                "on a replica that min.insync.replicas needs, {}",
+                free_space::REFUSED
+            )));
+        }
+        Ok(())
+    }
+
     fn append_checked(
         self: &Arc<Self>,
         batch: &BatchSummary,
@@ -276,26 +292,14 @@ impl Partition {
         now_ms: i64,
         required_space: RequiredSpace,
     ) -> Result<Accepted, Refused> {
-        // Checked without the lock, since it may ask the file system.
-        if required_space == RequiredSpace::Reserve && !self.disk.space.admits(body.len() as u64) {
-            return Err(Refused::Storage(free_space::REFUSED.to_string()));
-        }
-        if required_space == RequiredSpace::Reserve && self.has_full_replica.load(Ordering::Relaxed) {
-            return Err(Refused::Storage(format!(
-                "on a replica that min.insync.replicas needs, {}",
-                free_space::REFUSED
-            )));
+        if required_space == RequiredSpace::Reserve {
+            self.check_space_for(body.len() as u64)?;
         }
         let mut body = stamped(batch, body)?;
         // Followers get it before the write-ahead log has made its copy.
         let ahead = self.acknowledges_early.load(Ordering::Relaxed).then(|| BytesMut::from(&body[..]));
         let mut state = self.state();
-        match state.closed() {
-            None => {}
-            Some(Closed::Deleted) => return Err(Refused::Deleted),
-            Some(Closed::Fenced(why)) => return Err(Refused::Storage(why.clone())),
-            Some(Closed::Failed) => return Err(Refused::Storage("the write-ahead log has failed".into())),
-        }
+        check_open(&state)?;
         let log_start = state.log.first_offset();
         let wait_for = |state: &mut State, last_offset, until: Option<Until>| {
             let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
@@ -526,6 +530,15 @@ impl Partition {
         if !self.listed.swap(true, Ordering::SeqCst) {
             self.disk.list(self.clone());
         }
+    }
+}
+
+pub(super) fn check_open(state: &State) -> Result<(), Refused> {
+    match state.closed() {
+        None => Ok(()),
+        Some(Closed::Deleted) => Err(Refused::Deleted),
+        Some(Closed::Fenced(why)) => Err(Refused::Storage(why.clone())),
+        Some(Closed::Failed) => Err(Refused::Storage("the write-ahead log has failed".into())),
     }
 }
 

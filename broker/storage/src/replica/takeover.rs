@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_core::ids::{LeaderEpoch, Offset, ProducerId};
-use chronik_core::log::{Appended, Replicated, StartState};
-use chronik_core::record_batch::{EndMarker, patch_base};
+use chronik_core::log::StartState;
+use chronik_core::record_batch::EndMarker;
 use chronik_core::wal::format::EntryKind;
 
 use super::{Assignment, Role, answer};
 use crate::clock::now_ms;
 use crate::free_space;
-use crate::partition::{Partition, State, check_own};
+use crate::partition::{Partition, State};
 
 const POLL: Duration = Duration::from_millis(5);
 
@@ -98,15 +98,7 @@ impl Partition {
         {
             let (_assignment, mut state) = self.elected(epoch)?;
             let entries = state.replicate(&batches, now_ms()).map_err(io::Error::other)?;
-            for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in entries {
-                self.submit(
-                    EntryKind::Append,
-                    first..last_offset,
-                    leader_epoch,
-                    records,
-                    batches.slice(bytes),
-                );
-            }
+            self.submit_all(&batches, &entries);
             let end = state.log.log_end();
             state.set_commit_limit(end, answer);
         }
@@ -129,32 +121,15 @@ impl Partition {
             let Ok(role) = Role::lead(&mut state, &assignment.image, assignment.min_in_sync) else { return };
             (assignment.role, assignment.matched_in) = (role, Some(epoch));
             assignment.subscribers = assignment.links.followers_of(&assignment.image);
-            self.end_decided_transactions(&mut state, commits);
+            let markers = state.log.abort_markers(state.log.tier().map_or(0, |tier| tier.end()));
+            self.append_markers(
+                &mut state,
+                markers.into_iter().map(|it| EndMarker { commit: commits(it.producer_id), ..it }),
+            );
+            self.abort_copied_transactions(&mut state);
         }
         drop(state);
         self.take_role(assignment);
-    }
-
-    fn end_decided_transactions(self: &Arc<Self>, state: &mut State, commits: impl Fn(ProducerId) -> bool) {
-        let (end, now_ms) = (state.log.tier().map_or(0, |tier| tier.end()), now_ms());
-        let open =
-            state.log.producers().active().filter(|it| it.transaction_start.is_some_and(|at| at < end));
-        for producer in open.collect::<Vec<_>>() {
-            let marker = EndMarker {
-                producer_id: producer.id,
-                producer_epoch: producer.epoch,
-                coordinator_epoch: producer.coordinator_epoch,
-                commit: commits(producer.id),
-            };
-            let mut batch = marker.batch(now_ms);
-            if let Ok(summary) = check_own(&batch, now_ms)
-                && let Ok(Appended::New { base_offset, leader_epoch, .. }) = state.append(&summary, now_ms)
-            {
-                // It was just checked, so it has a header.
-                let _ = patch_base(&mut batch, base_offset, leader_epoch);
-                self.submit(EntryKind::Append, base_offset..base_offset, leader_epoch, 1, batch.into());
-            }
-        }
     }
 
     /// From where all replicas have the records, as far as this one knows as their leader.

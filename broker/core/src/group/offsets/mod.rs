@@ -2,6 +2,7 @@
 
 mod by_partition;
 mod commit;
+mod copy;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use self::by_partition::{ByPartition, OfGroup};
 pub(super) use self::commit::{commit, commit_in_transaction};
+pub(super) use self::copy::copy;
 pub(super) use self::requests::{delete, fetch};
 use super::context::{Context, own};
 use super::record::{self, OffsetValue};

@@ -10,8 +10,12 @@
 //! in any order, and varints need not be minimal. It is stricter in four places, which no known client needs: a
 //! string must be UTF-8 (Kafka replaces invalid bytes; the decoder rejects them), a null array has the count -1 and
 //! no other negative one, a known tagged field must have the size that it claims, and a varint must fit into 32 bits.
+//!
+//! Clients check responses in the same way, with [`check_response`].
 
 mod header;
+#[rustfmt::skip]
+mod response_shapes;
 mod shape;
 // Generated with one row per line.
 #[rustfmt::skip]
@@ -19,11 +23,14 @@ mod shapes;
 mod walk;
 
 pub use header::{HeaderFacts, check_header};
-pub use shape::{Field, Kind, Request, Struct, Tagged, Versions};
+pub use shape::{Field, Kind, Message, Struct, Tagged, Versions};
 pub use shapes::REQUESTS;
 
 /// The most elements in all arrays of a request. A partition's number takes 4 bytes there, but a hundred in the response.
 pub const ELEMENTS_MAX: usize = 1_000_000;
+
+/// Enough for the metadata of a million partitions.
+const RESPONSE_LIMITS: Limits = Limits { decoded_bytes_max: 256 << 20 };
 
 /// The limits for a request.
 #[derive(Debug, Clone, Copy)]
@@ -89,7 +96,7 @@ pub enum Flaw {
 }
 
 /// The shape of a request, by its API key.
-pub fn request(api_key: i16) -> Result<&'static Request, GuardError> {
+pub fn request(api_key: i16) -> Result<&'static Message, GuardError> {
     let row = usize::try_from(api_key).ok().and_then(|key| REQUESTS.get(key));
     row.copied().flatten().ok_or(GuardError::UnknownApi { api_key })
 }
@@ -101,12 +108,17 @@ pub fn request(api_key: i16) -> Result<&'static Request, GuardError> {
 /// # Errors
 /// [`GuardError`] if the request must not be decoded.
 pub fn check_body(api_key: i16, version: i16, body: &[u8], limits: &Limits) -> Result<Cost, GuardError> {
-    let request = request(api_key)?;
-    let Versions(first, last) = request.versions;
-    if !request.versions.contain(version) {
-        return Err(GuardError::UnsupportedVersion { name: request.name, version, first, last });
-    }
-    walk::check(request, version, body, limits)
+    walk::check(request(api_key)?, version, body, limits, ELEMENTS_MAX)
+}
+
+/// Checks the body of a response.
+///
+/// # Errors
+/// [`GuardError`] if the response must not be decoded.
+pub fn check_response(api_key: i16, version: i16, body: &[u8]) -> Result<Cost, GuardError> {
+    let row = usize::try_from(api_key).ok().and_then(|key| response_shapes::RESPONSES.get(key));
+    let response = row.copied().flatten().ok_or(GuardError::UnknownApi { api_key })?;
+    walk::check(response, version, body, &RESPONSE_LIMITS, usize::MAX)
 }
 
 #[cfg(test)]
@@ -128,6 +140,25 @@ mod tests {
     fn the_count_that_would_abort_the_process() {
         let refused = metadata_v0(&[0x7f, 0xff, 0xff, 0xff]).unwrap_err();
         assert_eq!(refused.to_string(), "Metadata.Topics at byte 0: needs 2147483647 bytes of 0");
+    }
+
+    #[test]
+    fn responses_are_checked_in_old_and_flexible_versions() {
+        use kafka_protocol::messages::FetchResponse;
+        use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+        use kafka_protocol::protocol::Encodable;
+
+        let partition = PartitionData::default().with_records(Some("records".into()));
+        let topic = FetchableTopicResponse::default().with_partitions(vec![partition]);
+        let response = FetchResponse::default().with_responses(vec![topic]);
+        for version in 4..=13 {
+            let mut body = Vec::new();
+            response.encode(&mut body, version).unwrap();
+            assert_eq!(check_response(1, version, &body).unwrap().body_bytes, body.len());
+            assert!((0..body.len()).all(|cut| check_response(1, version, &body[..cut]).is_err()));
+        }
+        // A throttle time, then 2^32 - 2 brokers.
+        assert!(check_response(3, 12, &[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f]).is_err());
     }
 
     #[test]
@@ -227,7 +258,7 @@ mod tests {
     /// The time of a check is limited by the size of the request only if each element takes at least one byte.
     #[test]
     fn no_element_is_empty_on_the_wire() {
-        fn visit(request: &Request, version: i16, kind: &Kind) {
+        fn visit(request: &Message, version: i16, kind: &Kind) {
             match kind {
                 Kind::Fixed(size) => assert!(*size > 0),
                 Kind::String | Kind::Bytes => {}

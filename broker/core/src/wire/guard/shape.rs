@@ -13,11 +13,11 @@ impl Versions {
     }
 }
 
-/// One request of the protocol.
+/// One request or response of the protocol.
 #[derive(Debug)]
-pub struct Request {
+pub struct Message {
     pub api_key: i16,
-    /// Kafka's name without `Request`.
+    /// Kafka's name without `Request` or `Response`.
     pub name: &'static str,
     /// The versions that Kafka's schema describes.
     pub versions: Versions,

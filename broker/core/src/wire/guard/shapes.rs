@@ -7,7 +7,7 @@ use super::shape::Kind::{Array, Bytes, String, Struct as Nested};
 use super::shape::*;
 
 /// The shapes by API key.
-pub static REQUESTS: [Option<&Request>; 95] = [
+pub static REQUESTS: [Option<&Message>; 95] = [
     Some(&PRODUCE),
     Some(&FETCH),
     Some(&LIST_OFFSETS),
@@ -105,7 +105,7 @@ pub static REQUESTS: [Option<&Request>; 95] = [
     Some(&UNREGISTER_CONTROLLER),
 ];
 
-static PRODUCE: Request = Request { api_key: 0, name: "Produce", versions: v(3, 13), flexible_from: 9, body: &PRODUCE_BODY };
+static PRODUCE: Message = Message { api_key: 0, name: "Produce", versions: v(3, 13), flexible_from: 9, body: &PRODUCE_BODY };
 
 static PRODUCE_BODY: Struct = Struct { memory: 88, tagged: &[], fields: &[
     field("Produce.TransactionalId", String, v(3, 13), v(3, 13)),
@@ -125,7 +125,7 @@ static PRODUCE_TOPIC_DATA_PARTITION_DATA: Struct = Struct { memory: 64, tagged: 
     field("Produce.TopicData.PartitionData.Records", Bytes, v(3, 13), v(3, 13)),
 ] };
 
-static FETCH: Request = Request { api_key: 1, name: "Fetch", versions: v(4, 18), flexible_from: 12, body: &FETCH_BODY };
+static FETCH: Message = Message { api_key: 1, name: "Fetch", versions: v(4, 18), flexible_from: 12, body: &FETCH_BODY };
 
 static FETCH_BODY: Struct = Struct { memory: 208, tagged: &[
     Tagged { tag: 0, field: field("Fetch.ClusterId", String, v(12, 18), v(12, 18)) },
@@ -172,7 +172,7 @@ static FETCH_FORGOTTEN_TOPICS_DATA: Struct = Struct { memory: 96, tagged: &[], f
     field("Fetch.ForgottenTopicsData.Partitions", Array(&INT32), v(7, 18), NEVER),
 ] };
 
-static LIST_OFFSETS: Request = Request { api_key: 2, name: "ListOffsets", versions: v(1, 11), flexible_from: 6, body: &LIST_OFFSETS_BODY };
+static LIST_OFFSETS: Message = Message { api_key: 2, name: "ListOffsets", versions: v(1, 11), flexible_from: 6, body: &LIST_OFFSETS_BODY };
 
 static LIST_OFFSETS_BODY: Struct = Struct { memory: 64, tagged: &[], fields: &[
     field("ListOffsets.ReplicaId", INT32, v(1, 11), NEVER),
@@ -192,7 +192,7 @@ static LIST_OFFSETS_TOPICS_PARTITIONS: Struct = Struct { memory: 40, tagged: &[]
     field("ListOffsets.Topics.Partitions.Timestamp", INT64, v(1, 11), NEVER),
 ] };
 
-static METADATA: Request = Request { api_key: 3, name: "Metadata", versions: v(0, 13), flexible_from: 9, body: &METADATA_BODY };
+static METADATA: Message = Message { api_key: 3, name: "Metadata", versions: v(0, 13), flexible_from: 9, body: &METADATA_BODY };
 
 static METADATA_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("Metadata.Topics", Array(&Nested(&METADATA_TOPICS)), v(0, 13), v(1, 13)),
@@ -206,7 +206,7 @@ static METADATA_TOPICS: Struct = Struct { memory: 72, tagged: &[], fields: &[
     field("Metadata.Topics.Name", String, v(0, 13), v(10, 13)),
 ] };
 
-static OFFSET_COMMIT: Request = Request { api_key: 8, name: "OffsetCommit", versions: v(2, 10), flexible_from: 8, body: &OFFSET_COMMIT_BODY };
+static OFFSET_COMMIT: Message = Message { api_key: 8, name: "OffsetCommit", versions: v(2, 10), flexible_from: 8, body: &OFFSET_COMMIT_BODY };
 
 static OFFSET_COMMIT_BODY: Struct = Struct { memory: 160, tagged: &[], fields: &[
     field("OffsetCommit.GroupId", String, v(2, 10), NEVER),
@@ -230,7 +230,7 @@ static OFFSET_COMMIT_TOPICS_PARTITIONS: Struct = Struct { memory: 72, tagged: &[
     field("OffsetCommit.Topics.Partitions.CommittedMetadata", String, v(2, 10), v(2, 10)),
 ] };
 
-static OFFSET_FETCH: Request = Request { api_key: 9, name: "OffsetFetch", versions: v(1, 10), flexible_from: 6, body: &OFFSET_FETCH_BODY };
+static OFFSET_FETCH: Message = Message { api_key: 9, name: "OffsetFetch", versions: v(1, 10), flexible_from: 6, body: &OFFSET_FETCH_BODY };
 
 static OFFSET_FETCH_BODY: Struct = Struct { memory: 112, tagged: &[], fields: &[
     field("OffsetFetch.GroupId", String, v(1, 7), NEVER),
@@ -257,7 +257,7 @@ static OFFSET_FETCH_GROUPS_TOPICS: Struct = Struct { memory: 96, tagged: &[], fi
     field("OffsetFetch.Groups.Topics.PartitionIndexes", Array(&INT32), v(8, 10), NEVER),
 ] };
 
-static FIND_COORDINATOR: Request = Request { api_key: 10, name: "FindCoordinator", versions: v(0, 6), flexible_from: 3, body: &FIND_COORDINATOR_BODY };
+static FIND_COORDINATOR: Message = Message { api_key: 10, name: "FindCoordinator", versions: v(0, 6), flexible_from: 3, body: &FIND_COORDINATOR_BODY };
 
 static FIND_COORDINATOR_BODY: Struct = Struct { memory: 88, tagged: &[], fields: &[
     field("FindCoordinator.Key", String, v(0, 3), NEVER),
@@ -265,7 +265,7 @@ static FIND_COORDINATOR_BODY: Struct = Struct { memory: 88, tagged: &[], fields:
     field("FindCoordinator.CoordinatorKeys", Array(&String), v(4, 6), NEVER),
 ] };
 
-static JOIN_GROUP: Request = Request { api_key: 11, name: "JoinGroup", versions: v(0, 9), flexible_from: 6, body: &JOIN_GROUP_BODY };
+static JOIN_GROUP: Message = Message { api_key: 11, name: "JoinGroup", versions: v(0, 9), flexible_from: 6, body: &JOIN_GROUP_BODY };
 
 static JOIN_GROUP_BODY: Struct = Struct { memory: 216, tagged: &[], fields: &[
     field("JoinGroup.GroupId", String, v(0, 9), NEVER),
@@ -283,7 +283,7 @@ static JOIN_GROUP_PROTOCOLS: Struct = Struct { memory: 88, tagged: &[], fields: 
     field("JoinGroup.Protocols.Metadata", Bytes, v(0, 9), NEVER),
 ] };
 
-static HEARTBEAT: Request = Request { api_key: 12, name: "Heartbeat", versions: v(0, 4), flexible_from: 4, body: &HEARTBEAT_BODY };
+static HEARTBEAT: Message = Message { api_key: 12, name: "Heartbeat", versions: v(0, 4), flexible_from: 4, body: &HEARTBEAT_BODY };
 
 static HEARTBEAT_BODY: Struct = Struct { memory: 128, tagged: &[], fields: &[
     field("Heartbeat.GroupId", String, v(0, 4), NEVER),
@@ -292,7 +292,7 @@ static HEARTBEAT_BODY: Struct = Struct { memory: 128, tagged: &[], fields: &[
     field("Heartbeat.GroupInstanceId", String, v(3, 4), v(3, 4)),
 ] };
 
-static LEAVE_GROUP: Request = Request { api_key: 13, name: "LeaveGroup", versions: v(0, 5), flexible_from: 4, body: &LEAVE_GROUP_BODY };
+static LEAVE_GROUP: Message = Message { api_key: 13, name: "LeaveGroup", versions: v(0, 5), flexible_from: 4, body: &LEAVE_GROUP_BODY };
 
 static LEAVE_GROUP_BODY: Struct = Struct { memory: 112, tagged: &[], fields: &[
     field("LeaveGroup.GroupId", String, v(0, 5), NEVER),
@@ -306,7 +306,7 @@ static LEAVE_GROUP_MEMBERS: Struct = Struct { memory: 120, tagged: &[], fields: 
     field("LeaveGroup.Members.Reason", String, v(5, 5), v(5, 5)),
 ] };
 
-static SYNC_GROUP: Request = Request { api_key: 14, name: "SyncGroup", versions: v(0, 5), flexible_from: 4, body: &SYNC_GROUP_BODY };
+static SYNC_GROUP: Message = Message { api_key: 14, name: "SyncGroup", versions: v(0, 5), flexible_from: 4, body: &SYNC_GROUP_BODY };
 
 static SYNC_GROUP_BODY: Struct = Struct { memory: 216, tagged: &[], fields: &[
     field("SyncGroup.GroupId", String, v(0, 5), NEVER),
@@ -323,27 +323,27 @@ static SYNC_GROUP_ASSIGNMENTS: Struct = Struct { memory: 88, tagged: &[], fields
     field("SyncGroup.Assignments.Assignment", Bytes, v(0, 5), NEVER),
 ] };
 
-static DESCRIBE_GROUPS: Request = Request { api_key: 15, name: "DescribeGroups", versions: v(0, 6), flexible_from: 5, body: &DESCRIBE_GROUPS_BODY };
+static DESCRIBE_GROUPS: Message = Message { api_key: 15, name: "DescribeGroups", versions: v(0, 6), flexible_from: 5, body: &DESCRIBE_GROUPS_BODY };
 
 static DESCRIBE_GROUPS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("DescribeGroups.Groups", Array(&String), v(0, 6), NEVER),
     field("DescribeGroups.IncludeAuthorizedOperations", BOOL, v(3, 6), NEVER),
 ] };
 
-static LIST_GROUPS: Request = Request { api_key: 16, name: "ListGroups", versions: v(0, 5), flexible_from: 3, body: &LIST_GROUPS_BODY };
+static LIST_GROUPS: Message = Message { api_key: 16, name: "ListGroups", versions: v(0, 5), flexible_from: 3, body: &LIST_GROUPS_BODY };
 
 static LIST_GROUPS_BODY: Struct = Struct { memory: 72, tagged: &[], fields: &[
     field("ListGroups.StatesFilter", Array(&String), v(4, 5), NEVER),
     field("ListGroups.TypesFilter", Array(&String), v(5, 5), NEVER),
 ] };
 
-static SASL_HANDSHAKE: Request = Request { api_key: 17, name: "SaslHandshake", versions: v(0, 1), flexible_from: i16::MAX, body: &SASL_HANDSHAKE_BODY };
+static SASL_HANDSHAKE: Message = Message { api_key: 17, name: "SaslHandshake", versions: v(0, 1), flexible_from: i16::MAX, body: &SASL_HANDSHAKE_BODY };
 
 static SASL_HANDSHAKE_BODY: Struct = Struct { memory: 32, tagged: &[], fields: &[
     field("SaslHandshake.Mechanism", String, v(0, 1), NEVER),
 ] };
 
-static API_VERSIONS: Request = Request { api_key: 18, name: "ApiVersions", versions: v(0, 5), flexible_from: 3, body: &API_VERSIONS_BODY };
+static API_VERSIONS: Message = Message { api_key: 18, name: "ApiVersions", versions: v(0, 5), flexible_from: 3, body: &API_VERSIONS_BODY };
 
 static API_VERSIONS_BODY: Struct = Struct { memory: 128, tagged: &[], fields: &[
     field("ApiVersions.ClientSoftwareName", String, v(3, 5), NEVER),
@@ -352,7 +352,7 @@ static API_VERSIONS_BODY: Struct = Struct { memory: 128, tagged: &[], fields: &[
     field("ApiVersions.NodeId", INT32, v(5, 5), NEVER),
 ] };
 
-static CREATE_TOPICS: Request = Request { api_key: 19, name: "CreateTopics", versions: v(2, 7), flexible_from: 5, body: &CREATE_TOPICS_BODY };
+static CREATE_TOPICS: Message = Message { api_key: 19, name: "CreateTopics", versions: v(2, 7), flexible_from: 5, body: &CREATE_TOPICS_BODY };
 
 static CREATE_TOPICS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("CreateTopics.Topics", Array(&Nested(&CREATE_TOPICS_TOPICS)), v(2, 7), NEVER),
@@ -378,7 +378,7 @@ static CREATE_TOPICS_TOPICS_CONFIGS: Struct = Struct { memory: 88, tagged: &[], 
     field("CreateTopics.Topics.Configs.Value", String, v(2, 7), v(2, 7)),
 ] };
 
-static DELETE_TOPICS: Request = Request { api_key: 20, name: "DeleteTopics", versions: v(1, 6), flexible_from: 4, body: &DELETE_TOPICS_BODY };
+static DELETE_TOPICS: Message = Message { api_key: 20, name: "DeleteTopics", versions: v(1, 6), flexible_from: 4, body: &DELETE_TOPICS_BODY };
 
 static DELETE_TOPICS_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("DeleteTopics.Topics", Array(&Nested(&DELETE_TOPICS_TOPICS)), v(6, 6), NEVER),
@@ -391,7 +391,7 @@ static DELETE_TOPICS_TOPICS: Struct = Struct { memory: 72, tagged: &[], fields: 
     field("DeleteTopics.Topics.TopicId", UUID, v(6, 6), NEVER),
 ] };
 
-static DELETE_RECORDS: Request = Request { api_key: 21, name: "DeleteRecords", versions: v(0, 2), flexible_from: 2, body: &DELETE_RECORDS_BODY };
+static DELETE_RECORDS: Message = Message { api_key: 21, name: "DeleteRecords", versions: v(0, 2), flexible_from: 2, body: &DELETE_RECORDS_BODY };
 
 static DELETE_RECORDS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("DeleteRecords.Topics", Array(&Nested(&DELETE_RECORDS_TOPICS)), v(0, 2), NEVER),
@@ -408,7 +408,7 @@ static DELETE_RECORDS_TOPICS_PARTITIONS: Struct = Struct { memory: 40, tagged: &
     field("DeleteRecords.Topics.Partitions.Offset", INT64, v(0, 2), NEVER),
 ] };
 
-static INIT_PRODUCER_ID: Request = Request { api_key: 22, name: "InitProducerId", versions: v(0, 6), flexible_from: 2, body: &INIT_PRODUCER_ID_BODY };
+static INIT_PRODUCER_ID: Message = Message { api_key: 22, name: "InitProducerId", versions: v(0, 6), flexible_from: 2, body: &INIT_PRODUCER_ID_BODY };
 
 static INIT_PRODUCER_ID_BODY: Struct = Struct { memory: 72, tagged: &[], fields: &[
     field("InitProducerId.TransactionalId", String, v(0, 6), v(0, 6)),
@@ -419,7 +419,7 @@ static INIT_PRODUCER_ID_BODY: Struct = Struct { memory: 72, tagged: &[], fields:
     field("InitProducerId.KeepPreparedTxn", BOOL, v(6, 6), NEVER),
 ] };
 
-static OFFSET_FOR_LEADER_EPOCH: Request = Request { api_key: 23, name: "OffsetForLeaderEpoch", versions: v(2, 4), flexible_from: 4, body: &OFFSET_FOR_LEADER_EPOCH_BODY };
+static OFFSET_FOR_LEADER_EPOCH: Message = Message { api_key: 23, name: "OffsetForLeaderEpoch", versions: v(2, 4), flexible_from: 4, body: &OFFSET_FOR_LEADER_EPOCH_BODY };
 
 static OFFSET_FOR_LEADER_EPOCH_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("OffsetForLeaderEpoch.ReplicaId", INT32, v(3, 4), NEVER),
@@ -437,7 +437,7 @@ static OFFSET_FOR_LEADER_EPOCH_TOPICS_PARTITIONS: Struct = Struct { memory: 40, 
     field("OffsetForLeaderEpoch.Topics.Partitions.LeaderEpoch", INT32, v(2, 4), NEVER),
 ] };
 
-static ADD_PARTITIONS_TO_TXN: Request = Request { api_key: 24, name: "AddPartitionsToTxn", versions: v(0, 5), flexible_from: 3, body: &ADD_PARTITIONS_TO_TXN_BODY };
+static ADD_PARTITIONS_TO_TXN: Message = Message { api_key: 24, name: "AddPartitionsToTxn", versions: v(0, 5), flexible_from: 3, body: &ADD_PARTITIONS_TO_TXN_BODY };
 
 static ADD_PARTITIONS_TO_TXN_BODY: Struct = Struct { memory: 120, tagged: &[], fields: &[
     field("AddPartitionsToTxn.Transactions", Array(&Nested(&ADD_PARTITIONS_TO_TXN_TRANSACTIONS)), v(4, 5), NEVER),
@@ -465,7 +465,7 @@ static ADD_PARTITIONS_TO_TXN_V3_AND_BELOW_TOPICS: Struct = Struct { memory: 80, 
     field("AddPartitionsToTxn.V3AndBelowTopics.Partitions", Array(&INT32), v(0, 5), NEVER),
 ] };
 
-static ADD_OFFSETS_TO_TXN: Request = Request { api_key: 25, name: "AddOffsetsToTxn", versions: v(0, 4), flexible_from: 3, body: &ADD_OFFSETS_TO_TXN_BODY };
+static ADD_OFFSETS_TO_TXN: Message = Message { api_key: 25, name: "AddOffsetsToTxn", versions: v(0, 4), flexible_from: 3, body: &ADD_OFFSETS_TO_TXN_BODY };
 
 static ADD_OFFSETS_TO_TXN_BODY: Struct = Struct { memory: 104, tagged: &[], fields: &[
     field("AddOffsetsToTxn.TransactionalId", String, v(0, 4), NEVER),
@@ -474,7 +474,7 @@ static ADD_OFFSETS_TO_TXN_BODY: Struct = Struct { memory: 104, tagged: &[], fiel
     field("AddOffsetsToTxn.GroupId", String, v(0, 4), NEVER),
 ] };
 
-static END_TXN: Request = Request { api_key: 26, name: "EndTxn", versions: v(0, 5), flexible_from: 3, body: &END_TXN_BODY };
+static END_TXN: Message = Message { api_key: 26, name: "EndTxn", versions: v(0, 5), flexible_from: 3, body: &END_TXN_BODY };
 
 static END_TXN_BODY: Struct = Struct { memory: 72, tagged: &[], fields: &[
     field("EndTxn.TransactionalId", String, v(0, 5), NEVER),
@@ -483,7 +483,7 @@ static END_TXN_BODY: Struct = Struct { memory: 72, tagged: &[], fields: &[
     field("EndTxn.Committed", BOOL, v(0, 5), NEVER),
 ] };
 
-static WRITE_TXN_MARKERS: Request = Request { api_key: 27, name: "WriteTxnMarkers", versions: v(1, 2), flexible_from: 1, body: &WRITE_TXN_MARKERS_BODY };
+static WRITE_TXN_MARKERS: Message = Message { api_key: 27, name: "WriteTxnMarkers", versions: v(1, 2), flexible_from: 1, body: &WRITE_TXN_MARKERS_BODY };
 
 static WRITE_TXN_MARKERS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("WriteTxnMarkers.Markers", Array(&Nested(&WRITE_TXN_MARKERS_MARKERS)), v(1, 2), NEVER),
@@ -503,7 +503,7 @@ static WRITE_TXN_MARKERS_MARKERS_TOPICS: Struct = Struct { memory: 80, tagged: &
     field("WriteTxnMarkers.Markers.Topics.PartitionIndexes", Array(&INT32), v(1, 2), NEVER),
 ] };
 
-static TXN_OFFSET_COMMIT: Request = Request { api_key: 28, name: "TxnOffsetCommit", versions: v(0, 6), flexible_from: 3, body: &TXN_OFFSET_COMMIT_BODY };
+static TXN_OFFSET_COMMIT: Message = Message { api_key: 28, name: "TxnOffsetCommit", versions: v(0, 6), flexible_from: 3, body: &TXN_OFFSET_COMMIT_BODY };
 
 static TXN_OFFSET_COMMIT_BODY: Struct = Struct { memory: 192, tagged: &[], fields: &[
     field("TxnOffsetCommit.TransactionalId", String, v(0, 6), NEVER),
@@ -529,7 +529,7 @@ static TXN_OFFSET_COMMIT_TOPICS_PARTITIONS: Struct = Struct { memory: 72, tagged
     field("TxnOffsetCommit.Topics.Partitions.CommittedMetadata", String, v(0, 6), v(0, 6)),
 ] };
 
-static DESCRIBE_ACLS: Request = Request { api_key: 29, name: "DescribeAcls", versions: v(1, 3), flexible_from: 2, body: &DESCRIBE_ACLS_BODY };
+static DESCRIBE_ACLS: Message = Message { api_key: 29, name: "DescribeAcls", versions: v(1, 3), flexible_from: 2, body: &DESCRIBE_ACLS_BODY };
 
 static DESCRIBE_ACLS_BODY: Struct = Struct { memory: 128, tagged: &[], fields: &[
     field("DescribeAcls.ResourceTypeFilter", INT8, v(1, 3), NEVER),
@@ -541,7 +541,7 @@ static DESCRIBE_ACLS_BODY: Struct = Struct { memory: 128, tagged: &[], fields: &
     field("DescribeAcls.PermissionType", INT8, v(1, 3), NEVER),
 ] };
 
-static CREATE_ACLS: Request = Request { api_key: 30, name: "CreateAcls", versions: v(1, 3), flexible_from: 2, body: &CREATE_ACLS_BODY };
+static CREATE_ACLS: Message = Message { api_key: 30, name: "CreateAcls", versions: v(1, 3), flexible_from: 2, body: &CREATE_ACLS_BODY };
 
 static CREATE_ACLS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("CreateAcls.Creations", Array(&Nested(&CREATE_ACLS_CREATIONS)), v(1, 3), NEVER),
@@ -557,7 +557,7 @@ static CREATE_ACLS_CREATIONS: Struct = Struct { memory: 128, tagged: &[], fields
     field("CreateAcls.Creations.PermissionType", INT8, v(1, 3), NEVER),
 ] };
 
-static DELETE_ACLS: Request = Request { api_key: 31, name: "DeleteAcls", versions: v(1, 3), flexible_from: 2, body: &DELETE_ACLS_BODY };
+static DELETE_ACLS: Message = Message { api_key: 31, name: "DeleteAcls", versions: v(1, 3), flexible_from: 2, body: &DELETE_ACLS_BODY };
 
 static DELETE_ACLS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DeleteAcls.Filters", Array(&Nested(&DELETE_ACLS_FILTERS)), v(1, 3), NEVER),
@@ -573,7 +573,7 @@ static DELETE_ACLS_FILTERS: Struct = Struct { memory: 128, tagged: &[], fields: 
     field("DeleteAcls.Filters.PermissionType", INT8, v(1, 3), NEVER),
 ] };
 
-static DESCRIBE_CONFIGS: Request = Request { api_key: 32, name: "DescribeConfigs", versions: v(1, 4), flexible_from: 4, body: &DESCRIBE_CONFIGS_BODY };
+static DESCRIBE_CONFIGS: Message = Message { api_key: 32, name: "DescribeConfigs", versions: v(1, 4), flexible_from: 4, body: &DESCRIBE_CONFIGS_BODY };
 
 static DESCRIBE_CONFIGS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("DescribeConfigs.Resources", Array(&Nested(&DESCRIBE_CONFIGS_RESOURCES)), v(1, 4), NEVER),
@@ -587,7 +587,7 @@ static DESCRIBE_CONFIGS_RESOURCES: Struct = Struct { memory: 88, tagged: &[], fi
     field("DescribeConfigs.Resources.ConfigurationKeys", Array(&String), v(1, 4), v(1, 4)),
 ] };
 
-static ALTER_CONFIGS: Request = Request { api_key: 33, name: "AlterConfigs", versions: v(0, 2), flexible_from: 2, body: &ALTER_CONFIGS_BODY };
+static ALTER_CONFIGS: Message = Message { api_key: 33, name: "AlterConfigs", versions: v(0, 2), flexible_from: 2, body: &ALTER_CONFIGS_BODY };
 
 static ALTER_CONFIGS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("AlterConfigs.Resources", Array(&Nested(&ALTER_CONFIGS_RESOURCES)), v(0, 2), NEVER),
@@ -605,7 +605,7 @@ static ALTER_CONFIGS_RESOURCES_CONFIGS: Struct = Struct { memory: 88, tagged: &[
     field("AlterConfigs.Resources.Configs.Value", String, v(0, 2), v(0, 2)),
 ] };
 
-static ALTER_REPLICA_LOG_DIRS: Request = Request { api_key: 34, name: "AlterReplicaLogDirs", versions: v(1, 2), flexible_from: 2, body: &ALTER_REPLICA_LOG_DIRS_BODY };
+static ALTER_REPLICA_LOG_DIRS: Message = Message { api_key: 34, name: "AlterReplicaLogDirs", versions: v(1, 2), flexible_from: 2, body: &ALTER_REPLICA_LOG_DIRS_BODY };
 
 static ALTER_REPLICA_LOG_DIRS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("AlterReplicaLogDirs.Dirs", Array(&Nested(&ALTER_REPLICA_LOG_DIRS_DIRS)), v(1, 2), NEVER),
@@ -621,7 +621,7 @@ static ALTER_REPLICA_LOG_DIRS_DIRS_TOPICS: Struct = Struct { memory: 80, tagged:
     field("AlterReplicaLogDirs.Dirs.Topics.Partitions", Array(&INT32), v(1, 2), NEVER),
 ] };
 
-static DESCRIBE_LOG_DIRS: Request = Request { api_key: 35, name: "DescribeLogDirs", versions: v(1, 5), flexible_from: 2, body: &DESCRIBE_LOG_DIRS_BODY };
+static DESCRIBE_LOG_DIRS: Message = Message { api_key: 35, name: "DescribeLogDirs", versions: v(1, 5), flexible_from: 2, body: &DESCRIBE_LOG_DIRS_BODY };
 
 static DESCRIBE_LOG_DIRS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DescribeLogDirs.Topics", Array(&Nested(&DESCRIBE_LOG_DIRS_TOPICS)), v(1, 5), v(1, 5)),
@@ -632,13 +632,13 @@ static DESCRIBE_LOG_DIRS_TOPICS: Struct = Struct { memory: 80, tagged: &[], fiel
     field("DescribeLogDirs.Topics.Partitions", Array(&INT32), v(1, 5), NEVER),
 ] };
 
-static SASL_AUTHENTICATE: Request = Request { api_key: 36, name: "SaslAuthenticate", versions: v(0, 2), flexible_from: 2, body: &SASL_AUTHENTICATE_BODY };
+static SASL_AUTHENTICATE: Message = Message { api_key: 36, name: "SaslAuthenticate", versions: v(0, 2), flexible_from: 2, body: &SASL_AUTHENTICATE_BODY };
 
 static SASL_AUTHENTICATE_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("SaslAuthenticate.AuthBytes", Bytes, v(0, 2), NEVER),
 ] };
 
-static CREATE_PARTITIONS: Request = Request { api_key: 37, name: "CreatePartitions", versions: v(0, 3), flexible_from: 2, body: &CREATE_PARTITIONS_BODY };
+static CREATE_PARTITIONS: Message = Message { api_key: 37, name: "CreatePartitions", versions: v(0, 3), flexible_from: 2, body: &CREATE_PARTITIONS_BODY };
 
 static CREATE_PARTITIONS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("CreatePartitions.Topics", Array(&Nested(&CREATE_PARTITIONS_TOPICS)), v(0, 3), NEVER),
@@ -656,7 +656,7 @@ static CREATE_PARTITIONS_TOPICS_ASSIGNMENTS: Struct = Struct { memory: 48, tagge
     field("CreatePartitions.Topics.Assignments.BrokerIds", Array(&INT32), v(0, 3), NEVER),
 ] };
 
-static CREATE_DELEGATION_TOKEN: Request = Request { api_key: 38, name: "CreateDelegationToken", versions: v(1, 3), flexible_from: 2, body: &CREATE_DELEGATION_TOKEN_BODY };
+static CREATE_DELEGATION_TOKEN: Message = Message { api_key: 38, name: "CreateDelegationToken", versions: v(1, 3), flexible_from: 2, body: &CREATE_DELEGATION_TOKEN_BODY };
 
 static CREATE_DELEGATION_TOKEN_BODY: Struct = Struct { memory: 120, tagged: &[], fields: &[
     field("CreateDelegationToken.OwnerPrincipalType", String, v(3, 3), v(3, 3)),
@@ -670,21 +670,21 @@ static CREATE_DELEGATION_TOKEN_RENEWERS: Struct = Struct { memory: 88, tagged: &
     field("CreateDelegationToken.Renewers.PrincipalName", String, v(1, 3), NEVER),
 ] };
 
-static RENEW_DELEGATION_TOKEN: Request = Request { api_key: 39, name: "RenewDelegationToken", versions: v(1, 2), flexible_from: 2, body: &RENEW_DELEGATION_TOKEN_BODY };
+static RENEW_DELEGATION_TOKEN: Message = Message { api_key: 39, name: "RenewDelegationToken", versions: v(1, 2), flexible_from: 2, body: &RENEW_DELEGATION_TOKEN_BODY };
 
 static RENEW_DELEGATION_TOKEN_BODY: Struct = Struct { memory: 64, tagged: &[], fields: &[
     field("RenewDelegationToken.Hmac", Bytes, v(1, 2), NEVER),
     field("RenewDelegationToken.RenewPeriodMs", INT64, v(1, 2), NEVER),
 ] };
 
-static EXPIRE_DELEGATION_TOKEN: Request = Request { api_key: 40, name: "ExpireDelegationToken", versions: v(1, 2), flexible_from: 2, body: &EXPIRE_DELEGATION_TOKEN_BODY };
+static EXPIRE_DELEGATION_TOKEN: Message = Message { api_key: 40, name: "ExpireDelegationToken", versions: v(1, 2), flexible_from: 2, body: &EXPIRE_DELEGATION_TOKEN_BODY };
 
 static EXPIRE_DELEGATION_TOKEN_BODY: Struct = Struct { memory: 64, tagged: &[], fields: &[
     field("ExpireDelegationToken.Hmac", Bytes, v(1, 2), NEVER),
     field("ExpireDelegationToken.ExpiryTimePeriodMs", INT64, v(1, 2), NEVER),
 ] };
 
-static DESCRIBE_DELEGATION_TOKEN: Request = Request { api_key: 41, name: "DescribeDelegationToken", versions: v(1, 3), flexible_from: 2, body: &DESCRIBE_DELEGATION_TOKEN_BODY };
+static DESCRIBE_DELEGATION_TOKEN: Message = Message { api_key: 41, name: "DescribeDelegationToken", versions: v(1, 3), flexible_from: 2, body: &DESCRIBE_DELEGATION_TOKEN_BODY };
 
 static DESCRIBE_DELEGATION_TOKEN_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DescribeDelegationToken.Owners", Array(&Nested(&DESCRIBE_DELEGATION_TOKEN_OWNERS)), v(1, 3), v(1, 3)),
@@ -695,13 +695,13 @@ static DESCRIBE_DELEGATION_TOKEN_OWNERS: Struct = Struct { memory: 88, tagged: &
     field("DescribeDelegationToken.Owners.PrincipalName", String, v(1, 3), NEVER),
 ] };
 
-static DELETE_GROUPS: Request = Request { api_key: 42, name: "DeleteGroups", versions: v(0, 3), flexible_from: 2, body: &DELETE_GROUPS_BODY };
+static DELETE_GROUPS: Message = Message { api_key: 42, name: "DeleteGroups", versions: v(0, 3), flexible_from: 2, body: &DELETE_GROUPS_BODY };
 
 static DELETE_GROUPS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DeleteGroups.GroupsNames", Array(&String), v(0, 3), NEVER),
 ] };
 
-static ELECT_LEADERS: Request = Request { api_key: 43, name: "ElectLeaders", versions: v(0, 2), flexible_from: 2, body: &ELECT_LEADERS_BODY };
+static ELECT_LEADERS: Message = Message { api_key: 43, name: "ElectLeaders", versions: v(0, 2), flexible_from: 2, body: &ELECT_LEADERS_BODY };
 
 static ELECT_LEADERS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("ElectLeaders.ElectionType", INT8, v(1, 2), NEVER),
@@ -714,7 +714,7 @@ static ELECT_LEADERS_TOPIC_PARTITIONS: Struct = Struct { memory: 80, tagged: &[]
     field("ElectLeaders.TopicPartitions.Partitions", Array(&INT32), v(0, 2), NEVER),
 ] };
 
-static INCREMENTAL_ALTER_CONFIGS: Request = Request { api_key: 44, name: "IncrementalAlterConfigs", versions: v(0, 1), flexible_from: 1, body: &INCREMENTAL_ALTER_CONFIGS_BODY };
+static INCREMENTAL_ALTER_CONFIGS: Message = Message { api_key: 44, name: "IncrementalAlterConfigs", versions: v(0, 1), flexible_from: 1, body: &INCREMENTAL_ALTER_CONFIGS_BODY };
 
 static INCREMENTAL_ALTER_CONFIGS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("IncrementalAlterConfigs.Resources", Array(&Nested(&INCREMENTAL_ALTER_CONFIGS_RESOURCES)), v(0, 1), NEVER),
@@ -733,7 +733,7 @@ static INCREMENTAL_ALTER_CONFIGS_RESOURCES_CONFIGS: Struct = Struct { memory: 96
     field("IncrementalAlterConfigs.Resources.Configs.Value", String, v(0, 1), v(0, 1)),
 ] };
 
-static ALTER_PARTITION_REASSIGNMENTS: Request = Request { api_key: 45, name: "AlterPartitionReassignments", versions: v(0, 1), flexible_from: 0, body: &ALTER_PARTITION_REASSIGNMENTS_BODY };
+static ALTER_PARTITION_REASSIGNMENTS: Message = Message { api_key: 45, name: "AlterPartitionReassignments", versions: v(0, 1), flexible_from: 0, body: &ALTER_PARTITION_REASSIGNMENTS_BODY };
 
 static ALTER_PARTITION_REASSIGNMENTS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("AlterPartitionReassignments.TimeoutMs", INT32, v(0, 1), NEVER),
@@ -751,7 +751,7 @@ static ALTER_PARTITION_REASSIGNMENTS_TOPICS_PARTITIONS: Struct = Struct { memory
     field("AlterPartitionReassignments.Topics.Partitions.Replicas", Array(&INT32), v(0, 1), v(0, 1)),
 ] };
 
-static LIST_PARTITION_REASSIGNMENTS: Request = Request { api_key: 46, name: "ListPartitionReassignments", versions: v(0, 0), flexible_from: 0, body: &LIST_PARTITION_REASSIGNMENTS_BODY };
+static LIST_PARTITION_REASSIGNMENTS: Message = Message { api_key: 46, name: "ListPartitionReassignments", versions: v(0, 0), flexible_from: 0, body: &LIST_PARTITION_REASSIGNMENTS_BODY };
 
 static LIST_PARTITION_REASSIGNMENTS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("ListPartitionReassignments.TimeoutMs", INT32, v(0, 0), NEVER),
@@ -763,7 +763,7 @@ static LIST_PARTITION_REASSIGNMENTS_TOPICS: Struct = Struct { memory: 80, tagged
     field("ListPartitionReassignments.Topics.PartitionIndexes", Array(&INT32), v(0, 0), NEVER),
 ] };
 
-static OFFSET_DELETE: Request = Request { api_key: 47, name: "OffsetDelete", versions: v(0, 0), flexible_from: i16::MAX, body: &OFFSET_DELETE_BODY };
+static OFFSET_DELETE: Message = Message { api_key: 47, name: "OffsetDelete", versions: v(0, 0), flexible_from: i16::MAX, body: &OFFSET_DELETE_BODY };
 
 static OFFSET_DELETE_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("OffsetDelete.GroupId", String, v(0, 0), NEVER),
@@ -779,7 +779,7 @@ static OFFSET_DELETE_TOPICS_PARTITIONS: Struct = Struct { memory: 8, tagged: &[]
     field("OffsetDelete.Topics.Partitions.PartitionIndex", INT32, v(0, 0), NEVER),
 ] };
 
-static DESCRIBE_CLIENT_QUOTAS: Request = Request { api_key: 48, name: "DescribeClientQuotas", versions: v(0, 1), flexible_from: 1, body: &DESCRIBE_CLIENT_QUOTAS_BODY };
+static DESCRIBE_CLIENT_QUOTAS: Message = Message { api_key: 48, name: "DescribeClientQuotas", versions: v(0, 1), flexible_from: 1, body: &DESCRIBE_CLIENT_QUOTAS_BODY };
 
 static DESCRIBE_CLIENT_QUOTAS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("DescribeClientQuotas.Components", Array(&Nested(&DESCRIBE_CLIENT_QUOTAS_COMPONENTS)), v(0, 1), NEVER),
@@ -792,7 +792,7 @@ static DESCRIBE_CLIENT_QUOTAS_COMPONENTS: Struct = Struct { memory: 96, tagged: 
     field("DescribeClientQuotas.Components.Match", String, v(0, 1), v(0, 1)),
 ] };
 
-static ALTER_CLIENT_QUOTAS: Request = Request { api_key: 49, name: "AlterClientQuotas", versions: v(0, 1), flexible_from: 1, body: &ALTER_CLIENT_QUOTAS_BODY };
+static ALTER_CLIENT_QUOTAS: Message = Message { api_key: 49, name: "AlterClientQuotas", versions: v(0, 1), flexible_from: 1, body: &ALTER_CLIENT_QUOTAS_BODY };
 
 static ALTER_CLIENT_QUOTAS_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("AlterClientQuotas.Entries", Array(&Nested(&ALTER_CLIENT_QUOTAS_ENTRIES)), v(0, 1), NEVER),
@@ -815,7 +815,7 @@ static ALTER_CLIENT_QUOTAS_ENTRIES_OPS: Struct = Struct { memory: 72, tagged: &[
     field("AlterClientQuotas.Entries.Ops.Remove", BOOL, v(0, 1), NEVER),
 ] };
 
-static DESCRIBE_USER_SCRAM_CREDENTIALS: Request = Request { api_key: 50, name: "DescribeUserScramCredentials", versions: v(0, 0), flexible_from: 0, body: &DESCRIBE_USER_SCRAM_CREDENTIALS_BODY };
+static DESCRIBE_USER_SCRAM_CREDENTIALS: Message = Message { api_key: 50, name: "DescribeUserScramCredentials", versions: v(0, 0), flexible_from: 0, body: &DESCRIBE_USER_SCRAM_CREDENTIALS_BODY };
 
 static DESCRIBE_USER_SCRAM_CREDENTIALS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DescribeUserScramCredentials.Users", Array(&Nested(&DESCRIBE_USER_SCRAM_CREDENTIALS_USERS)), v(0, 0), v(0, 0)),
@@ -825,7 +825,7 @@ static DESCRIBE_USER_SCRAM_CREDENTIALS_USERS: Struct = Struct { memory: 56, tagg
     field("DescribeUserScramCredentials.Users.Name", String, v(0, 0), NEVER),
 ] };
 
-static ALTER_USER_SCRAM_CREDENTIALS: Request = Request { api_key: 51, name: "AlterUserScramCredentials", versions: v(0, 0), flexible_from: 0, body: &ALTER_USER_SCRAM_CREDENTIALS_BODY };
+static ALTER_USER_SCRAM_CREDENTIALS: Message = Message { api_key: 51, name: "AlterUserScramCredentials", versions: v(0, 0), flexible_from: 0, body: &ALTER_USER_SCRAM_CREDENTIALS_BODY };
 
 static ALTER_USER_SCRAM_CREDENTIALS_BODY: Struct = Struct { memory: 72, tagged: &[], fields: &[
     field("AlterUserScramCredentials.Deletions", Array(&Nested(&ALTER_USER_SCRAM_CREDENTIALS_DELETIONS)), v(0, 0), NEVER),
@@ -845,7 +845,7 @@ static ALTER_USER_SCRAM_CREDENTIALS_UPSERTIONS: Struct = Struct { memory: 128, t
     field("AlterUserScramCredentials.Upsertions.SaltedPassword", Bytes, v(0, 0), NEVER),
 ] };
 
-static DESCRIBE_QUORUM: Request = Request { api_key: 55, name: "DescribeQuorum", versions: v(0, 2), flexible_from: 0, body: &DESCRIBE_QUORUM_BODY };
+static DESCRIBE_QUORUM: Message = Message { api_key: 55, name: "DescribeQuorum", versions: v(0, 2), flexible_from: 0, body: &DESCRIBE_QUORUM_BODY };
 
 static DESCRIBE_QUORUM_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DescribeQuorum.Topics", Array(&Nested(&DESCRIBE_QUORUM_TOPICS)), v(0, 2), NEVER),
@@ -860,7 +860,7 @@ static DESCRIBE_QUORUM_TOPICS_PARTITIONS: Struct = Struct { memory: 32, tagged: 
     field("DescribeQuorum.Topics.Partitions.PartitionIndex", INT32, v(0, 2), NEVER),
 ] };
 
-static UPDATE_FEATURES: Request = Request { api_key: 57, name: "UpdateFeatures", versions: v(0, 2), flexible_from: 0, body: &UPDATE_FEATURES_BODY };
+static UPDATE_FEATURES: Message = Message { api_key: 57, name: "UpdateFeatures", versions: v(0, 2), flexible_from: 0, body: &UPDATE_FEATURES_BODY };
 
 static UPDATE_FEATURES_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("UpdateFeatures.timeoutMs", INT32, v(0, 2), NEVER),
@@ -875,7 +875,7 @@ static UPDATE_FEATURES_FEATURE_UPDATES: Struct = Struct { memory: 64, tagged: &[
     field("UpdateFeatures.FeatureUpdates.UpgradeType", INT8, v(1, 2), NEVER),
 ] };
 
-static DESCRIBE_CLUSTER: Request = Request { api_key: 60, name: "DescribeCluster", versions: v(0, 2), flexible_from: 0, body: &DESCRIBE_CLUSTER_BODY };
+static DESCRIBE_CLUSTER: Message = Message { api_key: 60, name: "DescribeCluster", versions: v(0, 2), flexible_from: 0, body: &DESCRIBE_CLUSTER_BODY };
 
 static DESCRIBE_CLUSTER_BODY: Struct = Struct { memory: 32, tagged: &[], fields: &[
     field("DescribeCluster.IncludeClusterAuthorizedOperations", BOOL, v(0, 2), NEVER),
@@ -883,7 +883,7 @@ static DESCRIBE_CLUSTER_BODY: Struct = Struct { memory: 32, tagged: &[], fields:
     field("DescribeCluster.IncludeFencedBrokers", BOOL, v(2, 2), NEVER),
 ] };
 
-static DESCRIBE_PRODUCERS: Request = Request { api_key: 61, name: "DescribeProducers", versions: v(0, 0), flexible_from: 0, body: &DESCRIBE_PRODUCERS_BODY };
+static DESCRIBE_PRODUCERS: Message = Message { api_key: 61, name: "DescribeProducers", versions: v(0, 0), flexible_from: 0, body: &DESCRIBE_PRODUCERS_BODY };
 
 static DESCRIBE_PRODUCERS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DescribeProducers.Topics", Array(&Nested(&DESCRIBE_PRODUCERS_TOPICS)), v(0, 0), NEVER),
@@ -894,19 +894,19 @@ static DESCRIBE_PRODUCERS_TOPICS: Struct = Struct { memory: 80, tagged: &[], fie
     field("DescribeProducers.Topics.PartitionIndexes", Array(&INT32), v(0, 0), NEVER),
 ] };
 
-static UNREGISTER_BROKER: Request = Request { api_key: 64, name: "UnregisterBroker", versions: v(0, 0), flexible_from: 0, body: &UNREGISTER_BROKER_BODY };
+static UNREGISTER_BROKER: Message = Message { api_key: 64, name: "UnregisterBroker", versions: v(0, 0), flexible_from: 0, body: &UNREGISTER_BROKER_BODY };
 
 static UNREGISTER_BROKER_BODY: Struct = Struct { memory: 32, tagged: &[], fields: &[
     field("UnregisterBroker.BrokerId", INT32, v(0, 0), NEVER),
 ] };
 
-static DESCRIBE_TRANSACTIONS: Request = Request { api_key: 65, name: "DescribeTransactions", versions: v(0, 0), flexible_from: 0, body: &DESCRIBE_TRANSACTIONS_BODY };
+static DESCRIBE_TRANSACTIONS: Message = Message { api_key: 65, name: "DescribeTransactions", versions: v(0, 0), flexible_from: 0, body: &DESCRIBE_TRANSACTIONS_BODY };
 
 static DESCRIBE_TRANSACTIONS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DescribeTransactions.TransactionalIds", Array(&String), v(0, 0), NEVER),
 ] };
 
-static LIST_TRANSACTIONS: Request = Request { api_key: 66, name: "ListTransactions", versions: v(0, 2), flexible_from: 0, body: &LIST_TRANSACTIONS_BODY };
+static LIST_TRANSACTIONS: Message = Message { api_key: 66, name: "ListTransactions", versions: v(0, 2), flexible_from: 0, body: &LIST_TRANSACTIONS_BODY };
 
 static LIST_TRANSACTIONS_BODY: Struct = Struct { memory: 112, tagged: &[], fields: &[
     field("ListTransactions.StateFilters", Array(&String), v(0, 2), NEVER),
@@ -915,7 +915,7 @@ static LIST_TRANSACTIONS_BODY: Struct = Struct { memory: 112, tagged: &[], field
     field("ListTransactions.TransactionalIdPattern", String, v(2, 2), v(2, 2)),
 ] };
 
-static CONSUMER_GROUP_HEARTBEAT: Request = Request { api_key: 68, name: "ConsumerGroupHeartbeat", versions: v(0, 1), flexible_from: 0, body: &CONSUMER_GROUP_HEARTBEAT_BODY };
+static CONSUMER_GROUP_HEARTBEAT: Message = Message { api_key: 68, name: "ConsumerGroupHeartbeat", versions: v(0, 1), flexible_from: 0, body: &CONSUMER_GROUP_HEARTBEAT_BODY };
 
 static CONSUMER_GROUP_HEARTBEAT_BODY: Struct = Struct { memory: 272, tagged: &[], fields: &[
     field("ConsumerGroupHeartbeat.GroupId", String, v(0, 1), NEVER),
@@ -935,20 +935,20 @@ static CONSUMER_GROUP_HEARTBEAT_TOPIC_PARTITIONS: Struct = Struct { memory: 64, 
     field("ConsumerGroupHeartbeat.TopicPartitions.Partitions", Array(&INT32), v(0, 1), NEVER),
 ] };
 
-static CONSUMER_GROUP_DESCRIBE: Request = Request { api_key: 69, name: "ConsumerGroupDescribe", versions: v(0, 1), flexible_from: 0, body: &CONSUMER_GROUP_DESCRIBE_BODY };
+static CONSUMER_GROUP_DESCRIBE: Message = Message { api_key: 69, name: "ConsumerGroupDescribe", versions: v(0, 1), flexible_from: 0, body: &CONSUMER_GROUP_DESCRIBE_BODY };
 
 static CONSUMER_GROUP_DESCRIBE_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("ConsumerGroupDescribe.GroupIds", Array(&String), v(0, 1), NEVER),
     field("ConsumerGroupDescribe.IncludeAuthorizedOperations", BOOL, v(0, 1), NEVER),
 ] };
 
-static GET_TELEMETRY_SUBSCRIPTIONS: Request = Request { api_key: 71, name: "GetTelemetrySubscriptions", versions: v(0, 0), flexible_from: 0, body: &GET_TELEMETRY_SUBSCRIPTIONS_BODY };
+static GET_TELEMETRY_SUBSCRIPTIONS: Message = Message { api_key: 71, name: "GetTelemetrySubscriptions", versions: v(0, 0), flexible_from: 0, body: &GET_TELEMETRY_SUBSCRIPTIONS_BODY };
 
 static GET_TELEMETRY_SUBSCRIPTIONS_BODY: Struct = Struct { memory: 40, tagged: &[], fields: &[
     field("GetTelemetrySubscriptions.ClientInstanceId", UUID, v(0, 0), NEVER),
 ] };
 
-static PUSH_TELEMETRY: Request = Request { api_key: 72, name: "PushTelemetry", versions: v(0, 0), flexible_from: 0, body: &PUSH_TELEMETRY_BODY };
+static PUSH_TELEMETRY: Message = Message { api_key: 72, name: "PushTelemetry", versions: v(0, 0), flexible_from: 0, body: &PUSH_TELEMETRY_BODY };
 
 static PUSH_TELEMETRY_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("PushTelemetry.ClientInstanceId", UUID, v(0, 0), NEVER),
@@ -958,13 +958,13 @@ static PUSH_TELEMETRY_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &
     field("PushTelemetry.Metrics", Bytes, v(0, 0), NEVER),
 ] };
 
-static LIST_CONFIG_RESOURCES: Request = Request { api_key: 74, name: "ListConfigResources", versions: v(0, 1), flexible_from: 0, body: &LIST_CONFIG_RESOURCES_BODY };
+static LIST_CONFIG_RESOURCES: Message = Message { api_key: 74, name: "ListConfigResources", versions: v(0, 1), flexible_from: 0, body: &LIST_CONFIG_RESOURCES_BODY };
 
 static LIST_CONFIG_RESOURCES_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("ListConfigResources.ResourceTypes", Array(&INT8), v(1, 1), NEVER),
 ] };
 
-static DESCRIBE_TOPIC_PARTITIONS: Request = Request { api_key: 75, name: "DescribeTopicPartitions", versions: v(0, 0), flexible_from: 0, body: &DESCRIBE_TOPIC_PARTITIONS_BODY };
+static DESCRIBE_TOPIC_PARTITIONS: Message = Message { api_key: 75, name: "DescribeTopicPartitions", versions: v(0, 0), flexible_from: 0, body: &DESCRIBE_TOPIC_PARTITIONS_BODY };
 
 static DESCRIBE_TOPIC_PARTITIONS_BODY: Struct = Struct { memory: 128, tagged: &[], fields: &[
     field("DescribeTopicPartitions.Topics", Array(&Nested(&DESCRIBE_TOPIC_PARTITIONS_TOPICS)), v(0, 0), NEVER),
@@ -981,7 +981,7 @@ static DESCRIBE_TOPIC_PARTITIONS_CURSOR: Struct = Struct { memory: 64, tagged: &
     field("DescribeTopicPartitions.Cursor.PartitionIndex", INT32, v(0, 0), NEVER),
 ] };
 
-static SHARE_GROUP_HEARTBEAT: Request = Request { api_key: 76, name: "ShareGroupHeartbeat", versions: v(1, 1), flexible_from: 0, body: &SHARE_GROUP_HEARTBEAT_BODY };
+static SHARE_GROUP_HEARTBEAT: Message = Message { api_key: 76, name: "ShareGroupHeartbeat", versions: v(1, 1), flexible_from: 0, body: &SHARE_GROUP_HEARTBEAT_BODY };
 
 static SHARE_GROUP_HEARTBEAT_BODY: Struct = Struct { memory: 152, tagged: &[], fields: &[
     field("ShareGroupHeartbeat.GroupId", String, v(1, 1), NEVER),
@@ -991,14 +991,14 @@ static SHARE_GROUP_HEARTBEAT_BODY: Struct = Struct { memory: 152, tagged: &[], f
     field("ShareGroupHeartbeat.SubscribedTopicNames", Array(&String), v(1, 1), v(1, 1)),
 ] };
 
-static SHARE_GROUP_DESCRIBE: Request = Request { api_key: 77, name: "ShareGroupDescribe", versions: v(1, 1), flexible_from: 0, body: &SHARE_GROUP_DESCRIBE_BODY };
+static SHARE_GROUP_DESCRIBE: Message = Message { api_key: 77, name: "ShareGroupDescribe", versions: v(1, 1), flexible_from: 0, body: &SHARE_GROUP_DESCRIBE_BODY };
 
 static SHARE_GROUP_DESCRIBE_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("ShareGroupDescribe.GroupIds", Array(&String), v(1, 1), NEVER),
     field("ShareGroupDescribe.IncludeAuthorizedOperations", BOOL, v(1, 1), NEVER),
 ] };
 
-static SHARE_FETCH: Request = Request { api_key: 78, name: "ShareFetch", versions: v(1, 2), flexible_from: 0, body: &SHARE_FETCH_BODY };
+static SHARE_FETCH: Message = Message { api_key: 78, name: "ShareFetch", versions: v(1, 2), flexible_from: 0, body: &SHARE_FETCH_BODY };
 
 static SHARE_FETCH_BODY: Struct = Struct { memory: 168, tagged: &[], fields: &[
     field("ShareFetch.GroupId", String, v(1, 2), v(1, 2)),
@@ -1036,7 +1036,7 @@ static SHARE_FETCH_FORGOTTEN_TOPICS_DATA: Struct = Struct { memory: 64, tagged: 
     field("ShareFetch.ForgottenTopicsData.Partitions", Array(&INT32), v(1, 2), NEVER),
 ] };
 
-static SHARE_ACKNOWLEDGE: Request = Request { api_key: 79, name: "ShareAcknowledge", versions: v(1, 2), flexible_from: 0, body: &SHARE_ACKNOWLEDGE_BODY };
+static SHARE_ACKNOWLEDGE: Message = Message { api_key: 79, name: "ShareAcknowledge", versions: v(1, 2), flexible_from: 0, body: &SHARE_ACKNOWLEDGE_BODY };
 
 static SHARE_ACKNOWLEDGE_BODY: Struct = Struct { memory: 120, tagged: &[], fields: &[
     field("ShareAcknowledge.GroupId", String, v(1, 2), v(1, 2)),
@@ -1062,7 +1062,7 @@ static SHARE_ACKNOWLEDGE_TOPICS_PARTITIONS_ACKNOWLEDGEMENT_BATCHES: Struct = Str
     field("ShareAcknowledge.Topics.Partitions.AcknowledgementBatches.AcknowledgeTypes", Array(&INT8), v(1, 2), NEVER),
 ] };
 
-static ADD_RAFT_VOTER: Request = Request { api_key: 80, name: "AddRaftVoter", versions: v(0, 1), flexible_from: 0, body: &ADD_RAFT_VOTER_BODY };
+static ADD_RAFT_VOTER: Message = Message { api_key: 80, name: "AddRaftVoter", versions: v(0, 1), flexible_from: 0, body: &ADD_RAFT_VOTER_BODY };
 
 static ADD_RAFT_VOTER_BODY: Struct = Struct { memory: 112, tagged: &[], fields: &[
     field("AddRaftVoter.ClusterId", String, v(0, 1), v(0, 1)),
@@ -1079,7 +1079,7 @@ static ADD_RAFT_VOTER_LISTENERS: Struct = Struct { memory: 96, tagged: &[], fiel
     field("AddRaftVoter.Listeners.Port", UINT16, v(0, 1), NEVER),
 ] };
 
-static REMOVE_RAFT_VOTER: Request = Request { api_key: 81, name: "RemoveRaftVoter", versions: v(0, 0), flexible_from: 0, body: &REMOVE_RAFT_VOTER_BODY };
+static REMOVE_RAFT_VOTER: Message = Message { api_key: 81, name: "RemoveRaftVoter", versions: v(0, 0), flexible_from: 0, body: &REMOVE_RAFT_VOTER_BODY };
 
 static REMOVE_RAFT_VOTER_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("RemoveRaftVoter.ClusterId", String, v(0, 0), v(0, 0)),
@@ -1087,7 +1087,7 @@ static REMOVE_RAFT_VOTER_BODY: Struct = Struct { memory: 80, tagged: &[], fields
     field("RemoveRaftVoter.VoterDirectoryId", UUID, v(0, 0), NEVER),
 ] };
 
-static INITIALIZE_SHARE_GROUP_STATE: Request = Request { api_key: 83, name: "InitializeShareGroupState", versions: v(0, 0), flexible_from: 0, body: &INITIALIZE_SHARE_GROUP_STATE_BODY };
+static INITIALIZE_SHARE_GROUP_STATE: Message = Message { api_key: 83, name: "InitializeShareGroupState", versions: v(0, 0), flexible_from: 0, body: &INITIALIZE_SHARE_GROUP_STATE_BODY };
 
 static INITIALIZE_SHARE_GROUP_STATE_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("InitializeShareGroupState.GroupId", String, v(0, 0), NEVER),
@@ -1105,7 +1105,7 @@ static INITIALIZE_SHARE_GROUP_STATE_TOPICS_PARTITIONS: Struct = Struct { memory:
     field("InitializeShareGroupState.Topics.Partitions.StartOffset", INT64, v(0, 0), NEVER),
 ] };
 
-static READ_SHARE_GROUP_STATE: Request = Request { api_key: 84, name: "ReadShareGroupState", versions: v(0, 0), flexible_from: 0, body: &READ_SHARE_GROUP_STATE_BODY };
+static READ_SHARE_GROUP_STATE: Message = Message { api_key: 84, name: "ReadShareGroupState", versions: v(0, 0), flexible_from: 0, body: &READ_SHARE_GROUP_STATE_BODY };
 
 static READ_SHARE_GROUP_STATE_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("ReadShareGroupState.GroupId", String, v(0, 0), NEVER),
@@ -1122,7 +1122,7 @@ static READ_SHARE_GROUP_STATE_TOPICS_PARTITIONS: Struct = Struct { memory: 32, t
     field("ReadShareGroupState.Topics.Partitions.LeaderEpoch", INT32, v(0, 0), NEVER),
 ] };
 
-static WRITE_SHARE_GROUP_STATE: Request = Request { api_key: 85, name: "WriteShareGroupState", versions: v(0, 1), flexible_from: 0, body: &WRITE_SHARE_GROUP_STATE_BODY };
+static WRITE_SHARE_GROUP_STATE: Message = Message { api_key: 85, name: "WriteShareGroupState", versions: v(0, 1), flexible_from: 0, body: &WRITE_SHARE_GROUP_STATE_BODY };
 
 static WRITE_SHARE_GROUP_STATE_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("WriteShareGroupState.GroupId", String, v(0, 1), NEVER),
@@ -1150,7 +1150,7 @@ static WRITE_SHARE_GROUP_STATE_TOPICS_PARTITIONS_STATE_BATCHES: Struct = Struct 
     field("WriteShareGroupState.Topics.Partitions.StateBatches.DeliveryCount", INT16, v(0, 1), NEVER),
 ] };
 
-static DELETE_SHARE_GROUP_STATE: Request = Request { api_key: 86, name: "DeleteShareGroupState", versions: v(0, 0), flexible_from: 0, body: &DELETE_SHARE_GROUP_STATE_BODY };
+static DELETE_SHARE_GROUP_STATE: Message = Message { api_key: 86, name: "DeleteShareGroupState", versions: v(0, 0), flexible_from: 0, body: &DELETE_SHARE_GROUP_STATE_BODY };
 
 static DELETE_SHARE_GROUP_STATE_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("DeleteShareGroupState.GroupId", String, v(0, 0), NEVER),
@@ -1166,7 +1166,7 @@ static DELETE_SHARE_GROUP_STATE_TOPICS_PARTITIONS: Struct = Struct { memory: 32,
     field("DeleteShareGroupState.Topics.Partitions.Partition", INT32, v(0, 0), NEVER),
 ] };
 
-static READ_SHARE_GROUP_STATE_SUMMARY: Request = Request { api_key: 87, name: "ReadShareGroupStateSummary", versions: v(0, 1), flexible_from: 0, body: &READ_SHARE_GROUP_STATE_SUMMARY_BODY };
+static READ_SHARE_GROUP_STATE_SUMMARY: Message = Message { api_key: 87, name: "ReadShareGroupStateSummary", versions: v(0, 1), flexible_from: 0, body: &READ_SHARE_GROUP_STATE_SUMMARY_BODY };
 
 static READ_SHARE_GROUP_STATE_SUMMARY_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("ReadShareGroupStateSummary.GroupId", String, v(0, 1), NEVER),
@@ -1183,7 +1183,7 @@ static READ_SHARE_GROUP_STATE_SUMMARY_TOPICS_PARTITIONS: Struct = Struct { memor
     field("ReadShareGroupStateSummary.Topics.Partitions.LeaderEpoch", INT32, v(0, 1), NEVER),
 ] };
 
-static STREAMS_GROUP_HEARTBEAT: Request = Request { api_key: 88, name: "StreamsGroupHeartbeat", versions: v(0, 1), flexible_from: 0, body: &STREAMS_GROUP_HEARTBEAT_BODY };
+static STREAMS_GROUP_HEARTBEAT: Message = Message { api_key: 88, name: "StreamsGroupHeartbeat", versions: v(0, 1), flexible_from: 0, body: &STREAMS_GROUP_HEARTBEAT_BODY };
 
 static STREAMS_GROUP_HEARTBEAT_BODY: Struct = Struct { memory: 480, tagged: &[], fields: &[
     field("StreamsGroupHeartbeat.GroupId", String, v(0, 1), NEVER),
@@ -1287,7 +1287,7 @@ static STREAMS_GROUP_HEARTBEAT_TASK_END_OFFSETS: Struct = Struct { memory: 72, t
     field("StreamsGroupHeartbeat.TaskEndOffsets.Offset", INT64, v(0, 1), NEVER),
 ] };
 
-static STREAMS_GROUP_DESCRIBE: Request = Request { api_key: 89, name: "StreamsGroupDescribe", versions: v(0, 1), flexible_from: 0, body: &STREAMS_GROUP_DESCRIBE_BODY };
+static STREAMS_GROUP_DESCRIBE: Message = Message { api_key: 89, name: "StreamsGroupDescribe", versions: v(0, 1), flexible_from: 0, body: &STREAMS_GROUP_DESCRIBE_BODY };
 
 static STREAMS_GROUP_DESCRIBE_BODY: Struct = Struct { memory: 56, tagged: &[], fields: &[
     field("StreamsGroupDescribe.GroupIds", Array(&String), v(0, 1), NEVER),
@@ -1295,7 +1295,7 @@ static STREAMS_GROUP_DESCRIBE_BODY: Struct = Struct { memory: 56, tagged: &[], f
     field("StreamsGroupDescribe.IncludeTopologyDescription", BOOL, v(1, 1), NEVER),
 ] };
 
-static DESCRIBE_SHARE_GROUP_OFFSETS: Request = Request { api_key: 90, name: "DescribeShareGroupOffsets", versions: v(0, 1), flexible_from: 0, body: &DESCRIBE_SHARE_GROUP_OFFSETS_BODY };
+static DESCRIBE_SHARE_GROUP_OFFSETS: Message = Message { api_key: 90, name: "DescribeShareGroupOffsets", versions: v(0, 1), flexible_from: 0, body: &DESCRIBE_SHARE_GROUP_OFFSETS_BODY };
 
 static DESCRIBE_SHARE_GROUP_OFFSETS_BODY: Struct = Struct { memory: 48, tagged: &[], fields: &[
     field("DescribeShareGroupOffsets.Groups", Array(&Nested(&DESCRIBE_SHARE_GROUP_OFFSETS_GROUPS)), v(0, 1), NEVER),
@@ -1311,7 +1311,7 @@ static DESCRIBE_SHARE_GROUP_OFFSETS_GROUPS_TOPICS: Struct = Struct { memory: 80,
     field("DescribeShareGroupOffsets.Groups.Topics.Partitions", Array(&INT32), v(0, 1), NEVER),
 ] };
 
-static ALTER_SHARE_GROUP_OFFSETS: Request = Request { api_key: 91, name: "AlterShareGroupOffsets", versions: v(0, 0), flexible_from: 0, body: &ALTER_SHARE_GROUP_OFFSETS_BODY };
+static ALTER_SHARE_GROUP_OFFSETS: Message = Message { api_key: 91, name: "AlterShareGroupOffsets", versions: v(0, 0), flexible_from: 0, body: &ALTER_SHARE_GROUP_OFFSETS_BODY };
 
 static ALTER_SHARE_GROUP_OFFSETS_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("AlterShareGroupOffsets.GroupId", String, v(0, 0), NEVER),
@@ -1328,7 +1328,7 @@ static ALTER_SHARE_GROUP_OFFSETS_TOPICS_PARTITIONS: Struct = Struct { memory: 40
     field("AlterShareGroupOffsets.Topics.Partitions.StartOffset", INT64, v(0, 0), NEVER),
 ] };
 
-static DELETE_SHARE_GROUP_OFFSETS: Request = Request { api_key: 92, name: "DeleteShareGroupOffsets", versions: v(0, 0), flexible_from: 0, body: &DELETE_SHARE_GROUP_OFFSETS_BODY };
+static DELETE_SHARE_GROUP_OFFSETS: Message = Message { api_key: 92, name: "DeleteShareGroupOffsets", versions: v(0, 0), flexible_from: 0, body: &DELETE_SHARE_GROUP_OFFSETS_BODY };
 
 static DELETE_SHARE_GROUP_OFFSETS_BODY: Struct = Struct { memory: 80, tagged: &[], fields: &[
     field("DeleteShareGroupOffsets.GroupId", String, v(0, 0), NEVER),
@@ -1339,7 +1339,7 @@ static DELETE_SHARE_GROUP_OFFSETS_TOPICS: Struct = Struct { memory: 56, tagged: 
     field("DeleteShareGroupOffsets.Topics.TopicName", String, v(0, 0), NEVER),
 ] };
 
-static STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE: Request = Request { api_key: 93, name: "StreamsGroupTopologyDescriptionUpdate", versions: v(0, 0), flexible_from: 0, body: &STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE_BODY };
+static STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE: Message = Message { api_key: 93, name: "StreamsGroupTopologyDescriptionUpdate", versions: v(0, 0), flexible_from: 0, body: &STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE_BODY };
 
 static STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE_BODY: Struct = Struct { memory: 168, tagged: &[], fields: &[
     field("StreamsGroupTopologyDescriptionUpdate.GroupId", String, v(0, 0), NEVER),
@@ -1390,7 +1390,7 @@ static STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE_TOPOLOGY_DESCRIPTION_GLOBAL_STO
     field("StreamsGroupTopologyDescriptionUpdate.TopologyDescription.GlobalStores.Processor.Successors", Array(&String), v(0, 0), NEVER),
 ] };
 
-static UNREGISTER_CONTROLLER: Request = Request { api_key: 94, name: "UnregisterController", versions: v(0, 0), flexible_from: 0, body: &UNREGISTER_CONTROLLER_BODY };
+static UNREGISTER_CONTROLLER: Message = Message { api_key: 94, name: "UnregisterController", versions: v(0, 0), flexible_from: 0, body: &UNREGISTER_CONTROLLER_BODY };
 
 static UNREGISTER_CONTROLLER_BODY: Struct = Struct { memory: 32, tagged: &[], fields: &[
     field("UnregisterController.ControllerId", INT32, v(0, 0), NEVER),

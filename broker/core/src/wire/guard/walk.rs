@@ -1,7 +1,7 @@
-//! Checks a request against its shape.
+//! Checks a message against its shape.
 
-use super::shape::{Field, Kind, Request, Struct, Tagged};
-use super::{Cost, ELEMENTS_MAX, Flaw, GuardError, Limits};
+use super::shape::{Field, Kind, Message, Struct, Tagged, Versions};
+use super::{Cost, Flaw, GuardError, Limits};
 
 /// The minimum memory for decoding, in bytes: the shared ownership of the request's buffer.
 const DECODE_BASE: usize = 64;
@@ -16,17 +16,28 @@ const TAG_MAP_ENTRY: usize = 104;
 
 type Checked<T = ()> = Result<T, GuardError>;
 
-/// Checks a body. The request must have this version.
-pub(super) fn check(request: &Request, version: i16, body: &[u8], limits: &Limits) -> Checked<Cost> {
+/// Checks a body.
+pub(super) fn check(
+    message: &Message,
+    version: i16,
+    body: &[u8],
+    limits: &Limits,
+    elements_max: usize,
+) -> Checked<Cost> {
+    if !message.versions.contain(version) {
+        let Versions(first, last) = message.versions;
+        return Err(GuardError::UnsupportedVersion { name: message.name, version, first, last });
+    }
     let mut walk = Walk {
         input: Input::new(body),
         version,
-        flexible: version >= request.flexible_from,
+        flexible: version >= message.flexible_from,
         elements: 0,
+        elements_max,
         decoded_bytes: DECODE_BASE,
         decoded_bytes_max: limits.decoded_bytes_max,
     };
-    walk.structure(request.body, request.name)?;
+    walk.structure(message.body, message.name)?;
     Ok(Cost { decoded_bytes: walk.decoded_bytes, body_bytes: walk.input.at })
 }
 
@@ -137,6 +148,7 @@ struct Walk<'a> {
     version: i16,
     flexible: bool,
     elements: usize,
+    elements_max: usize,
     decoded_bytes: usize,
     decoded_bytes_max: usize,
 }
@@ -213,7 +225,7 @@ impl Walk<'_> {
         self.input.room_for(count, wire_min, at, path)?;
         self.charge(count.saturating_mul(memory), at, path)?;
         self.elements += count;
-        if self.elements > ELEMENTS_MAX {
+        if self.elements > self.elements_max {
             return Err(GuardError::TooManyElements { field: path, at });
         }
         if let Kind::Fixed(size) = element {

@@ -73,12 +73,13 @@ function rates({ cluster, reports }) {
   };
 }
 
-function verdict({ cluster: { controllerId, partitions, brokers }, reports }) {
+function verdict({ cluster: { controllerId, partitions, brokers }, reports, links }) {
   if (controllerId === null) return badge("bad", "No controller");
   if (partitions.offline || partitions.fenced) return badge("bad", "Partitions offline");
   if (partitions.underMinIsr) return badge("bad", "Too few replicas in sync");
   if (partitions.underReplicated || brokers.some((b) => b.fenced || b.impairment)) return badge("warn", "Degraded");
   if (reports.some(({ tier }) => tier?.error || tier?.isBehind)) return badge("warn", "Tier needs attention");
+  if (links.some(({ problem }) => problem)) return badge("warn", "Link needs attention");
   return badge("good", "All in sync");
 }
 
@@ -147,6 +148,23 @@ function showTier({ reports }) {
   ]);
 }
 
+function showLinks({ links }) {
+  const state = ({ state, problem }) => {
+    const level = problem ? "bad" : ({ mirroring: "good", promoted: "muted" }[state] ?? "warn");
+    return span("", badge(level, state), problem ? span("cause", ` ${problem}`) : "");
+  };
+  const known = ({ state, lag }, value) => (state === "promoted" || (lag.unknownPartitions && !value) ? NaN : value);
+  fill("links", links, [
+    ["Link", (link) => name(link.name)],
+    ["State", state],
+    ["Source", (link) => name(link.source, "muted")],
+    ["Topics", (link) => count(link.topics), "number"],
+    ["Records behind", (link) => count(known(link, link.lag.records)), "number"],
+    ["Bytes behind", (link) => bytes(known(link, link.lag.bytes)), "number"],
+    ["Time behind", (link) => age(known(link, link.lag.ms)), "number"],
+  ]);
+}
+
 function showPartitions({ attention, attentionCount, moves, cluster }) {
   const partition = ["Partition", (p) => name(`${p.topic}-${p.partition}`)];
   const problems = [
@@ -209,7 +227,7 @@ export function show(status) {
   const note = missing.length ? span("warn", ` · without figures of broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  for (const part of [showTiles, showBrokers, showTier, showPartitions, showTopics, showGroups]) part(status, rate);
+  for (const part of [showTiles, showBrokers, showTier, showLinks, showPartitions, showTopics, showGroups]) part(status, rate);
 }
 
 /** An old verdict must not pass for a current one. */

@@ -342,6 +342,9 @@ fn check(
         return Err(Rejection::of_request(ResponseError::InvalidTopicException, why));
     }
     let led = led.map_err(|e| Rejection::of_request(e, "this broker does not lead the partition"))?;
+    if let Some(linked) = topic.mirror() {
+        return Err(Rejection::of_request(ResponseError::PolicyViolation, linked.refusal()));
+    }
     let partition =
         led.log().map_err(|e| Rejection::of_request(e, "the partition is not open on this broker"))?;
     let config = &topic.config;

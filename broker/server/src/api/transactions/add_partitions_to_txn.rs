@@ -158,5 +158,8 @@ fn check(
     if topic.is_internal && version < BROKERS_FROM {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
+    if topic.mirror().is_some() {
+        return Err(ResponseError::PolicyViolation);
+    }
     Ok(())
 }

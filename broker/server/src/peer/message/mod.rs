@@ -1,5 +1,6 @@
 //! The requests that brokers send each other, and the answers.
 
+pub mod link;
 pub mod monitoring;
 pub mod quorum;
 pub mod raft;
@@ -18,6 +19,7 @@ use chronik_storage::Blob;
 use chronik_storage::repair::{RepairAnswer, RepairRequest};
 use serde::{Deserialize, Serialize};
 
+use self::link::{LinkRequest, LinkResponse};
 use self::monitoring::{BrokerReport, UnreadRequest, UploadLag};
 use self::quorum::{QuorumRequest, QuorumResponse};
 use self::raft::NodeId;
@@ -60,6 +62,8 @@ pub enum PeerRequest {
     Report,
     /// Asks how far the broker's uploads lag, once it has the metadata up to `offset`. From feature level 8 on.
     UploadLag { offset: u64 },
+    /// From feature level 9 on.
+    Link(LinkRequest),
     /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent at any feature level, on a connection of its
     /// own, which an older version closes: the broker that asks could not start otherwise.
     Snapshot { index: u64, offset: usize },
@@ -87,6 +91,7 @@ pub enum PeerResponse {
     Report(Box<BrokerReport>),
     /// `None` if it is unknown.
     UploadLag(Option<UploadLag>),
+    Link(LinkResponse),
     Snapshot(Blob),
     /// The response for the client, and the offset of the metadata at which it is true.
     Relayed {
@@ -104,7 +109,7 @@ impl PeerRequest {
             Quorum { .. } | Controller(_) | Join(_) | Snapshot { .. } | Voters => Some(Part::Metadata),
             Heartbeat(_) => Some(Part::Controller),
             Replicate(_) | CatchUp(_) | Repair(_) | LogReports(_) => Some(Part::Replication),
-            Transactions(_) | Sizes(_) | Unread(_) | Report | UploadLag { .. } | Relay(_) => {
+            Transactions(_) | Sizes(_) | Unread(_) | Report | UploadLag { .. } | Link(_) | Relay(_) => {
                 Some(Part::Broker)
             }
         }
@@ -124,7 +129,7 @@ impl PeerRequest {
             PeerRequest::CatchUp(_) | PeerRequest::Repair(_) => Purpose::CatchUp,
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
             PeerRequest::Unread(_) | PeerRequest::Report | PeerRequest::LogReports(_) => Purpose::Clients,
-            PeerRequest::UploadLag { .. } => Purpose::Clients,
+            PeerRequest::UploadLag { .. } | PeerRequest::Link(_) => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

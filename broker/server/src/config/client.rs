@@ -1,4 +1,4 @@
-//! A client's properties, as Kafka's tools take them with `--command-config`. Only those for the connection have an effect.
+//! A client's properties, as Kafka's tools take them with `--command-config`, and as links have them for their source. Only those for the connection have an effect.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use chronik_client::{Login, Opening, Plaintext, Stream, Transport};
 use chronik_core::security::users::jaas;
-use chronik_server::config::read_file;
-use chronik_server::sasl::OAUTHBEARER;
-use chronik_server::sasl::password_login::PasswordLogin;
-use chronik_server::sasl::token_login::TokenLogin;
 use chronik_tls::{Role, Settings, Tls};
 use tokio::net::TcpStream;
+
+use super::read_file;
+use crate::sasl::OAUTHBEARER;
+use crate::sasl::password_login::PasswordLogin;
+use crate::sasl::token_login::TokenLogin;
 
 #[derive(Clone, Debug, Default)]
 pub struct ClientConfig {
@@ -55,7 +56,7 @@ impl ClientConfig {
     }
 
     /// The TLS for a server, if that uses it.
-    pub(super) fn tls(&self, uses_tls: bool) -> Result<Option<Arc<Tls>>, String> {
+    pub fn tls(&self, uses_tls: bool) -> Result<Option<Arc<Tls>>, String> {
         uses_tls.then(|| self.tls.clone().unwrap_or_else(|| load(Settings::default()))).transpose()
     }
 }

@@ -1,0 +1,13 @@
+//! Links: copying topics from another cluster with the same offsets (ADR 0014).
+//!
+//! This module has what a user asks for ([`LinkSpec`]), what is known of the source ([`Source`]), which fetched batches continue a
+//! log ([`new_batches`]), and what is reported ([`status`]). The controller's decisions are in `controller/links`.
+
+mod batches;
+mod source;
+mod spec;
+pub mod status;
+
+pub use batches::{Mismatch, NewBatches, new_batches, with_epoch};
+pub use source::{Findings, Source, SourceSetting, SourceTopic};
+pub use spec::{Filters, LinkSpec, check_name, is_cluster_specific, topic_filter};

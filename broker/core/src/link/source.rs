@@ -1,0 +1,42 @@
+//! What a link has read about its source, and what it has found there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ids::Uuid;
+use crate::security::acl::Acl;
+use crate::security::quota::{Entity, Kind, Rate};
+
+/// The part of a source that a link selects.
+#[derive(Clone, Debug, Default)]
+pub struct Source {
+    pub topics: BTreeMap<String, SourceTopic>,
+    /// `None` if they were not read.
+    pub acls: Option<BTreeSet<Acl>>,
+    pub quotas: Option<BTreeMap<(Entity, Kind), Rate>>,
+}
+
+#[derive(Clone, Debug)]
+pub struct SourceTopic {
+    /// `None` before Kafka 2.8.
+    pub id: Option<Uuid>,
+    pub partitions: usize,
+    /// Or why they cannot be read.
+    pub settings: Result<Vec<SourceSetting>, String>,
+}
+
+#[derive(Clone, Debug)]
+pub struct SourceSetting {
+    pub name: String,
+    pub value: String,
+    /// It is set on the topic, and no default of the brokers.
+    pub is_own: bool,
+}
+
+/// What a link cannot copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// What needs attention, by topic.
+    pub problems: BTreeMap<String, String>,
+    /// What is left out, and is no reason to wait.
+    pub notes: Vec<String>,
+}

@@ -1,0 +1,97 @@
+//! A log that a link fills with the batches of another cluster, until it is promoted.
+//!
+//! Both clusters count their producers from 0. So after the promotion, only the batches from the first own epoch on say anything
+//! about a producer. Otherwise new records would be taken for duplicates of copied ones.
+
+use bytes::Bytes;
+
+use super::following::{Replicated, ReplicationError};
+use super::partition_log::{AppendError, PartitionLog};
+use crate::ids::{LeaderEpoch, Offset};
+use crate::planted::Bug;
+use crate::record_batch::EndMarker;
+
+/// The coordinator epoch of markers that end copied transactions here. No coordinator has it.
+pub(super) const NO_COORDINATOR: i32 = -1;
+
+/// Who writes to a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writers {
+    Clients,
+    Link,
+    /// A link has written the earlier epochs.
+    ClientsSince(LeaderEpoch),
+}
+
+impl PartitionLog {
+    pub fn set_writers(&mut self, writers: Writers) {
+        self.writers = writers;
+    }
+
+    /// The epoch in which this broker appends the batches of clients and coordinators.
+    pub(super) fn writable_epoch(&self) -> Result<LeaderEpoch, AppendError> {
+        match (self.leading(), self.writers) {
+            (Some(epoch), Writers::Clients) => Ok(epoch),
+            (Some(epoch), Writers::ClientsSince(first)) if epoch >= first => Ok(epoch),
+            // A client gets here only if the broker's metadata has the promotion, and this log is about to learn of it.
+            _ => Err(AppendError::NotLeader),
+        }
+    }
+
+    /// Earlier batches were copied from another cluster.
+    pub(super) fn own_start(&self) -> Offset {
+        let Writers::ClientsSince(first) = self.writers else { return 0 };
+        let epochs = self.leader_epochs.entries();
+        epochs.get(epochs.partition_point(|it| it.epoch < first)).map_or(self.log_end, |it| it.start_offset)
+    }
+
+    /// Whether a link appends to this log on this broker, in this epoch.
+    pub fn is_copying_in(&self, epoch: LeaderEpoch) -> bool {
+        self.writers == Writers::Link && self.leading() == Some(epoch)
+    }
+
+    /// The leader's twin of [`PartitionLog::replicate`], for checked batches with this `epoch`. Returns them as they are to be written.
+    ///
+    /// # Errors
+    /// See [`ReplicationError`]; nothing has changed then.
+    pub(super) fn append_copied(
+        &mut self,
+        epoch: LeaderEpoch,
+        batches: Bytes,
+        now_ms: i64,
+    ) -> Result<(Bytes, Vec<Replicated>), ReplicationError> {
+        if !self.is_copying_in(epoch) {
+            return Err(ReplicationError::NotCopying);
+        }
+        // An epoch must begin with a batch, also where the source has a gap.
+        let batches = self.leader_epochs.mark_starts(batches, self.log_end);
+        self.append_stored(&batches, crate::record_batch::Crc::Skip, now_ms).map(|entries| (batches, entries))
+    }
+
+    /// The markers that abort the open transactions which began below `end`.
+    pub fn abort_markers(&self, end: Offset) -> Vec<EndMarker> {
+        if self.producers.first_undecided().is_none_or(|first| first >= end) {
+            return Vec::new();
+        }
+        let own_start = if self.writers == Writers::Link { Offset::MAX } else { self.own_start() };
+        let markers = self.producers.active().filter_map(|producer| {
+            let start = producer.transaction_start.filter(|start| *start < end)?;
+            Some(EndMarker {
+                producer_id: producer.id,
+                producer_epoch: producer.epoch,
+                coordinator_epoch: if start < own_start {
+                    NO_COORDINATOR
+                } else {
+                    producer.coordinator_epoch
+                },
+                commit: false,
+            })
+        });
+        markers.collect()
+    }
+
+    /// The markers that a promoted log needs before any other batch: no coordinator here knows the copied transactions.
+    pub fn markers_after_promotion(&self) -> Vec<EndMarker> {
+        self.abort_markers(if Bug::CopiedTransactionsStayOpen.is_planted() { 0 } else { self.own_start() })
+    }
+}

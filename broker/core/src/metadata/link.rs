@@ -1,0 +1,161 @@
+//! What the metadata records about [links](crate::link).
+
+use std::sync::Arc;
+
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use serde::{Deserialize, Serialize};
+
+use super::image::{MetadataImage, TopicImage};
+use super::record::MetadataRecord;
+use crate::ids::{LeaderEpoch, Uuid};
+use crate::link::LinkSpec;
+use crate::link::status::State;
+use crate::log::Writers;
+use crate::security::acl::Acl;
+use crate::security::quota::{Entity, Kind};
+
+/// A link. Its own state says whether new topics, ACLs and quotas are followed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Link {
+    pub spec: LinkSpec,
+    /// Another cluster at the same address is not copied.
+    pub source_cluster_id: String,
+    pub state: State,
+}
+
+/// A topic that a link has created. This is kept after the promotion, and after the link's deletion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LinkedTopic {
+    pub link: String,
+    /// Its id on the source; `None` before Kafka 2.8.
+    pub source_id: Option<Uuid>,
+    pub created_ms: i64,
+    pub state: State,
+    /// Why it has failed.
+    pub failure: Option<String>,
+    /// How it may differ from the source.
+    pub warning: Option<String>,
+    /// Once it is promoted: for each partition that it had then, the first epoch with records of this cluster's clients.
+    pub own_epochs: Vec<LeaderEpoch>,
+}
+
+/// What a link has added to this cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Copied {
+    /// A topic that was promoted and then deleted. It is not copied again.
+    Topic(String),
+    /// The link removes only its own ACLs and quotas.
+    Acl(Acl),
+    Quota(Entity, Kind),
+}
+
+/// The links' part of an image.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinksImage {
+    pub links: RedBlackTreeMapSync<String, Arc<Link>>,
+    copied: RedBlackTreeMapSync<String, RedBlackTreeSetSync<Copied>>,
+}
+
+impl LinksImage {
+    pub fn copied_by(&self, link: &str) -> impl Iterator<Item = &Copied> {
+        self.copied.get(link).into_iter().flatten()
+    }
+
+    pub fn has_copied(&self, link: &str, item: &Copied) -> bool {
+        self.copied.get(link).is_some_and(|items| items.contains(item))
+    }
+
+    pub(super) fn set(&mut self, name: &str, link: Option<&Link>) {
+        match link {
+            Some(link) => self.links.insert_mut(name.to_owned(), Arc::new(link.clone())),
+            None => _ = (self.links.remove_mut(name), self.copied.remove_mut(name)),
+        }
+    }
+
+    /// Has no effect without the link.
+    pub(super) fn set_copied(&mut self, link: &str, item: Copied, exists: bool) {
+        let items = self.copied.get(link).cloned().unwrap_or_default();
+        let items = if exists { items.insert(item) } else { items.remove(&item) };
+        match self.links.contains_key(link) && !items.is_empty() {
+            true => self.copied.insert_mut(link.to_owned(), items),
+            false => _ = self.copied.remove_mut(link),
+        }
+    }
+
+    pub(super) fn to_records(&self) -> impl Iterator<Item = MetadataRecord> {
+        self.links.iter().flat_map(|(name, link)| {
+            let copied = self.copied_by(name).map(|item| item.clone().record(name, true));
+            std::iter::once(Link::clone(link).record(name)).chain(copied)
+        })
+    }
+}
+
+impl Link {
+    pub fn record(self, name: &str) -> MetadataRecord {
+        MetadataRecord::Link { name: name.to_owned(), link: Some(Box::new(self)) }
+    }
+}
+
+impl Copied {
+    pub fn record(self, link: &str, exists: bool) -> MetadataRecord {
+        MetadataRecord::Copied { link: link.to_owned(), item: self, exists }
+    }
+}
+
+impl LinkedTopic {
+    pub fn record(self, topic_id: crate::ids::TopicId) -> MetadataRecord {
+        MetadataRecord::LinkedTopic { topic_id, state: Box::new(self) }
+    }
+
+    /// Promoted, with these epochs unless it is promoted already.
+    pub fn promoted(&self, epochs: impl Iterator<Item = LeaderEpoch>) -> LinkedTopic {
+        let own_epochs =
+            if self.state == State::Promoted { self.own_epochs.clone() } else { epochs.collect() };
+        LinkedTopic { state: State::Promoted, failure: None, own_epochs, ..self.clone() }
+    }
+
+    /// Why a client may not change the topic.
+    pub fn refusal(&self) -> String {
+        let link = &self.link;
+        format!(
+            "The topic is a read-only copy of the link {link}. Change it on the source, or run `chronik link promote {link}`."
+        )
+    }
+}
+
+impl TopicImage {
+    /// Its state in its link, as long as that keeps it read-only.
+    pub fn mirror(&self) -> Option<&LinkedTopic> {
+        self.link.as_deref().filter(|linked| linked.state != State::Promoted)
+    }
+
+    pub fn writers(&self, partition: i32) -> Writers {
+        let epoch = self.link.as_ref().and_then(|it| it.own_epochs.get(usize::try_from(partition).ok()?));
+        match (self.mirror(), epoch) {
+            (Some(_), _) => Writers::Link,
+            (None, Some(epoch)) => Writers::ClientsSince(*epoch),
+            (None, None) => Writers::Clients,
+        }
+    }
+}
+
+impl MetadataImage {
+    pub fn links(&self) -> &LinksImage {
+        &self.links
+    }
+
+    pub fn link(&self, name: &str) -> Option<&Arc<Link>> {
+        self.links.links.get(name)
+    }
+
+    /// The topics that a link has created, also the promoted ones.
+    pub fn topics_of_link<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a TopicImage, &'a LinkedTopic)> {
+        self.topics()
+            .filter_map(move |topic| Some((&**topic, topic.link.as_deref().filter(|it| it.link == name)?)))
+    }
+}

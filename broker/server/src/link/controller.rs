@@ -1,0 +1,150 @@
+//! What the active controller does for a link, in rounds: it follows the source's topics, settings, ACLs, quotas and offsets.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use chronik_core::controller::follow_source;
+use chronik_core::ids::{TopicId, Uuid};
+use chronik_core::link::status::State;
+use chronik_core::link::{Filters, Findings, Source};
+use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::link::Link;
+use chronik_storage::clock::now_ms;
+use chronik_storage::lock;
+use tokio::time::{Instant, timeout};
+
+use super::LinkService;
+use super::preview::share_groups_note;
+use super::promotion::Promotion;
+use super::source::SourceClient;
+use crate::peer::message::link::ControllerReport;
+
+/// Between rounds. They take at most a tenth of the time, so a large source is read less often.
+const INTERVAL: Duration = Duration::from_secs(2);
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The same during a promotion, for which clients wait.
+const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);
+/// A problem is logged when it has lasted this long, and again at this interval.
+const LOG_AFTER: Duration = Duration::from_secs(10);
+const LOG_EVERY: Duration = Duration::from_secs(300);
+
+struct Rounds {
+    service: Arc<LinkService>,
+    name: String,
+    source: SourceClient,
+    promotion: Promotion,
+}
+
+/// Runs until it is aborted.
+pub(super) async fn run(service: Arc<LinkService>, name: String) {
+    let mut changed = service.changed.subscribe();
+    let Some(link) = service.metadata.image().link(&name).cloned() else { return };
+    let client_for = |link: &Link| SourceClient::new(&link.spec, Some(&link.source_cluster_id));
+    let mut rounds = Rounds {
+        service: service.clone(),
+        name: name.clone(),
+        source: client_for(&link),
+        promotion: Promotion::default(),
+    };
+    let (mut known, mut log_at) = (link, None::<Instant>);
+    loop {
+        changed.mark_unchanged();
+        let (image, began) = (service.metadata.image(), Instant::now());
+        if let Some(link) = image.link(&name).filter(|link| **link != known) {
+            (known, rounds.source) = (link.clone(), client_for(link));
+        }
+        let has = |is: fn(State) -> bool| {
+            is(known.state) || image.topics_of_link(&name).any(|(_, it)| is(it.state))
+        };
+        let (is_active, is_promoting) = (has(State::is_active), has(|state| state == State::Promoting));
+        let mut report = ControllerReport {
+            link: Link::clone(&known),
+            problems: Vec::new(),
+            topic_problems: Default::default(),
+            notes: Vec::new(),
+            waiting_for: Vec::new(),
+        };
+        let result = if is_active { rounds.next(is_promoting, &mut report).await } else { Ok(()) };
+        if !is_promoting || result.is_err() {
+            rounds.promotion = Promotion::default();
+        }
+        if let Err(e) = result {
+            report.problems.push(rounds.source.failed(&e));
+            report.waiting_for = report.problems.iter().filter(|_| is_promoting).cloned().collect();
+        }
+        let of_topic =
+            report.topic_problems.first_key_value().map(|(topic, why)| format!("Topic {topic}: {why}"));
+        match report.problems.first().or(of_topic.as_ref()) {
+            Some(problem) if *log_at.get_or_insert(began + LOG_AFTER) <= began => {
+                tracing::warn!(link = name, "{problem}");
+                log_at = Some(began + LOG_EVERY);
+            }
+            Some(_) => {}
+            None => log_at = None,
+        }
+        lock(&service.reports).insert(name.clone(), report);
+        let pause = if is_promoting {
+            PROMOTION_INTERVAL
+        } else {
+            (began.elapsed() * 10).clamp(INTERVAL, INTERVAL_MAX)
+        };
+        // An error means that the pause is over.
+        let _ = timeout(pause, changed.changed()).await;
+    }
+}
+
+impl Rounds {
+    async fn next(&mut self, is_promoting: bool, report: &mut ControllerReport) -> Result<()> {
+        let (service, name) = (self.service.clone(), self.name.as_str());
+        let filters = self.source.spec.check().map_err(anyhow::Error::msg)?;
+        let (topology, image) = (self.source.topology(None).await?, service.metadata.image());
+        let is_linked =
+            |topic: &str| image.topic(topic).and_then(|it| it.mirror()).is_some_and(|it| it.link == name);
+        let source = self
+            .source
+            .survey(&topology, &filters, |topic| filters.has_topic(topic) || is_linked(topic))
+            .await?;
+        let Some(findings) = self.follow(&filters, &source).await else {
+            report.problems.push("The metadata of this cluster cannot be changed at the moment.".to_owned());
+            return Ok(());
+        };
+        (report.topic_problems, report.notes) = (findings.problems, findings.notes);
+        report.notes.extend(service.access_notes(&mut self.source, &source, false).await);
+
+        let progress = service.progress(name).await;
+        let offsets = self.source.group_offsets(&topology, &filters, is_promoting).await?;
+        let (problems, notes) = service.copy_offsets(&offsets, &progress).await;
+        report.problems = problems;
+        report.notes.extend(notes.into_iter().chain(share_groups_note(&offsets.share_groups)));
+        if is_promoting {
+            let round = super::promotion::Round {
+                name,
+                topology: &topology,
+                progress: &progress,
+                offsets: &offsets,
+                report,
+            };
+            report.waiting_for = self.promotion.advance(&service, &mut self.source, round).await?;
+        }
+        Ok(())
+    }
+
+    /// Changes the metadata until it follows the source. `None` if that fails.
+    async fn follow(&self, filters: &Filters, source: &Source) -> Option<Findings> {
+        let decide = |image: &MetadataImage| {
+            follow_source(image, (&self.name, filters), source, now_ms(), &mut || TopicId(Uuid::new_v4()))
+        };
+        loop {
+            // Most rounds change nothing, and must not hold up other changes.
+            let (records, findings) = decide(&self.service.metadata.image());
+            if records.is_empty() {
+                return Some(findings);
+            }
+            let changed = self.service.metadata.change(|image| Ok((decide(image).0, ()))).await;
+            changed
+                .inspect_err(|e| tracing::debug!(link = self.name, "cannot follow the source: {e}"))
+                .ok()?;
+        }
+    }
+}

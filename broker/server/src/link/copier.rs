@@ -1,0 +1,194 @@
+//! Copies the partitions of one link that this broker leads: finds their leaders on the source, and runs a [`fetcher`] for each of those.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use chronik_core::controller::{BrokerRequest, LinkChange, LinkReport};
+use chronik_core::ids::TopicIdPartition;
+use chronik_core::link::LinkSpec;
+use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::link::Link;
+use chronik_storage::lock;
+use chronik_storage::logs::LogManager;
+use chronik_tier::RateLimit;
+use futures::future::join_all;
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::fetcher;
+use super::partition::PartitionCopy;
+use super::source::SourceClient;
+use crate::peer::message::link::PartitionProgress;
+use crate::quorum::MetadataStore;
+
+/// A leader that is cut off from its cluster reports no error, so leaders are looked up again this often.
+const REFRESH: Duration = Duration::from_secs(5);
+/// Between two looks at partitions that are not being fetched.
+const RETRY: Duration = Duration::from_millis(50);
+/// How often logs follow the start of the source's.
+const DELETE_EVERY: Duration = Duration::from_millis(500);
+const CONTROLLER_LIMIT: Duration = Duration::from_secs(10);
+
+/// See the module's documentation. It is replaced when the link's definition changes.
+pub(super) struct Copier {
+    pub name: String,
+    pub spec: LinkSpec,
+    source_cluster_id: String,
+    metadata: Arc<MetadataStore>,
+    /// Whether what the source deletes is deleted here, too.
+    pub follows_retention: bool,
+    pub rate: RateLimit,
+    pub copied_bytes: AtomicU64,
+    pub fetchers: AtomicUsize,
+    /// A partition may have to be opened, or have something to report.
+    pub interrupted: Notify,
+    partitions: Mutex<BTreeMap<TopicIdPartition, Arc<PartitionCopy>>>,
+}
+
+impl Copier {
+    pub fn new(metadata: Arc<MetadataStore>, name: &str, link: &Link) -> Copier {
+        let rate = RateLimit::default();
+        rate.set(link.spec.throttle.unwrap_or(u64::MAX));
+        Copier {
+            name: name.to_owned(),
+            spec: link.spec.clone(),
+            source_cluster_id: link.source_cluster_id.clone(),
+            metadata,
+            follows_retention: link.spec.check().is_ok_and(|filters| filters.follows_setting("retention.ms")),
+            rate,
+            copied_bytes: AtomicU64::new(0),
+            fetchers: AtomicUsize::new(0),
+            interrupted: Notify::new(),
+            partitions: Mutex::default(),
+        }
+    }
+
+    /// Takes over the partitions that this broker leads, and their states.
+    pub fn update(&self, image: &MetadataImage, logs: &LogManager) {
+        let mut partitions = lock(&self.partitions);
+        let mut before = std::mem::take(&mut *partitions);
+        for (topic, linked) in image.topics_of_link(&self.name).filter(|(topic, _)| topic.mirror().is_some())
+        {
+            for (partition, p) in
+                (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == image.local().broker_id)
+            {
+                let id = TopicIdPartition { topic_id: topic.id, partition };
+                let known = before.remove(&id).filter(|copy| copy.epoch == p.leader_epoch);
+                let new = || Some(Arc::new(PartitionCopy::new(logs.get(id)?, p.leader_epoch, linked)));
+                if let Some(copy) = known.or_else(new) {
+                    copy.update(linked, p.isr.len() >= topic.min_in_sync(p));
+                    partitions.insert(id, copy);
+                }
+            }
+        }
+        self.interrupted.notify_one();
+    }
+
+    pub fn partitions(&self) -> Vec<Arc<PartitionCopy>> {
+        lock(&self.partitions).values().cloned().collect()
+    }
+
+    pub fn progress(&self) -> Vec<PartitionProgress> {
+        self.partitions().iter().filter_map(|copy| copy.progress()).collect()
+    }
+
+    /// Runs until it is aborted.
+    pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.route(), self.follow_log_starts());
+    }
+
+    async fn route(self: &Arc<Self>) {
+        let mut source = SourceClient::new(&self.spec, Some(&self.source_cluster_id));
+        let (mut tasks, mut fetchers) = (JoinSet::new(), BTreeMap::<Arc<str>, AbortHandle>::new());
+        let mut refreshed = Instant::now();
+        loop {
+            let all = self.partitions();
+            for copy in &all {
+                self.send_report(copy).await;
+            }
+            let is_refresh = refreshed.elapsed() >= REFRESH;
+            let due: Vec<_> =
+                all.iter().filter(|it| it.is_due() || is_refresh && it.address().is_some()).collect();
+            if !due.is_empty() {
+                find_leaders(&mut source, &due).await;
+            }
+            if is_refresh {
+                refreshed = Instant::now();
+            }
+            let addresses: BTreeSet<Arc<str>> = all.iter().filter_map(|copy| copy.address()).collect();
+            fetchers
+                .extract_if(.., |address, _| !addresses.contains(address))
+                .for_each(|(_, task)| task.abort());
+            for address in addresses {
+                fetchers
+                    .entry(address.clone())
+                    .or_insert_with(|| tasks.spawn(fetcher::run(self.clone(), address)));
+            }
+            self.fetchers.store(fetchers.len(), Ordering::Relaxed);
+            while tasks.try_join_next().is_some() {}
+            sleep(RETRY).await;
+            if !all.iter().any(|copy| copy.is_waiting()) {
+                // An error means that it is time to refresh.
+                let _ = timeout(REFRESH, self.interrupted.notified()).await;
+            }
+        }
+    }
+
+    /// Has the active controller record a failure or a warning.
+    async fn send_report(&self, copy: &PartitionCopy) {
+        let Some(report) = copy.report() else { return };
+        let change = LinkChange::Report {
+            partition: copy.partition.id,
+            leader_epoch: copy.epoch,
+            report: report.clone(),
+        };
+        let request = self.metadata.request(BrokerRequest::ChangeLink(self.name.clone(), change));
+        if let Ok(Ok(_)) = timeout(CONTROLLER_LIMIT, request).await {
+            let (link, topic) = (&self.name, &*copy.partition.topic);
+            match &report {
+                LinkReport::Failure(why) => tracing::error!(link, topic, "the copy has failed. {why}"),
+                LinkReport::Warning(why) => tracing::warn!(link, topic, "{why}"),
+            }
+            copy.reported(&report);
+        }
+    }
+
+    async fn follow_log_starts(&self) {
+        loop {
+            sleep(DELETE_EVERY).await;
+            let all = self.partitions();
+            // What does not succeed is tried again.
+            let _ = timeout(
+                CONTROLLER_LIMIT,
+                join_all(all.iter().map(|copy| copy.follow_log_start()).collect::<Vec<_>>()),
+            )
+            .await;
+        }
+    }
+}
+
+async fn find_leaders(source: &mut SourceClient, copies: &[&Arc<PartitionCopy>]) {
+    let topics: BTreeSet<&str> = copies.iter().map(|copy| &*copy.partition.topic).collect();
+    match source.topology(Some(Vec::from_iter(topics))).await {
+        Ok(topology) => {
+            for copy in copies {
+                copy.open(topology.leader(
+                    &copy.partition.topic,
+                    copy.source_id(),
+                    copy.partition.id.partition,
+                ))
+                .await;
+            }
+        }
+        Err(e) => {
+            let why = source.failed(&e);
+            copies
+                .iter()
+                .filter(|copy| copy.address().is_none())
+                .for_each(|copy| copy.interrupt(Some(why.clone())));
+        }
+    }
+}

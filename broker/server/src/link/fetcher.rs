@@ -1,0 +1,192 @@
+//! Fetches the partitions of a link from one broker of its source, as a consumer that also reads uncommitted records. The next request
+//! is under way while the last response is being flushed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use chronik_client::{Connection, error_name};
+use chronik_core::ids::Uuid;
+use chronik_core::wal::pacing::Pressure;
+use chronik_storage::waiting::Confirmation;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
+use kafka_protocol::protocol::VersionRange;
+use tokio::time::{Instant, sleep};
+
+use super::copier::Copier;
+use super::partition::{Cursor, PartitionCopy};
+use super::source::{self, Position, topic_name};
+
+/// The responses that all fetchers of a link ask for at once.
+const BYTES_OF_ALL: usize = 32 << 20;
+const BYTES_MIN: usize = 1 << 20;
+const BYTES_MAX: usize = 8 << 20;
+const WAIT_MS: i32 = 500;
+/// After a response with little in it. A request names all partitions, so the more there are, the fewer are sent.
+const LINGER: Duration = Duration::from_millis(5);
+const LINGER_PER_PARTITION: Duration = Duration::from_micros(50);
+const THROTTLE_MAX: Duration = Duration::from_secs(30);
+/// As for replicas that catch up: the pacer's pause is as long as the work before it.
+const PRESSURE: Pressure = Pressure(1.0 / 3.0);
+/// The first version with the ids of topics, which the source then checks.
+const BY_ID: i16 = 13;
+
+type Asked = (Arc<PartitionCopy>, Cursor);
+
+/// What was appended and may not be durable yet.
+#[derive(Default)]
+struct Written {
+    durable: Vec<Confirmation>,
+    /// Set for a part of a backlog: when its append began.
+    paced: Option<(Instant, Arc<PartitionCopy>)>,
+}
+
+impl Written {
+    async fn settle(self) {
+        for durable in self.durable {
+            // Whoever leads next continues at the end of its own log.
+            let _ = durable.await;
+        }
+        if let Some((began, copy)) = self.paced {
+            let worked = began.elapsed();
+            sleep(copy.partition.pacer().pause_after(worked, PRESSURE).min(worked)).await;
+        }
+    }
+}
+
+/// Runs until it is aborted.
+pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
+    let (mut connection, mut written) = (None, Written::default());
+    loop {
+        let cursors = copier.partitions().into_iter().filter_map(|copy| Some((copy.cursor()?, copy)));
+        let mut asked: Vec<Asked> = cursors
+            .filter(|(cursor, _)| cursor.leader.address == address)
+            .map(|(cursor, copy)| (copy, cursor))
+            .collect();
+        if asked.is_empty() {
+            sleep(LINGER * 4).await;
+            continue;
+        }
+        asked.sort_by_key(|(_, cursor)| cursor.served);
+        let fetched = async {
+            let open = match &mut connection {
+                Some(open) => open,
+                None => connection.insert(source::connect(&copier.spec, &address).await?),
+            };
+            round(&copier, open, &asked, std::mem::take(&mut written)).await
+        };
+        match fetched.await {
+            Ok(next) => written = next,
+            Err(e) => {
+                connection = None;
+                let why = source::unreachable(&e);
+                asked.iter().for_each(|(copy, _)| copy.interrupt(Some(why.clone())));
+            }
+        }
+        if asked.iter().any(|(copy, _)| copy.is_waiting()) {
+            copier.interrupted.notify_one();
+        }
+    }
+}
+
+async fn round(
+    copier: &Copier,
+    connection: &mut Connection,
+    asked: &[Asked],
+    before: Written,
+) -> Result<Written> {
+    let share = (BYTES_OF_ALL / copier.fetchers.load(Ordering::Relaxed).max(1)).clamp(BYTES_MIN, BYTES_MAX);
+    let bytes_max =
+        copier.spec.throttle.map_or(share, |rate| share.min(usize::try_from(rate / 4).unwrap_or(share)));
+    let have_ids = asked.iter().all(|(copy, _)| copy.source_id().is_some());
+    let (versions, request) =
+        (VersionRange { min: 4, max: BY_ID - i16::from(!have_ids) }, request(asked, bytes_max));
+    let (response, ()) = tokio::join!(connection.call_in(versions, &request), before.settle());
+    let response = response?;
+    ensure!(response.error_code == 0, "it answers Fetch with {}", error_name(response.error_code));
+    let throttle = Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0)).min(THROTTLE_MAX);
+    let answers = match_answers(asked, response);
+    let bytes: usize =
+        answers.iter().filter_map(|(_, data)| data.records.as_ref()).map(|records| records.len()).sum();
+    if bytes > 0 {
+        copier.rate.admit(bytes as u64).await;
+    }
+    let (began, mut written, mut out_of_range) = (Instant::now(), Written::default(), Vec::new());
+    for ((copy, cursor), data) in answers {
+        match ResponseError::try_from_code(data.error_code) {
+            None => written.durable.extend(copy.answered(copier, cursor.clone(), data).await),
+            Some(ResponseError::OffsetOutOfRange) => out_of_range.push((copy, cursor)),
+            Some(error) => copy.interrupt(Some(source::refusal(error, "Read"))),
+        }
+    }
+    if !out_of_range.is_empty() {
+        let partitions = out_of_range
+            .iter()
+            .map(|(copy, cursor)| (&*copy.partition.topic, copy.partition.id.partition, cursor.leader.epoch));
+        let mut starts =
+            source::list_offsets(connection, Vec::from_iter(partitions), Position::Start).await?;
+        for (copy, cursor) in out_of_range {
+            match starts.remove(&(copy.partition.topic.to_string(), copy.partition.id.partition)) {
+                Some(Ok(start)) => copy.out_of_range(cursor, start),
+                other => copy.interrupt(other.and_then(Result::err)),
+            }
+        }
+    }
+    let is_backlog = bytes >= bytes_max / 2;
+    written.paced = asked.first().filter(|_| is_backlog).map(|(copy, _)| (began, copy.clone()));
+    let linger = if is_backlog { Duration::ZERO } else { LINGER + LINGER_PER_PARTITION * asked.len() as u32 };
+    if !throttle.max(linger).is_zero() {
+        sleep(throttle.max(linger)).await;
+    }
+    Ok(written)
+}
+
+fn request(asked: &[Asked], bytes_max: usize) -> FetchRequest {
+    let bytes_max = i32::try_from(bytes_max).unwrap_or(i32::MAX);
+    let topics =
+        asked.chunk_by(|(one, _), (next, _)| one.partition.topic == next.partition.topic).map(|of_topic| {
+            let partitions = of_topic.iter().map(|(copy, cursor)| {
+                FetchPartition::default()
+                    .with_partition(copy.partition.id.partition)
+                    .with_current_leader_epoch(cursor.leader.epoch)
+                    .with_fetch_offset(cursor.offset())
+                    .with_partition_max_bytes(bytes_max)
+            });
+            let (copy, _) = &of_topic[0];
+            FetchTopic::default()
+                .with_topic(topic_name(&copy.partition.topic))
+                .with_topic_id(copy.source_id().unwrap_or_default())
+                .with_partitions(partitions.collect())
+        });
+    FetchRequest::default()
+        .with_replica_id(BrokerId(-1))
+        .with_max_wait_ms(WAIT_MS)
+        .with_min_bytes(1)
+        .with_max_bytes(bytes_max)
+        .with_session_epoch(-1)
+        .with_topics(topics.collect())
+}
+
+/// A response has either the names of topics or their ids.
+fn match_answers(asked: &[Asked], response: FetchResponse) -> Vec<(&Asked, PartitionData)> {
+    let mut answers: HashMap<(String, Uuid), HashMap<i32, PartitionData>> = HashMap::new();
+    for topic in response.responses {
+        let of_topic = answers.entry((topic.topic.to_string(), topic.topic_id)).or_default();
+        of_topic.extend(topic.partitions.into_iter().map(|data| (data.partition_index, data)));
+    }
+    let by_id = answers.keys().any(|(_, id)| !id.is_nil());
+    let answered = asked.iter().filter_map(|asked @ (copy, _)| {
+        let key = if by_id {
+            (String::new(), copy.source_id()?)
+        } else {
+            (copy.partition.topic.to_string(), Uuid::nil())
+        };
+        Some((asked, answers.get_mut(&key)?.remove(&copy.partition.id.partition)?))
+    });
+    answered.collect()
+}

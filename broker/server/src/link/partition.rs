@@ -1,0 +1,405 @@
+//! The copy of one partition, in one leader epoch of this broker.
+//!
+//! The end of the log is the only progress that is stored. After any interruption the copy is opened again: its last batch is
+//! fetched once more, and compared.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_core::controller::LinkReport;
+use chronik_core::ids::{LeaderEpoch, Offset, Uuid};
+use chronik_core::link::status::Lag;
+use chronik_core::link::{Mismatch, NewBatches, new_batches};
+use chronik_core::metadata::link::LinkedTopic;
+use chronik_core::record_batch::{BatchHeader, empty_batch, patch_base};
+use chronik_storage::clock::{now_ms, steady_ms};
+use chronik_storage::handle::PartitionHandle;
+use chronik_storage::lock;
+use chronik_storage::partition::Partition;
+use chronik_storage::waiting::Confirmation;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use tokio::time::Instant;
+
+use super::copier::Copier;
+use super::source::Leader;
+use crate::peer::message::link::PartitionProgress;
+
+/// Shorter problems, such as the election of a leader, are not shown.
+const PROBLEM_SHOWN_AFTER: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(3);
+/// A source may seem shorter than its copy while it elects a leader.
+const SHORTER_LIMIT: Duration = Duration::from_secs(30);
+const COPY_ANEW: &str = "Delete the topic here to copy it anew, or promote it by force to keep what it has.";
+
+pub(super) struct PartitionCopy {
+    pub partition: Arc<Partition>,
+    pub epoch: LeaderEpoch,
+    created_ms: i64,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    is_active: bool,
+    can_commit: bool,
+    source_id: Option<Uuid>,
+    /// `None` while the partition is not being fetched.
+    cursor: Option<Cursor>,
+    /// The reason, and since when there has been one.
+    problem: Option<(String, Instant)>,
+    retry_at: Option<Instant>,
+    shorter_since: Option<Instant>,
+    report: Option<LinkReport>,
+    has_warned_of_tombstones: bool,
+    delete_below: Offset,
+    source_end: Option<Offset>,
+    bytes_per_offset: f64,
+    /// An end of the source that the copy has not reached yet, and when it was seen. These times are of the steady clock.
+    pending_end: Option<(Offset, i64)>,
+    /// When the source had nothing that the copy lacks now, as this leader has seen it.
+    complete_ms: Option<i64>,
+    /// Before that: when the newest copied record was written.
+    newest_ms: Option<i64>,
+    /// No record that the copy has was removed from the source before this.
+    exact_ms: Option<i64>,
+}
+
+/// Where the next fetch begins.
+#[derive(Clone, PartialEq)]
+pub(super) struct Cursor {
+    pub leader: Leader,
+    end: Offset,
+    last: Option<BatchHeader>,
+    is_verified: bool,
+    /// The source's log begins here, after `end`.
+    source_start: Option<Offset>,
+    /// When records were last received. Partitions that have waited longer come first in a request.
+    pub served: Option<Instant>,
+}
+
+impl Cursor {
+    pub fn offset(&self) -> Offset {
+        self.source_start.unwrap_or(if self.is_verified { self.end } else { self.end - 1 })
+    }
+}
+
+/// A time of the system clock, on the steady one.
+fn steady(time_ms: i64) -> i64 {
+    steady_ms() - now_ms().saturating_sub(time_ms).clamp(0, i64::MAX / 2)
+}
+
+impl PartitionCopy {
+    pub fn new(partition: Arc<Partition>, epoch: LeaderEpoch, linked: &LinkedTopic) -> PartitionCopy {
+        PartitionCopy { partition, epoch, created_ms: linked.created_ms, state: Mutex::default() }
+    }
+
+    pub fn update(&self, linked: &LinkedTopic, can_commit: bool) {
+        let mut state = lock(&self.state);
+        (state.is_active, state.can_commit, state.source_id) =
+            (linked.state.is_active(), can_commit, linked.source_id);
+        if !state.is_active {
+            (state.problem, state.retry_at, state.shorter_since) = (None, None, None);
+        }
+        if !state.is_active || !can_commit {
+            state.cursor = None;
+        }
+    }
+
+    pub fn source_id(&self) -> Option<Uuid> {
+        lock(&self.state).source_id
+    }
+
+    pub fn cursor(&self) -> Option<Cursor> {
+        lock(&self.state).cursor.clone()
+    }
+
+    /// The broker of the source from which it is being fetched.
+    pub fn address(&self) -> Option<Arc<str>> {
+        Some(lock(&self.state).cursor.as_ref()?.leader.address.clone())
+    }
+
+    /// Whether it has to be opened, or has something to report.
+    pub fn is_waiting(&self) -> bool {
+        let state = lock(&self.state);
+        state.report.is_some() || state.is_active && state.cursor.is_none()
+    }
+
+    /// Whether it is to be opened now. A log that is not committed to its end has to wait, so that its last batch can be read.
+    pub fn is_due(&self) -> bool {
+        let state = lock(&self.state);
+        let is_due =
+            state.is_active && state.can_commit && state.retry_at.is_none_or(|at| at <= Instant::now());
+        is_due
+            && state.cursor.is_none()
+            && state.report.is_none()
+            && self.partition.copied_log(self.epoch).is_some_and(|log| log.high_watermark == log.end)
+    }
+
+    pub fn report(&self) -> Option<LinkReport> {
+        lock(&self.state).report.clone()
+    }
+
+    pub fn reported(&self, report: &LinkReport) {
+        lock(&self.state).report.take_if(|pending| pending == report);
+    }
+
+    /// Stops fetching until it is opened again, which is tried less often the longer a problem lasts.
+    pub fn interrupt(&self, problem: Option<String>) {
+        let (mut state, now) = (lock(&self.state), Instant::now());
+        state.cursor = None;
+        if let Some(why) = problem {
+            let since = state.problem.as_ref().map_or(now, |(_, since)| *since);
+            (state.problem, state.retry_at) =
+                (Some((why, since)), Some(now + ((now - since) / 2).min(RETRY_MAX)));
+        }
+    }
+
+    fn fail(&self, why: impl std::fmt::Display, advice: &str) {
+        self.interrupt(None);
+        let why = format!("In partition {}, {why}. {advice}", self.partition.id.partition);
+        lock(&self.state).report = Some(LinkReport::Failure(why));
+    }
+
+    /// Begins to fetch from this leader, unless it does so already.
+    pub async fn open(&self, leader: Result<Leader, String>) {
+        let leader = match (leader, self.cursor()) {
+            // The broker that was asked may have old metadata.
+            (Ok(new), Some(old)) if new == old.leader || new.epoch < old.leader.epoch => return,
+            (Ok(_), Some(_)) => return self.interrupt(None),
+            (Ok(leader), None) => leader,
+            (Err(why), _) => return self.interrupt(Some(why)),
+        };
+        let Some(log) = self.partition.copied_log(self.epoch).filter(|log| log.high_watermark == log.end)
+        else {
+            return;
+        };
+        let mut last = None;
+        if log.local_start < log.end {
+            let read = PartitionHandle::read(&*self.partition, log.end - 1, log.end, 1, true).await;
+            match read.map(|read| BatchHeader::parse(read.pieces.first()?).ok()) {
+                Ok(header @ Some(_)) => last = header,
+                Ok(None) => return self.interrupt(Some("Its last batch cannot be read here.".to_owned())),
+                Err(e) => return self.interrupt(Some(format!("Its last batch cannot be read here: {e}."))),
+            }
+        }
+        let mut state = lock(&self.state);
+        let newest_ms = last.map(|last| last.max_timestamp).filter(|ms| *ms > 0);
+        state.newest_ms = state.newest_ms.or(newest_ms.map(steady));
+        state.exact_ms.get_or_insert_with(|| steady(self.created_ms.max(newest_ms.unwrap_or(0))));
+        if state.is_active {
+            state.cursor = Some(Cursor {
+                leader,
+                end: log.end,
+                last,
+                is_verified: log.end == 0,
+                source_start: None,
+                served: None,
+            });
+        }
+    }
+
+    /// The source does not have the offset of `cursor`, and begins at `start`.
+    pub fn out_of_range(&self, cursor: &Cursor, start: Offset) {
+        if start <= cursor.offset() {
+            return self.source_is_shorter(cursor.end);
+        }
+        if let Some(current) = lock(&self.state).cursor.as_mut().filter(|current| *current == cursor) {
+            (current.is_verified, current.source_start) =
+                (true, Some(start).filter(|start| *start > cursor.end));
+        }
+    }
+
+    fn source_is_shorter(&self, end: Offset) {
+        let why = format!(
+            "the source ends before offset {end}, where the copy ends: it was truncated or created again"
+        );
+        let since = *lock(&self.state).shorter_since.get_or_insert_with(Instant::now);
+        match since.elapsed() < SHORTER_LIMIT {
+            true => self.interrupt(Some(format!("In partition {}, {why}.", self.partition.id.partition))),
+            false => self.fail(why, COPY_ANEW),
+        }
+    }
+
+    /// Appends what the source has answered to `cursor`. The result resolves when that is durable.
+    pub async fn answered(
+        &self,
+        copier: &Copier,
+        cursor: Cursor,
+        data: PartitionData,
+    ) -> Option<Confirmation> {
+        if self.cursor().as_ref() != Some(&cursor) {
+            return None;
+        }
+        if self.partition.copied_log(self.epoch).is_none_or(|log| log.end != cursor.end) {
+            self.interrupt(None);
+            return None;
+        }
+        let new = self.select(&cursor, &data)?;
+        let batches = match cursor.source_start {
+            Some(start) => self.skip_to(start, copier, &cursor, &new)?,
+            None => new.bytes.clone(),
+        };
+        let (bytes, mut durable) = (batches.len() as u64, None);
+        if !batches.is_empty() {
+            // Before the append, which may be cancelled.
+            self.check_tombstones(&cursor, &new);
+            let appended = self.partition.append_copied(self.epoch, batches).await;
+            durable = appended
+                .inspect_err(|e| self.interrupt(Some(format!("Its records cannot be stored here: {e}."))))
+                .ok()?;
+        }
+        copier.copied_bytes.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed);
+        let mut state = lock(&self.state);
+        let mut next = Cursor { is_verified: true, source_start: None, ..cursor.clone() };
+        if let Some([first, last]) = new.ends {
+            (next.end, next.last, next.served) = (last.next_offset(), Some(last), Some(Instant::now()));
+            state.bytes_per_offset = bytes as f64 / (next.end - first.base_offset) as f64;
+            state.newest_ms =
+                state.newest_ms.max((last.max_timestamp > 0).then(|| steady(last.max_timestamp)));
+        }
+        if cursor.end == 0 {
+            state.exact_ms = Some(steady_ms());
+        }
+        if copier.follows_retention || cursor.end == 0 {
+            state.delete_below =
+                state.delete_below.max(data.log_start_offset).max(cursor.source_start.unwrap_or(0));
+        }
+        state.reached(next.end, data.high_watermark);
+        if state.cursor.as_ref() == Some(&cursor) {
+            state.cursor = Some(next);
+        }
+        durable
+    }
+
+    /// The batches that continue the log; `None` if the answer does not show that the source continues it.
+    fn select(&self, cursor: &Cursor, data: &PartitionData) -> Option<NewBatches> {
+        let mut fetched = data.records.clone().unwrap_or_default();
+        if fetched.is_empty() && cursor.source_start == Some(data.high_watermark) {
+            // The source has no records, and the log can only grow by a batch.
+            fetched = empty_batch(data.high_watermark - 1, self.epoch).into();
+        }
+        match new_batches(&fetched, cursor.end, cursor.last.as_ref()) {
+            Ok(new) if new.is_verified || cursor.is_verified && data.high_watermark >= cursor.end => return Some(new),
+            Ok(_) if data.high_watermark < cursor.end => self.source_is_shorter(cursor.end),
+            // The response had no room for it.
+            Ok(_) => {}
+            Err(e @ Mismatch::Differs(_)) => self.fail(format_args!("{e}: it was truncated or created again"), COPY_ANEW),
+            Err(e @ Mismatch::OldFormat(..)) => self.fail(
+                e,
+                "Raise message.format.version on the source, delete the old records there, and resume the link with --skip-deleted set.",
+            ),
+            Err(e @ Mismatch::Damaged(_)) => self.interrupt(Some(format!("In partition {}, {e}.", self.partition.id.partition))),
+        }
+        None
+    }
+
+    /// The batches to append if the source's log begins after the end of the copy.
+    fn skip_to(&self, start: Offset, copier: &Copier, cursor: &Cursor, new: &NewBatches) -> Option<Bytes> {
+        let [first, _] = new.ends?;
+        if cursor.end == 0 || first.base_offset == cursor.end {
+            return Some(new.bytes.clone());
+        }
+        let why = format!(
+            "the source has deleted the offsets {} to {} before they were copied",
+            cursor.end,
+            start - 1
+        );
+        // The markers of open transactions may be among them.
+        let markers = self.partition.abort_markers();
+        if !copier.spec.skip_deleted {
+            let name = &copier.name;
+            self.fail(why, &format!("To continue without them, run `chronik link alter {name} --skip-deleted` and `chronik link resume {name}`."));
+            return None;
+        } else if markers.len() as i64 > first.base_offset - cursor.end {
+            self.fail(format_args!("{why}, and the outcome of transactions is unknown"), COPY_ANEW);
+            return None;
+        }
+        let warning = format!("In partition {}, {why}. They were skipped.", self.partition.id.partition);
+        lock(&self.state).report = Some(LinkReport::Warning(warning));
+        let mut batches = Vec::new();
+        for (offset, marker) in (cursor.end..).zip(markers) {
+            let mut batch = marker.batch(now_ms());
+            patch_base(&mut batch, offset, self.epoch).ok()?;
+            batches.extend(batch);
+        }
+        batches.extend_from_slice(&new.bytes);
+        Some(batches.into())
+    }
+
+    /// Warns if the source may have removed the tombstone or marker of a record that the copy has.
+    fn check_tombstones(&self, cursor: &Cursor, new: &NewBatches) {
+        let (config, mut state) = (self.partition.settings().topic.clone(), lock(&self.state));
+        let is_late =
+            state.exact_ms.is_some_and(|ms| steady_ms() - ms > config.compaction.delete_retention_ms);
+        if is_late
+            && new.is_compacted
+            && config.cleanup.compact
+            && cursor.end > 0
+            && !state.has_warned_of_tombstones
+        {
+            let why = "The copy was behind for longer than delete.retention.ms while the source was compacted, so it may have keys that \
+                       the source has deleted. Delete the topic here to copy it anew.";
+            state.has_warned_of_tombstones = true;
+            state.report.get_or_insert(LinkReport::Warning(why.to_owned()));
+        }
+    }
+
+    /// Deletes what the source has deleted, as far as that is committed here.
+    pub async fn follow_log_start(&self) {
+        let Some(log) = self.partition.copied_log(self.epoch) else { return };
+        let offset = lock(&self.state).delete_below.min(log.high_watermark);
+        if offset > log.start && PartitionHandle::delete_in_tier(&*self.partition, offset).await.is_ok() {
+            // After an error, the start is still lower the next time.
+            let _ = self.partition.delete_before(offset);
+        }
+    }
+
+    pub fn progress(&self) -> Option<PartitionProgress> {
+        let (log, state) = (self.partition.copied_log(self.epoch)?, lock(&self.state));
+        let missing = |end: Offset| {
+            end.saturating_sub(log.high_watermark.max(state.delete_below)).max(0).unsigned_abs()
+        };
+        let records = state.source_end.map_or(0, missing);
+        let complete_ms = state.complete_ms.or(state.newest_ms).unwrap_or_else(|| steady(self.created_ms));
+        let problem = match &state.problem {
+            _ if state.is_active && !state.can_commit => {
+                Some("It has too few replicas in sync here.".to_owned())
+            }
+            Some((why, since)) if since.elapsed() >= PROBLEM_SHOWN_AFTER => Some(why.clone()),
+            _ => None,
+        };
+        Some(PartitionProgress {
+            id: self.partition.id,
+            leader_epoch: self.epoch,
+            high_watermark: log.high_watermark,
+            end: log.end,
+            open_transactions: self.partition.abort_markers().len(),
+            is_verified: state.problem.is_none()
+                && state.cursor.as_ref().is_some_and(|it| it.is_verified && it.source_start.is_none()),
+            lag: Lag {
+                records,
+                bytes: (records as f64 * state.bytes_per_offset) as u64,
+                ms: (steady_ms() - complete_ms).max(0).unsigned_abs(),
+                unknown_partitions: usize::from(state.source_end.is_none()),
+            },
+            problem,
+        })
+    }
+}
+
+impl State {
+    /// The copy ends at `end`, and the source has just said that it ends at `source_end`.
+    fn reached(&mut self, end: Offset, source_end: Offset) {
+        let now = (source_end, steady_ms());
+        let earlier = self.pending_end.take_if(|(pending, _)| *pending <= end);
+        if let Some((_, ms)) = if source_end <= end { Some(now) } else { earlier } {
+            (self.complete_ms, self.exact_ms, self.has_warned_of_tombstones) = (Some(ms), Some(ms), false);
+        }
+        if source_end > end {
+            self.pending_end.get_or_insert(now);
+        }
+        (self.source_end, self.problem, self.retry_at, self.shorter_since) =
+            (Some(source_end), None, None, None);
+    }
+}

@@ -1,0 +1,126 @@
+//! What a link would copy, and what it would leave out.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use chronik_core::controller::{LinkChange, preview_link};
+use chronik_core::ids::{TopicId, Uuid};
+use chronik_core::link::status::{Preview, TopicPreview, some_of};
+use chronik_core::link::{LinkSpec, Source, SourceTopic};
+
+use super::LinkService;
+use super::source::{Position, SourceClient};
+
+pub(super) fn share_groups_note(groups: &[String]) -> Option<String> {
+    let groups = some_of(groups.iter().map(String::as_str));
+    (!groups.is_empty()).then(|| format!("The progress of share groups is not copied: {groups}."))
+}
+
+fn has_old_format(topic: &SourceTopic) -> bool {
+    let mut settings = topic.settings.iter().flatten();
+    settings.any(|it| {
+        it.name == "message.format.version"
+            && ["0.8", "0.9", "0.10"].iter().any(|old| it.value.starts_with(old))
+    })
+}
+
+impl LinkService {
+    /// Reads a source, and changes nothing.
+    ///
+    /// # Errors
+    /// If it cannot be read, or the link would be refused.
+    pub async fn preview(&self, name: &str, spec: &LinkSpec) -> Result<Preview> {
+        let filters = spec.check().map_err(anyhow::Error::msg)?;
+        let mut client = SourceClient::new(spec, None);
+        let (source_cluster_id, topology) = (client.cluster_id().await?, client.topology(None).await?);
+        let source = client.survey(&topology, &filters, |topic| filters.has_topic(topic)).await?;
+        let put =
+            LinkChange::Put { spec: Box::new(spec.clone()), source_cluster_id: source_cluster_id.clone() };
+        let mut findings =
+            preview_link(&self.metadata.image(), (name, &filters), &put, &source, &mut || {
+                TopicId(Uuid::new_v4())
+            })?;
+
+        let names: Vec<&str> = source.topics.keys().map(String::as_str).collect();
+        let starts = client.offsets(&topology, &names, Position::Start).await?;
+        let ends = client.offsets(&topology, &names, Position::End).await?;
+        let sizes = client.sizes().await?;
+        let topics = source.topics.iter().map(|(name, topic)| {
+            let partitions = || (0..).take(topic.partitions);
+            let records = |partition: i32| {
+                let [start, end] =
+                    [&starts, &ends].map(|all| all.get(&(name.clone(), partition))?.clone().ok());
+                Some(end?.abs_diff(start?))
+            };
+            let old_format = || {
+                "Its message.format.version is older than 0.11, and Chronik stores only format v2.".to_owned()
+            };
+            TopicPreview {
+                name: name.clone(),
+                partitions: topic.partitions,
+                records: partitions().map(records).sum(),
+                bytes: partitions().map(|partition| sizes.largest(name, partition)).sum(),
+                problem: findings.problems.remove(name).or(has_old_format(topic).then(old_format)),
+            }
+        });
+        let topics = topics.collect();
+        let groups = client.groups(&topology, &filters).await?;
+        findings.notes.extend(self.access_notes(&mut client, &source, true).await);
+        findings.notes.extend(share_groups_note(&groups.share_groups));
+        Ok(Preview {
+            source_cluster_id,
+            topics,
+            groups: groups.of_consumers.values().map(Vec::len).sum(),
+            acls: source.acls.map_or(0, |acls| acls.len()),
+            quotas: source
+                .quotas
+                .iter()
+                .flatten()
+                .filter(|((entity, _), _)| filters.has_quotas_of(entity))
+                .count(),
+            notes: findings.notes,
+        })
+    }
+
+    /// What is left out of the source's ACLs, quotas and users. Only a preview asks for what the link does not select: the source
+    /// may log each refusal.
+    pub(super) async fn access_notes(
+        &self,
+        client: &mut SourceClient,
+        source: &Source,
+        is_preview: bool,
+    ) -> Vec<String> {
+        let (wants_acls, wants_quotas) = (!client.spec.acls.is_empty(), !client.spec.quotas.is_empty());
+        let mut notes = Vec::new();
+        if wants_acls && source.acls.is_none() {
+            notes.push("The source has no authorizer, and so no ACLs.".to_owned());
+        } else if wants_acls && !self.has_authorizer {
+            notes.push("The copied ACLs have no effect until this cluster has an authorizer.".to_owned());
+        } else if !wants_acls
+            && is_preview
+            && client.acls().await.is_ok_and(|acls| acls.is_some_and(|it| !it.is_empty()))
+        {
+            notes.push("The source has ACLs, which are not copied. Select them with --acls.".to_owned());
+        }
+        if wants_quotas && source.quotas.is_none() {
+            notes.push("The source does not list its quotas; Kafka does so from 2.6 on.".to_owned());
+        } else if !wants_quotas
+            && is_preview
+            && client.quotas().await.is_ok_and(|quotas| quotas.is_some_and(|it| !it.is_empty()))
+        {
+            notes.push("The source has quotas, which are not copied. Select them with --quotas.".to_owned());
+        }
+        if wants_acls || is_preview {
+            let (users, image) = (client.users().await.unwrap_or_default(), self.metadata.image());
+            let known: BTreeSet<&str> = image.users().iter().map(|(user, ..)| user).collect();
+            let missing =
+                Vec::from_iter(users.iter().map(String::as_str).filter(|user| !known.contains(user)))
+                    .join(", ");
+            notes.extend(
+                (!missing.is_empty())
+                    .then(|| format!("Passwords cannot be copied. Run `chronik users set` for {missing}.")),
+            );
+        }
+        notes
+    }
+}

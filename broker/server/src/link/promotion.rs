@@ -1,0 +1,164 @@
+//! Completes a promotion once the source stands still, and the copy has all of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+use chronik_core::controller::finish_promotion;
+use chronik_core::ids::{Offset, TopicIdPartition};
+use chronik_core::link::status::{State, some_of};
+use tokio::time::Instant;
+
+use super::LinkService;
+use super::source::{Leader, Position, SourceClient, SourceOffsets, Topology};
+use super::status::Progress;
+use crate::peer::message::link::{ControllerReport, GroupOffset};
+
+/// For this long, neither the ends of the source's partitions nor its groups' offsets may change.
+const STILL_FOR: Duration = Duration::from_secs(1);
+/// The reasons to wait that are reported.
+const REASONS_MAX: usize = 20;
+
+/// What a round of the controller has read and done.
+pub(super) struct Round<'a> {
+    pub name: &'a str,
+    pub topology: &'a Topology,
+    pub progress: &'a Progress,
+    pub offsets: &'a SourceOffsets,
+    pub report: &'a ControllerReport,
+}
+
+/// The source, as far as the promoted topics are concerned.
+#[derive(Default, PartialEq)]
+struct Snapshot {
+    ends: BTreeMap<(String, i32), Offset>,
+    leaders: Vec<Leader>,
+    offsets: BTreeMap<String, Vec<GroupOffset>>,
+}
+
+#[derive(Default)]
+pub(super) struct Promotion {
+    /// The source as it was last seen, and since when it has been so.
+    seen: Option<(Snapshot, Instant)>,
+    /// What had changed then.
+    activity: Vec<String>,
+}
+
+impl Promotion {
+    /// Promotes the topics, or returns what that waits for.
+    pub async fn advance(
+        &mut self,
+        service: &LinkService,
+        source: &mut SourceClient,
+        round: Round<'_>,
+    ) -> Result<Vec<String>> {
+        let Round { name, topology, progress, offsets, report } = round;
+        let (image, began) = (service.metadata.image(), Instant::now());
+        let (topics, others): (Vec<_>, Vec<_>) =
+            image.topics_of_link(name).partition(|(_, it)| it.state == State::Promoting);
+        let names: Vec<&str> = topics.iter().map(|(topic, _)| &*topic.name).collect();
+        let is_promoted = |topic: &str| names.binary_search(&topic).is_ok();
+        let is_whole = report.link.state == State::Promoting;
+
+        let mut waiting = report.problems.clone();
+        let problems = report.topic_problems.iter().filter(|(topic, _)| is_whole || is_promoted(topic));
+        waiting.extend(problems.map(|(topic, why)| format!("Topic {topic}: {why}")));
+        let left_behind = others.iter().filter(|(topic, _)| is_whole && topic.mirror().is_some());
+        waiting.extend(left_behind.map(|(topic, it)| {
+            format!("Topic {} is {}, and has to be promoted with the others.", topic.name, it.state.name())
+        }));
+        let unstable = offsets.unstable.iter().find(|(_, topic)| is_promoted(topic));
+        waiting
+            .extend(unstable.map(|(group, _)| {
+                format!("Group {group} has offsets in an open transaction on the source.")
+            }));
+
+        // The end is read last, so that a record in between shows.
+        let stable_ends = source.offsets(topology, &names, Position::StableEnd).await?;
+        let ends = source.offsets(topology, &names, Position::End).await?;
+        let (mut now, mut complete) = (Snapshot::default(), BTreeSet::new());
+        for (topic, linked) in &topics {
+            let mut reason = None;
+            for (partition, _) in (0..).zip(&topic.partitions) {
+                let (key, id) =
+                    ((topic.name.to_string(), partition), TopicIdPartition { topic_id: topic.id, partition });
+                let checked = topology.leader(&topic.name, linked.source_id, partition).and_then(|leader| {
+                    let [stable_end, end] = [&stable_ends, &ends].map(|all| all.get(&key).cloned().unwrap_or(Err("Its end is unknown.".to_owned())));
+                    let (stable_end, end) = (stable_end?, end?);
+                    now.leaders.push(leader);
+                    now.ends.insert(key, end);
+                    match progress.partitions.get(&id) {
+                        _ if stable_end < end => Err(format!("Partition {partition} has an open transaction on the source.")),
+                        None => Err(format!("Partition {partition} has no leader here.")),
+                        Some(copy) if !copy.is_verified || (copy.high_watermark, copy.end) != (end, end) => Err(copy.problem.clone().unwrap_or_else(|| {
+                            format!("Partition {partition} is copied up to offset {} of {end}.", copy.high_watermark)
+                        })),
+                        Some(copy) if copy.open_transactions > 0 => Err(format!(
+                            "Partition {partition} lacks the end of a transaction. Delete the topic here to copy it anew, or promote by force to abort it."
+                        )),
+                        Some(copy) => Ok(copy.leader_epoch),
+                    }
+                });
+                match checked {
+                    Ok(epoch) => _ = complete.insert((id, epoch)),
+                    Err(why) => _ = reason.get_or_insert(why),
+                }
+            }
+            waiting.extend(reason.map(|why| format!("Topic {}: {why}", topic.name)));
+        }
+        for (group, offsets) in &offsets.committed {
+            let offsets: Vec<_> =
+                offsets.iter().filter(|offset| is_promoted(&offset.topic)).cloned().collect();
+            now.offsets.extend((!offsets.is_empty()).then(|| (group.clone(), offsets)));
+        }
+
+        if !self.stands_still(now, began) {
+            waiting.splice(0..0, self.activity.clone());
+            waiting.extend(waiting.is_empty().then(|| "Checking that the source stands still.".to_owned()));
+        }
+        if waiting.is_empty() {
+            let decide = |image: &_| {
+                finish_promotion(image, name, &complete).map(|records| (records.clone(), !records.is_empty()))
+            };
+            match service.metadata.change(decide).await {
+                Ok(true) => tracing::info!(link = name, "promoted: {}", some_of(names)),
+                Ok(false) => waiting.push("The topics have changed here, and are checked again.".to_owned()),
+                Err(e) => waiting.push(e.message),
+            }
+        }
+        waiting.truncate(REASONS_MAX);
+        Ok(waiting)
+    }
+
+    /// Whether the source has been the same for long enough when the last look at it `began`.
+    fn stands_still(&mut self, now: Snapshot, began: Instant) -> bool {
+        match &self.seen {
+            Some((before, since)) if *before == now => {
+                return began.saturating_duration_since(*since) >= STILL_FOR;
+            }
+            Some((before, _)) => {
+                let grown =
+                    now.ends.iter().filter(|(key, end)| before.ends.get(*key).is_some_and(|old| old != *end));
+                let topics = some_of(BTreeSet::from_iter(grown.map(|((topic, _), _)| topic.as_str())));
+                let moved = now
+                    .offsets
+                    .iter()
+                    .filter(|(group, offsets)| before.offsets.get(*group) != Some(*offsets));
+                let groups = some_of(moved.map(|(group, _)| group.as_str()));
+                self.activity = Vec::from_iter(
+                    [
+                        (!topics.is_empty())
+                            .then(|| format!("Producers still write to {topics} on the source. Stop them.")),
+                        (!groups.is_empty())
+                            .then(|| format!("Consumers of {groups} still commit on the source. Stop them.")),
+                    ]
+                    .into_iter()
+                    .flatten(),
+                );
+            }
+            None => {}
+        }
+        self.seen = Some((now, Instant::now()));
+        false
+    }
+}

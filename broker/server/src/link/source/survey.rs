@@ -1,0 +1,114 @@
+//! Reads the topics of a source with their settings, and its ACLs, quotas and users.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result};
+use chronik_client::{ClientError, Sizes};
+use chronik_core::controller::resource_type;
+use chronik_core::link::{Filters, Source, SourceSetting, SourceTopic};
+use chronik_core::metadata::config::ConfigSource;
+use chronik_core::security::acl::{Acl, Filter};
+use chronik_core::security::quota::{Entity, Kind, Rate};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::DescribeConfigsRequest;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+
+use super::{SourceClient, Topology, refusal};
+
+/// In one request for settings.
+const TOPICS_MAX: usize = 500;
+
+impl SourceClient {
+    /// The topics that `is_wanted` selects, and ACLs and quotas if the link copies any.
+    pub async fn survey(
+        &mut self,
+        topology: &Topology,
+        filters: &Filters,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Source> {
+        let mut source = Source::default();
+        for (name, topic) in topology.topics.iter().filter(|(name, _)| is_wanted(name)) {
+            let topic = match topic {
+                Ok(topic) if topic.is_internal => continue,
+                Ok(topic) => {
+                    SourceTopic { id: topic.id, partitions: topic.partitions.len(), settings: Ok(Vec::new()) }
+                }
+                Err(error) => return Err(anyhow::anyhow!("it cannot describe topic {name}: {error}")),
+            };
+            source.topics.insert(name.clone(), topic);
+        }
+        if !self.spec.settings.is_empty() {
+            self.read_settings(&mut source.topics).await?;
+        }
+        if !self.spec.acls.is_empty() {
+            let acls = self.acls().await.context("its ACLs need Describe on the cluster")?;
+            source.acls =
+                acls.map(|acls| acls.into_iter().filter(|acl| filters.has_acls_of(&acl.principal)).collect());
+        }
+        if !self.spec.quotas.is_empty() {
+            source.quotas = self.quotas().await.context("its quotas need DescribeConfigs on the cluster")?;
+        }
+        Ok(source)
+    }
+
+    async fn read_settings(&mut self, topics: &mut BTreeMap<String, SourceTopic>) -> Result<()> {
+        topics
+            .values_mut()
+            .for_each(|topic| topic.settings = Err("The source does not return its settings.".to_owned()));
+        for names in Vec::from_iter(topics.keys().cloned()).chunks(TOPICS_MAX) {
+            let resource = |name: &String| {
+                let topic = DescribeConfigsResource::default().with_resource_type(resource_type::TOPIC);
+                topic.with_resource_name(name.clone().into()).with_configuration_keys(None)
+            };
+            let request =
+                DescribeConfigsRequest::default().with_resources(names.iter().map(resource).collect());
+            for result in self.client().await?.call_any(&request).await?.results {
+                let Some(topic) = topics.get_mut(&*result.resource_name) else { continue };
+                let settings = result.configs.iter().filter_map(|it| {
+                    let is_own = it.config_source == ConfigSource::DynamicTopic as i8;
+                    Some(SourceSetting {
+                        name: it.name.to_string(),
+                        value: it.value.as_ref()?.to_string(),
+                        is_own,
+                    })
+                });
+                topic.settings = match ResponseError::try_from_code(result.error_code) {
+                    None => Ok(settings.collect()),
+                    Some(error) => Err(refusal(error, "DescribeConfigs")),
+                };
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` if the source has no authorizer.
+    pub async fn acls(&mut self) -> Result<Option<BTreeSet<Acl>>> {
+        match self.client().await?.acls(&Filter::default()).await {
+            Err(ClientError::Refused(refusal)) if refusal.code == ResponseError::SecurityDisabled.code() => {
+                Ok(None)
+            }
+            acls => Ok(Some(acls?.into_iter().collect())),
+        }
+    }
+
+    /// `None` before Kafka 2.6.
+    pub async fn quotas(&mut self) -> Result<Option<BTreeMap<(Entity, Kind), Rate>>> {
+        let quotas = match self.client().await?.quotas(&Entity::default()).await {
+            Err(ClientError::Unsupported { .. }) => return Ok(None),
+            quotas => quotas?,
+        };
+        let each = quotas.iter().flat_map(|(entity, values)| {
+            values.iter().filter_map(|(kind, value)| Some(((entity.clone(), *kind), Rate::new(*value)?)))
+        });
+        Ok(Some(each.collect()))
+    }
+
+    /// The users with a SCRAM password.
+    pub async fn users(&mut self) -> Result<BTreeSet<String>> {
+        Ok(self.client().await?.users().await?.into_iter().map(|(user, ..)| user).collect())
+    }
+
+    pub async fn sizes(&mut self) -> Result<Sizes> {
+        Ok(self.client().await?.sizes().await?)
+    }
+}

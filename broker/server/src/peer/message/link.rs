@@ -1,0 +1,67 @@
+//! What brokers ask each other for links.
+
+use std::collections::BTreeMap;
+
+use chronik_core::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use chronik_core::link::LinkSpec;
+use chronik_core::link::status::Lag;
+use chronik_core::metadata::link::Link;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum LinkRequest {
+    /// Whether the broker can read the link's properties, and reach its source.
+    Check(Box<LinkSpec>),
+    /// Answered once the broker has the metadata up to `offset`.
+    Progress { link: String, offset: u64 },
+    /// For the coordinator of these groups.
+    CopyOffsets(Vec<GroupOffsets>),
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum LinkResponse {
+    /// The id of the source, or why it is unknown.
+    Checked(Result<String, String>),
+    Progress(Vec<PartitionProgress>, Option<Box<ControllerReport>>),
+    /// Kafka's error codes, in the order of the request.
+    Copied(Vec<i16>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupOffsets {
+    pub group: String,
+    pub offsets: Vec<GroupOffset>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupOffset {
+    pub topic: String,
+    pub partition: i32,
+    pub offset: Offset,
+    pub metadata: String,
+}
+
+/// A copied partition, as its leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionProgress {
+    pub id: TopicIdPartition,
+    pub leader_epoch: LeaderEpoch,
+    pub high_watermark: Offset,
+    pub end: Offset,
+    pub open_transactions: usize,
+    /// The source's log is known to continue this one.
+    pub is_verified: bool,
+    pub lag: Lag,
+    pub problem: Option<String>,
+}
+
+/// What the active controller has found when it last looked at a source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControllerReport {
+    /// As it was then.
+    pub link: Link,
+    pub problems: Vec<String>,
+    pub topic_problems: BTreeMap<String, String>,
+    pub notes: Vec<String>,
+    pub waiting_for: Vec<String>,
+}

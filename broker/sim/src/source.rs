@@ -1,0 +1,44 @@
+//! The source of a link: a cluster of one broker, on a machine of its own.
+
+use chronik_server::config::Config;
+use chronik_server::run::{run_until, runtime};
+
+use crate::cluster::{BROKERS_MAX, CLIENT_PORT, SETTINGS, replace_disks, wait_until_ended};
+use crate::os::{self, HostId, address_of};
+use crate::random::pause;
+
+pub const HOST: HostId = BROKERS_MAX + 1;
+
+pub fn address() -> String {
+    format!("{}:{CLIENT_PORT}", address_of(HOST))
+}
+
+fn config() -> Config {
+    let listener = format!("PLAINTEXT://{}", address());
+    let own = [
+        ("listeners", listener.as_str()),
+        ("chronik.admin.listen", "none"),
+        ("chronik.data.dir", "/0/data"),
+        ("chronik.wal.flush.mode", "fdatasync"),
+        ("chronik.wal.in.flight", "1"),
+    ];
+    let mut config = Config::of(&[SETTINGS, &own].concat()).expect("valid settings");
+    (config.wal_file_bytes, config.wal_size_bytes) = (1 << 20, 4 << 20);
+    config
+}
+
+/// Keeps it running. Never returns.
+pub async fn supervise() {
+    replace_disks(HOST);
+    loop {
+        let config = config();
+        os::spawn_process(HOST, move || {
+            let runtime = runtime(&config).expect("a runtime");
+            runtime
+                .block_on(run_until(config, std::future::pending()))
+                .expect("a source without faulty disks");
+        });
+        wait_until_ended(HOST).await;
+        pause(0..=2000).await;
+    }
+}

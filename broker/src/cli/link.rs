@@ -1,0 +1,209 @@
+//! `chronik link`: copies topics from another cluster with the same offsets.
+
+mod definition;
+mod promote;
+mod show;
+
+use std::io::Write;
+
+use anyhow::{Result, ensure};
+use chronik_core::link::status::{LinkStatus, Preview, Selection};
+use chronik_core::link::{LinkSpec, check_name};
+use clap::{Args, Subcommand};
+use reqwest::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::time::{Duration, Instant, sleep};
+
+use self::definition::Definition;
+use super::cluster::admin::{AdminServer, ClusterOptions};
+use super::{Steady, runtime};
+
+/// How long a command waits until the cluster has looked at the source.
+const FIRST_LOOK_LIMIT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Args)]
+pub struct LinkArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// A link of a running cluster.
+#[derive(Debug, Args)]
+struct Target {
+    /// Name of the link
+    #[arg(value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
+    name: String,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+}
+
+#[derive(Debug, Args)]
+struct SomeTopics {
+    /// Only those of its topics that match this regular expression
+    #[arg(long, value_name = "REGEX")]
+    topics: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Begin to copy topics, their settings and the offsets of groups from another cluster
+    #[command(mut_arg("source", |arg| arg.required(true)), mut_arg("topics", |arg| arg.required(true)))]
+    Create {
+        #[command(flatten)]
+        definition: Definition,
+        #[command(flatten)]
+        link: Target,
+    },
+    /// Change the filters, the throttle or the address of a link
+    Alter {
+        #[command(flatten)]
+        definition: Definition,
+        #[command(flatten)]
+        link: Target,
+    },
+    /// List the links with their lag
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
+    /// Show the state and the lag of each topic, and what needs attention
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        link: Target,
+    },
+    /// Stop copying; the topics stay read-only
+    Pause {
+        #[command(flatten)]
+        some: SomeTopics,
+        #[command(flatten)]
+        link: Target,
+    },
+    /// Copy again after a pause or a failure, cancel a promotion, or dismiss warnings
+    Resume {
+        #[command(flatten)]
+        some: SomeTopics,
+        #[command(flatten)]
+        link: Target,
+    },
+    /// Make the topics writable, as soon as the source stands still and all of it is copied
+    Promote {
+        #[command(flatten)]
+        some: SomeTopics,
+        #[command(flatten)]
+        options: promote::Options,
+        #[command(flatten)]
+        link: Target,
+    },
+    /// Delete a link; its promoted topics stay
+    Delete {
+        /// Also delete its topics that are not promoted
+        #[arg(long)]
+        delete_topics: bool,
+        #[command(flatten)]
+        link: Target,
+    },
+}
+
+/// One link, on an admin server.
+struct Remote {
+    target: Target,
+    admin: AdminServer,
+}
+
+async fn connect(cluster: &ClusterOptions) -> Result<AdminServer> {
+    cluster.admin.connect(&mut cluster.server.connect().await?).await
+}
+
+impl Remote {
+    async fn of(target: Target) -> Result<Remote> {
+        Ok(Remote { admin: connect(&target.cluster).await?, target })
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        rest: &str,
+        body: &impl Serialize,
+    ) -> Result<T> {
+        self.admin
+            .call(method, &format!("/v1/links/{}{rest}", self.target.name), serde_json::to_vec(body)?)
+            .await
+    }
+
+    async fn status(&self) -> Result<LinkStatus> {
+        self.admin.get(&format!("/v1/links/{}", self.target.name)).await
+    }
+
+    async fn define(&self, spec: &LinkSpec, is_dry_run: bool, out: &mut impl Write) -> Result<()> {
+        if is_dry_run {
+            return show::preview(&self.call::<Preview>(Method::POST, "/preview", spec).await?, out);
+        }
+        let (mut status, deadline) =
+            (self.call::<LinkStatus>(Method::PUT, "", spec).await?, Instant::now() + FIRST_LOOK_LIMIT);
+        let is_known = |it: &LinkStatus| {
+            it.lag.unknown_partitions == 0 || !it.state.is_active() || it.all_problems().next().is_some()
+        };
+        while !(status.is_current && is_known(&status)) && Instant::now() < deadline {
+            sleep(Duration::from_millis(100)).await;
+            status = self.status().await?;
+        }
+        show::status(&status, out)
+    }
+}
+
+/// Runs `chronik link`. Must not be called inside an async runtime, since it creates its own.
+///
+/// # Errors
+/// With a message for the user.
+pub fn run(args: LinkArgs) -> Result<()> {
+    let mut out = Steady::new(std::io::stdout().lock());
+    runtime()?.block_on(execute(args.command, &mut out))?;
+    Ok(out.finish()?)
+}
+
+async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
+    match command {
+        Command::Create { definition, link } => {
+            let (spec, link) = (definition.apply(LinkSpec::default())?, Remote::of(link).await?);
+            let (name, all) = (&link.target.name, link.admin.get::<Vec<LinkStatus>>("/v1/links").await?);
+            let is_taken = all.iter().any(|other| other.name == *name && other.spec != spec);
+            ensure!(!is_taken, "there is a link {name} already; `chronik link alter {name}` changes it");
+            link.define(&spec, definition.dry_run, out).await
+        }
+        Command::Alter { definition, link } => {
+            let link = Remote::of(link).await?;
+            link.define(&definition.apply(link.status().await?.spec)?, definition.dry_run, out).await
+        }
+        Command::List { json, cluster } => {
+            show::list(&connect(&cluster).await?.get::<Vec<LinkStatus>>("/v1/links").await?, json, out)
+        }
+        Command::Status { json, link } => match Remote::of(link).await?.status().await? {
+            status if json => Ok(writeln!(out, "{:#}", json!(status))?),
+            status => show::status(&status, out),
+        },
+        Command::Pause { some, link } => change_state(link, "/pause", some, out).await,
+        Command::Resume { some, link } => change_state(link, "/resume", some, out).await,
+        Command::Promote { some, options, link } => {
+            promote::run(Remote::of(link).await?, some.topics, &options, out).await
+        }
+        Command::Delete { delete_topics, link } => {
+            let link = Remote::of(link).await?;
+            link.call::<Value>(Method::DELETE, &format!("?topics={delete_topics}"), &()).await?;
+            Ok(writeln!(out, "Deleted link {}.", link.target.name)?)
+        }
+    }
+}
+
+async fn change_state(link: Target, action: &str, some: SomeTopics, out: &mut impl Write) -> Result<()> {
+    let selection = Selection { topics: some.topics, force: false };
+    let status: LinkStatus = Remote::of(link).await?.call(Method::POST, action, &selection).await?;
+    Ok(writeln!(out, "{}", show::summary(&status))?)
+}

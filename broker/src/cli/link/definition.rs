@@ -1,0 +1,85 @@
+//! The options that define a link.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use chronik_core::link::LinkSpec;
+use clap::Args;
+
+#[derive(Debug, Args)]
+pub struct Definition {
+    /// Brokers of the cluster to copy from; separate several with commas
+    #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::with_ports)]
+    source: Option<String>,
+    /// Client properties for the source, with security.protocol, ssl.* and sasl.* keys. Every broker reads this path itself
+    #[arg(long, value_name = "FILE", value_parser = |path: &str| anyhow::Ok(PathBuf::from(path)))]
+    source_config: Option<PathBuf>,
+    /// The topics to copy, as a regular expression for the whole name; '.*' for all
+    #[arg(long, value_name = "REGEX")]
+    topics: Option<String>,
+    /// Except these topics
+    #[arg(long, value_name = "REGEX")]
+    exclude_topics: Option<String>,
+    /// The groups whose offsets are copied; '' for none [default: all]
+    #[arg(long, value_name = "REGEX")]
+    groups: Option<String>,
+    /// Except these groups
+    #[arg(long, value_name = "REGEX")]
+    exclude_groups: Option<String>,
+    /// The settings of topics that are copied [default: all that do not depend on the cluster]
+    #[arg(long, value_name = "REGEX")]
+    settings: Option<String>,
+    /// Except these settings. Without retention.ms, records that the source deletes are kept
+    #[arg(long, value_name = "REGEX")]
+    exclude_settings: Option<String>,
+    /// Copy the ACLs of these principals, such as 'User:.*' [default: none]
+    #[arg(long, value_name = "REGEX")]
+    acls: Option<String>,
+    /// Copy the quotas of these users, client ids and addresses [default: none]
+    #[arg(long, value_name = "REGEX")]
+    quotas: Option<String>,
+    /// Bytes per second that each broker may fetch; 0 for no limit
+    #[arg(long, value_name = "BYTES")]
+    throttle: Option<u64>,
+    /// Replicas of new topics [default: that of this cluster]
+    #[arg(long, value_name = "COUNT")]
+    replication_factor: Option<i16>,
+    /// If the source deletes records before they are copied, continue with a warning instead of stopping
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    skip_deleted: Option<bool>,
+    /// Only show what would be copied, how much it is, and what would be left out
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+impl Definition {
+    /// `spec` with the options that were given.
+    pub fn apply(&self, mut spec: LinkSpec) -> Result<LinkSpec> {
+        for (field, option) in [
+            (&mut spec.source, &self.source),
+            (&mut spec.topics, &self.topics),
+            (&mut spec.exclude_topics, &self.exclude_topics),
+            (&mut spec.groups, &self.groups),
+            (&mut spec.exclude_groups, &self.exclude_groups),
+            (&mut spec.settings, &self.settings),
+            (&mut spec.exclude_settings, &self.exclude_settings),
+            (&mut spec.acls, &self.acls),
+            (&mut spec.quotas, &self.quotas),
+        ] {
+            option.iter().for_each(|value| field.clone_from(value));
+        }
+        match &self.source_config {
+            Some(path) if path.as_os_str().is_empty() => spec.source_config = None,
+            Some(path) => {
+                spec.source_config =
+                    Some(std::path::absolute(path).context("--source-config")?.display().to_string())
+            }
+            None => {}
+        }
+        spec.throttle = self.throttle.or(spec.throttle).filter(|rate| *rate > 0);
+        spec.replication_factor = self.replication_factor.or(spec.replication_factor);
+        spec.skip_deleted = self.skip_deleted.unwrap_or(spec.skip_deleted);
+        spec.check().map_err(anyhow::Error::msg)?;
+        Ok(spec)
+    }
+}

@@ -1,0 +1,174 @@
+//! `chronik link promote`
+
+use std::io::{IsTerminal, Write};
+
+use anyhow::{Result, bail};
+use chronik_client::readable;
+use chronik_core::link::status::{Lag, LinkStatus, Selection, State, TopicStatus, some_of};
+use chronik_core::link::topic_filter;
+use clap::Args;
+use regex::Regex;
+use reqwest::Method;
+use tokio::time::{Duration, Instant, sleep};
+
+use super::{Remote, connect};
+use crate::cli::cluster::progress::duration;
+use crate::cli::count;
+
+const POLL: Duration = Duration::from_millis(100);
+/// Between lines of progress that do not go to a terminal.
+const LINE_EVERY: Duration = Duration::from_secs(2);
+/// How long the command continues without an answer of the cluster.
+const SILENCE_LIMIT: Duration = Duration::from_secs(60);
+const BAR_WIDTH: u64 = 20;
+
+#[derive(Debug, Args)]
+pub struct Options {
+    /// For a source that is lost: promote at once, without what was not copied, and abort open transactions
+    #[arg(long)]
+    force: bool,
+    /// Cancel the promotion if it is not complete after this time [default: wait]
+    #[arg(long, value_name = "SECONDS", conflicts_with = "force")]
+    timeout: Option<u64>,
+}
+
+fn selected<'a>(status: &'a LinkStatus, filter: &Regex) -> Vec<&'a TopicStatus> {
+    status.topics.iter().filter(|topic| filter.is_match(&topic.name)).collect()
+}
+
+pub async fn run(
+    mut link: Remote,
+    topics: Option<String>,
+    options: &Options,
+    out: &mut impl Write,
+) -> Result<()> {
+    let filter = topic_filter(topics.as_deref().unwrap_or(".*")).map_err(anyhow::Error::msg)?;
+    let (selection, began) = (Selection { topics, force: options.force }, Instant::now());
+    let before = link.status().await?;
+    let mut status: LinkStatus = link.call(Method::POST, "/promote", &selection).await?;
+    let (mut progress, mut answered) = (Progress::new(), Instant::now());
+    loop {
+        let topics = selected(&status, &filter);
+        let is_promoting = |state: State| state == State::Promoting;
+        if !topics.iter().any(|it| is_promoting(it.state))
+            && (selection.topics.is_some() || !is_promoting(status.state))
+        {
+            break;
+        }
+        if options.timeout.is_some_and(|seconds| began.elapsed().as_secs() >= seconds) {
+            let waiting_for = status.waiting_for.join(" ");
+            // It may have been completed just now.
+            let _ = link.call::<LinkStatus>(Method::POST, "/resume", &selection).await;
+            status = link.status().await?;
+            if selected(&status, &filter).iter().all(|it| it.state == State::Promoted) {
+                break;
+            }
+            progress.end(out)?;
+            bail!(
+                "the promotion was cancelled after {}, and the topics are read-only. {waiting_for}",
+                duration(began.elapsed().as_secs())
+            );
+        }
+        progress.show(topics.iter().map(|topic| topic.lag).sum(), status.waiting_for.first(), out)?;
+        sleep(POLL).await;
+        match link.status().await {
+            Ok(next) => (status, answered) = (next, Instant::now()),
+            Err(e) if answered.elapsed() > SILENCE_LIMIT => {
+                return Err(e.context("the promotion continues, but its progress cannot be read"));
+            }
+            // That broker may have stopped.
+            Err(_) => link.admin = connect(&link.target.cluster).await.unwrap_or(link.admin),
+        }
+    }
+    progress.end(out)?;
+    let topics = selected(&status, &filter);
+    if topics.iter().any(|topic| topic.state != State::Promoted) {
+        let problems = Vec::from_iter(status.all_problems()).join(" ");
+        bail!("the promotion was cancelled, and the topics are read-only. {problems}");
+    }
+    writeln!(
+        out,
+        "Promoted after {:.1} s: {} can be written now.",
+        began.elapsed().as_secs_f64(),
+        count(topics.len(), "topic")
+    )?;
+    if options.force {
+        report_losses(&before, &filter, out)?;
+    }
+    Ok(status.warnings().try_for_each(|warning| writeln!(out, "Warning: {warning}"))?)
+}
+
+fn report_losses(before: &LinkStatus, filter: &Regex, out: &mut impl Write) -> Result<()> {
+    let mut topics = selected(before, filter);
+    topics.retain(|topic| topic.state != State::Promoted);
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let lag: Lag = topics.iter().map(|topic| topic.lag).sum();
+    let time = duration(lag.ms.div_ceil(1000));
+    writeln!(
+        out,
+        "What the source got in the last {time} may be missing, and consumers may read some records again."
+    )?;
+    for (what, of) in [
+        ("Records known to be missing", (|it| it.lag.records) as fn(&TopicStatus) -> u64),
+        ("Partitions whose end on the source is unknown", |it| it.lag.unknown_partitions as u64),
+        ("Open transactions aborted, counted in each partition", |it| it.open_transactions as u64),
+    ] {
+        let affected = some_of(topics.iter().filter(|topic| of(topic) > 0).map(|topic| topic.name.as_str()));
+        if !affected.is_empty() {
+            writeln!(out, "{what}: {}, in {affected}.", topics.iter().map(|topic| of(topic)).sum::<u64>())?;
+        }
+    }
+    Ok(())
+}
+
+/// A bar that is redrawn on a terminal, with each new reason to wait on a line above it. Elsewhere, a line from time to time.
+struct Progress {
+    is_terminal: bool,
+    greatest_lag: u64,
+    reason: String,
+    printed: Instant,
+}
+
+impl Progress {
+    fn new() -> Progress {
+        Progress {
+            is_terminal: std::io::stdout().is_terminal(),
+            greatest_lag: 0,
+            reason: String::new(),
+            printed: Instant::now(),
+        }
+    }
+
+    fn show(&mut self, lag: Lag, reason: Option<&String>, out: &mut impl Write) -> Result<()> {
+        self.greatest_lag = self.greatest_lag.max(lag.records);
+        let left =
+            lag.records.saturating_mul(BAR_WIDTH).div_ceil(self.greatest_lag.max(1)).min(BAR_WIDTH) as usize;
+        let bar = format!(
+            "[{}{}] {} to copy ({})",
+            "#".repeat(BAR_WIDTH as usize - left),
+            ".".repeat(left),
+            count(lag.records, "record"),
+            readable(lag.bytes)
+        );
+        let reason = reason.map_or("", String::as_str);
+        self.end(out)?;
+        if self.printed.elapsed() >= LINE_EVERY && (!self.is_terminal || self.reason != reason) {
+            (self.printed, self.reason) = (Instant::now(), reason.to_owned());
+            if self.is_terminal { writeln!(out, "{reason}")? } else { writeln!(out, "{bar}  {reason}")? }
+        }
+        if self.is_terminal {
+            write!(out, "{bar}")?;
+        }
+        Ok(out.flush()?)
+    }
+
+    /// Removes the bar.
+    fn end(&self, out: &mut impl Write) -> Result<()> {
+        if self.is_terminal {
+            write!(out, "\r\x1b[K")?;
+        }
+        Ok(out.flush()?)
+    }
+}
