@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use chronik_rig::workspace::{cargo, target_dir};
 use chronik_suites::bench::{self, coordinators, endurance, partitions, throughput};
-use chronik_suites::kafka::{compare, differential, mirror};
+use chronik_suites::kafka::{compare, differential, link, mirror};
 use chronik_suites::{clients, monitoring};
 use clap::Parser;
 
@@ -38,6 +38,8 @@ enum Task {
     Differential(differential::Args),
     /// Copy topics with MirrorMaker 2 from Kafka to Chronik and back, with all their settings.
     Mirror(mirror::Args),
+    /// Copy topics from Kafka with a link and move an application, or measure a link beside MirrorMaker 2.
+    Link(link::Args),
     /// Run crash, power loss and fault tests with the real broker.
     Crash(crash::Args),
     /// Run many partitions under load for a long time, and check resource usage, latency and every record.
@@ -90,6 +92,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Coordinators(args) => coordinators::run(&root, args),
         Task::Differential(args) => differential::run(&root, args),
         Task::Mirror(args) => mirror::run(&root, args),
+        Task::Link(args) => link::run(&root, args),
         Task::Crash(args) => crash::run(&root, args),
         Task::Endurance(args) => endurance::run(&root, args),
         Task::Failover(args) => failover::run(&root, args),

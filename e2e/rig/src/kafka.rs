@@ -27,14 +27,24 @@ const KAFKA_JVM: [&str; 9] = [
     "-Djava.awt.headless=true",
 ];
 
+/// The JVM options for tests that need no speed: little memory, and little work for the compiler.
+pub const SMALL_JVM: [&str; 3] = ["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
+
 /// Starts Apache Kafka, without waiting until it is ready. Formats the directory if it is new. `more`: additional
 /// properties.
 pub fn start(jars: &Path, dir: &Path, more: &[String]) -> Result<Server> {
-    start_node(jars, dir, 1, &free_addresses::<1>()?, more)
+    start_node(jars, &KAFKA_JVM, dir, 1, &free_addresses::<1>()?, more)
 }
 
 /// Starts one node of a cluster of Kafka. `controllers`: the addresses for the quorum, one for each node from 1 on.
-fn start_node(jars: &Path, dir: &Path, id: usize, controllers: &[String], more: &[String]) -> Result<Server> {
+fn start_node(
+    jars: &Path,
+    jvm: &[&str],
+    dir: &Path,
+    id: usize,
+    controllers: &[String],
+    more: &[String],
+) -> Result<Server> {
     fs::create_dir_all(dir)?;
     let [bootstrap] = free_addresses()?;
     let controller = &controllers[id - 1];
@@ -60,16 +70,32 @@ fn start_node(jars: &Path, dir: &Path, id: usize, controllers: &[String], more: 
     if !data.join("meta.properties").exists() {
         let format =
             ["-cp", &class_path, "kafka.tools.StorageTool", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c"];
-        Run::new("java").args(format).args([&properties]).output().context("formatting Kafka's directory")?;
+        Run::new("java")
+            .args(SMALL_JVM)
+            .args(format)
+            .args([&properties])
+            .output()
+            .context("formatting Kafka's directory")?;
     }
-    let java = Run::new("java").args(KAFKA_JVM).args(["-cp", &class_path, "kafka.Kafka"]).args([&properties]);
+    let java = Run::new("java").args(jvm).args(["-cp", &class_path, "kafka.Kafka"]).args([&properties]);
     Ok(Server { process: java.start_with_log(&dir.join("broker.log"))?, bootstrap, admin: None })
 }
 
 /// Starts `count` nodes of Kafka that form a cluster, and waits until they are ready.
 pub fn cluster(jars: &Path, dir: &Path, count: usize) -> Result<Vec<Server>> {
+    cluster_with(jars, &KAFKA_JVM, dir, count, &[])
+}
+
+/// The same with other options of the JVM, and additional properties.
+pub fn cluster_with(
+    jars: &Path,
+    jvm: &[&str],
+    dir: &Path,
+    count: usize,
+    more: &[String],
+) -> Result<Vec<Server>> {
     let controllers = (0..count).map(|_| free_ports(1).map(address)).collect::<Result<Vec<_>>>()?;
-    let start = |id| start_node(jars, &dir.join(format!("node-{id}")), id, &controllers, &[]);
+    let start = |id| start_node(jars, jvm, &dir.join(format!("node-{id}")), id, &controllers, more);
     let mut nodes = (1..=count).map(start).collect::<Result<Vec<_>>>()?;
     for node in &mut nodes {
         node.wait_ready()?;

@@ -6,18 +6,18 @@
 mod cluster;
 pub mod coordinators;
 pub mod endurance;
-mod host;
+pub(crate) mod host;
 mod latency;
 mod life;
 mod load;
 pub mod partitions;
-mod perf_tools;
+pub(crate) mod perf_tools;
 mod rows;
 mod security;
 pub mod throughput;
 pub(crate) mod tier;
 mod used;
-mod verdict;
+pub(crate) mod verdict;
 
 use std::fs;
 use std::path::{Path, PathBuf};

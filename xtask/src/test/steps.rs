@@ -11,7 +11,7 @@ use crate::cargo;
 
 /// In the order in which they start. Kafka's clients come last of the steps that wait: their sessions and retries go by the
 /// clock, and by then the processors are free.
-pub static STEPS: [Step; 19] = [
+pub static STEPS: [Step; 20] = [
     step("format", "rustfmt finds nothing to change", Load::Computes, &[], format),
     step("broker", "builds the broker, in the profile that all tests share", Load::Computes, &[], broker),
     step("build", "builds all other programs", Load::Computes, &["broker"], build),
@@ -62,6 +62,7 @@ pub static STEPS: [Step; 19] = [
         failover,
     ),
     step("mirror", "MirrorMaker copies topics from Kafka and back", Load::Computes, &["broker"], mirror),
+    step("link", "a link copies Kafka exactly, and an application moves", Load::Computes, &["broker"], link),
     // After `clients`, which installs them.
     step(
         "tier",
@@ -223,6 +224,10 @@ fn compare(shell: &Shell<'_>) -> Result<()> {
 
 fn mirror(shell: &Shell<'_>) -> Result<()> {
     with_broker(shell, "mirror", &[], "--program")
+}
+
+fn link(shell: &Shell<'_>) -> Result<()> {
+    with_broker(shell, "link", &[], "--program")
 }
 
 fn tier(shell: &Shell<'_>) -> Result<()> {

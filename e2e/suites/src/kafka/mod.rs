@@ -2,6 +2,7 @@
 
 pub mod compare;
 pub mod differential;
+pub mod link;
 pub mod mirror;
 
 use std::fs;
