@@ -11,6 +11,7 @@ mod defaults;
 mod descriptors;
 mod dev_cluster;
 mod groups;
+mod link;
 mod live_settings;
 mod log_life;
 mod logs;

@@ -154,7 +154,7 @@ async fn an_issuer_is_reached_through_the_proxy_of_the_environment() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tools_get_their_token_from_a_file_or_from_the_issuer() -> Result<()> {
+async fn tools_and_links_get_their_token_from_a_file_or_from_the_issuer() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = |name: &str, text: &str| {
         std::fs::write(dir.path().join(name), text).unwrap();
@@ -191,6 +191,14 @@ async fn tools_get_their_token_from_a_file_or_from_the_issuer() -> Result<()> {
             .output(&format!("topics create t --if-not-exists --config {}", client(url, more)), b"")?;
     }
     assert_eq!(*issued.lock().unwrap(), 2, "the connections of a command share a token");
+    cluster.shell.output(&format!("produce --topic t --config {}", client(&issuer, &java)), b"copied\n")?;
+    let (target, source) = (Cluster::new(1, "")?, &cluster.running[&1].bootstrap);
+    let config = client(&issuer, &java);
+    target
+        .expect(&format!("link create l --source {source} --topics t --source-config {config}"), "")
+        .await?;
+    target.expect("consume --topic t", "copied").await?;
+    drop(target);
     let foreign = format!("file:{}", file("foreign", &token(2, "EdDSA", json!({}))));
     for (url, more, words) in [
         (&*issuer, &*java.replace("secret-a", "secret-x"), "401 Unauthorized (\"invalid_client\")"),

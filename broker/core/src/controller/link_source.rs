@@ -68,6 +68,7 @@ pub fn follow_source(
     }
     if link.state.is_active() {
         plan.create_topics(link, source, now_ms, fresh_id);
+        plan.note_filters(link, source);
     }
     for ((setting, why), topics) in plan.left_out {
         let topics = some_of(topics.iter().map(String::as_str));
@@ -138,7 +139,7 @@ impl Plan<'_> {
                 }
                 Some((_, Err(e))) if is_essential => {
                     self.problem(topic, format!("{e}. Change it on the source, or exclude this setting."));
-                    return None;
+                    continue;
                 }
                 Some((_, Err(_))) => "Chronik does not accept its value",
             };
@@ -174,7 +175,17 @@ impl Plan<'_> {
         if !wanted.is_empty() {
             match configs::copy_settings(self.image, &resource, &wanted) {
                 Ok(records) => self.records.extend(records),
-                Err(e) => self.problem(name, format!("Its settings cannot be copied: {e}")),
+                Err(e) => {
+                    // The others must follow nevertheless, above all a longer retention.
+                    let alone = |edit| {
+                        configs::copy_settings(self.image, &resource, &BTreeMap::from([edit]))
+                            .ok()
+                            .filter(|it| !it.is_empty())
+                    };
+                    self.records.extend(wanted.into_iter().find_map(alone).unwrap_or_default());
+                    let cause = e.message.split(". ").next().unwrap_or_default().trim_end_matches('.');
+                    self.problem(name, format!("A setting cannot be copied: {cause}. Exclude that setting, or delete the topic here to copy it anew."));
+                }
             }
         }
     }
@@ -198,14 +209,16 @@ impl Plan<'_> {
             } else if image.links().has_copied(self.name, &Copied::Topic(name.clone())) {
                 self.findings
                     .notes
-                    .push(format!("Topic {name} was promoted and deleted, and is not copied again."));
+                    .push(format!("Topic {name} was promoted and deleted, and is not copied again. Another link can copy it."));
             } else if !new.is_empty()
                 && (new.len() == NEW_TOPICS_MAX || partitions + found.partitions > MAX_PARTITIONS_PER_REQUEST)
             {
                 self.problem(name, "It waits until the topics before it are created.");
             } else if let Err(e) = check_new_name(image, image, name) {
                 self.problem(name, format!("It cannot be created: {e}"));
-            } else if let Some(settings) = self.settings(name, found) {
+            } else if let Some(settings) =
+                self.settings(name, found).filter(|_| !self.findings.problems.contains_key(name))
+            {
                 partitions += found.partitions;
                 new.push(NewTopic {
                     name: name.clone(),
@@ -234,6 +247,8 @@ impl Plan<'_> {
                 failure: None,
                 warning: None,
                 own_epochs: Vec::new(),
+                source_starts: source.topics.get(&name).map(|found| found.starts.clone()).unwrap_or_default(),
+                source_ends: Vec::new(),
             };
             match result {
                 Ok(created) => self.records.push(linked.record(created.topic_id)),
@@ -242,11 +257,56 @@ impl Plan<'_> {
         }
     }
 
+    /// Names what the filters seem to promise, but do not.
+    fn note_filters(&mut self, link: &Link, source: &Source) {
+        let (image, filters, notes) = (self.image, self.filters, &mut self.findings.notes);
+        let own = Vec::from_iter(
+            ["cleanup.policy", "retention.bytes", "retention.ms"]
+                .into_iter()
+                .filter(|name| !filters.has_setting(name)),
+        );
+        if !own.is_empty() {
+            notes.push(format!(
+                "The link does not copy {}. The values here may delete records that the source keeps.",
+                own.join(", ")
+            ));
+        }
+        let named = Vec::from_iter(link.spec.topics.split('|').map(|name| name.replace("\\.", ".")));
+        let is_name =
+            |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+        let missing = named
+            .iter()
+            .map(String::as_str)
+            .filter(is_name)
+            .filter(|name| !source.topics.contains_key(*name));
+        let missing = some_of(missing.filter(|name| filters.has_topic(name) && image.topic(name).is_none()));
+        if !missing.is_empty() {
+            notes.push(format!("The source has no topic {missing}, or does not let the link describe it."));
+        }
+        let dropped = image
+            .topics_of_link(self.name)
+            .filter(|(topic, _)| topic.mirror().is_some() && !filters.has_topic(&topic.name));
+        let dropped = some_of(dropped.map(|(topic, _)| &*topic.name));
+        if !dropped.is_empty() {
+            notes.push(format!(
+                "The filter no longer selects {dropped}. A topic is copied until you delete or promote it."
+            ));
+        }
+        let dropped = image.links().copied_by(self.name).filter_map(|item| match item {
+            Copied::Acl(acl) if !filters.has_acl(acl) && image.acls().contains(acl) => {
+                Some(acl.principal.as_str())
+            }
+            _ => None,
+        });
+        let dropped = some_of(BTreeSet::from_iter(dropped));
+        if !dropped.is_empty() {
+            notes.push(format!("The copied ACLs of {dropped} no longer follow the source. `chronik acls remove` removes them."));
+        }
+    }
+
     fn follow_acls(&mut self, source: &Source) {
         let (Some(acls), image, filters) = (&source.acls, self.image, self.filters) else { return };
-        for acl in
-            acls.iter().filter(|acl| filters.has_acls_of(&acl.principal) && !image.acls().contains(acl))
-        {
+        for acl in acls.iter().filter(|acl| filters.has_acl(acl) && !image.acls().contains(acl)) {
             match create_acls(image, std::slice::from_ref(acl)) {
                 Ok((records, _)) if !records.is_empty() => {
                     self.records.extend(records);
@@ -260,7 +320,7 @@ impl Plan<'_> {
         }
         for item in image.links().copied_by(self.name) {
             if let Copied::Acl(acl) = item
-                && filters.has_acls_of(&acl.principal)
+                && filters.has_acl(acl)
                 && !acls.contains(acl)
             {
                 self.records.push(MetadataRecord::Acl { acl: acl.clone(), exists: false });

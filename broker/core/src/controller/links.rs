@@ -1,14 +1,15 @@
 //! Creates links, and changes their states and those of their topics.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use kafka_protocol::error::ResponseError::{InvalidRequest, PolicyViolation, ResourceNotFound};
 use serde::{Deserialize, Serialize};
 
 use super::isr::{locate_in_epoch, reject};
+use super::producer_ids::move_to_own_range;
 use super::replicas::partition_change;
 use super::{ControllerError, TopicRef, delete_topics, require_level};
-use crate::ids::{LeaderEpoch, TopicId, TopicIdPartition};
+use crate::ids::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use crate::link::status::{Selection, State, some_of};
 use crate::link::{LinkSpec, check_name, topic_filter};
 use crate::metadata::link::{Link, LinkedTopic};
@@ -17,8 +18,12 @@ use crate::metadata::{MetadataImage, MetadataRecord, TopicImage};
 
 /// Each has connections to all brokers of its source.
 const LINKS_MAX: usize = 100;
+const WARNING_BYTES_MAX: usize = 600;
+const MORE_WARNINGS: &str = "The brokers' logs have more.";
 
 type Decided = Result<Vec<MetadataRecord>, ControllerError>;
+/// The partitions that were found to have all records, with their leader epochs and ends then.
+type Complete = BTreeMap<TopicIdPartition, (LeaderEpoch, Offset)>;
 type Topic<'a> = (&'a TopicImage, &'a LinkedTopic);
 
 /// A change of one link.
@@ -30,7 +35,7 @@ pub enum LinkChange {
         source_cluster_id: String,
     },
     Pause(Selection),
-    /// Also retries failed topics, cancels a promotion, and dismisses the warnings of topics that are being copied.
+    /// Also retries failed topics, cancels a promotion, and dismisses warnings if it has nothing else to do.
     Resume(Selection),
     Promote(Selection),
     Delete {
@@ -63,8 +68,16 @@ pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> De
         LinkChange::Put { spec, source_cluster_id } => put(image, name, spec, source_cluster_id),
         LinkChange::Pause(selection) => set_state(image, name, link()?, selection, State::Paused),
         LinkChange::Resume(selection) => set_state(image, name, link()?, selection, State::Mirroring),
+        LinkChange::Promote(_)
+            if link()?.state != State::Promoted && image.topics_of_link(name).next().is_none() =>
+        {
+            reject(
+                PolicyViolation,
+                format!("The link {name} has no topics to promote. See `chronik link status {name}`."),
+            )
+        }
         LinkChange::Promote(selection) if selection.force => {
-            let mut records = promote(selected(image, name, selection)?)?;
+            let mut records = promote(selected(image, name, selection)?, &Complete::new())?;
             let whole = Link { state: State::Promoted, ..Link::clone(link()?) };
             records.extend(selection.topics.is_none().then(|| whole.record(name)));
             Ok(records)
@@ -75,13 +88,21 @@ pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> De
             let (topic, ..) = locate_in_epoch(image, *partition, *leader_epoch)?;
             Ok(match (topic.mirror(), report) {
                 (Some(linked), LinkReport::Failure(why)) => fail(image, (topic, linked), why),
-                (Some(linked), LinkReport::Warning(why)) if linked.warning.as_ref() != Some(why) => {
-                    vec![LinkedTopic { warning: Some(why.clone()), ..linked.clone() }.record(topic.id)]
-                }
+                (Some(linked), LinkReport::Warning(why)) => Vec::from_iter(warn((topic, linked), why)),
                 _ => Vec::new(),
             })
         }
     }
+}
+
+/// Adds a warning to those of a topic, unless it has it or too many.
+fn warn((topic, linked): Topic<'_>, why: &str) -> Option<MetadataRecord> {
+    let warning = match &linked.warning {
+        None => why.to_owned(),
+        Some(old) if old.contains(why) || old.ends_with(MORE_WARNINGS) => return None,
+        Some(old) => format!("{old} {}", if old.len() < WARNING_BYTES_MAX { why } else { MORE_WARNINGS }),
+    };
+    Some(LinkedTopic { warning: Some(warning), ..linked.clone() }.record(topic.id))
 }
 
 fn put(image: &MetadataImage, name: &str, spec: &LinkSpec, source_cluster_id: &str) -> Decided {
@@ -91,6 +112,12 @@ fn put(image: &MetadataImage, name: &str, spec: &LinkSpec, source_cluster_id: &s
             return reject(
                 PolicyViolation,
                 "The source has the id of this cluster. A link needs another cluster.",
+            );
+        }
+        Some(old) if old.state == State::Promoted => {
+            return reject(
+                PolicyViolation,
+                format!("The link {name} is promoted. Delete it, or create another one."),
             );
         }
         Some(old) if old.source_cluster_id != source_cluster_id => {
@@ -107,7 +134,8 @@ fn put(image: &MetadataImage, name: &str, spec: &LinkSpec, source_cluster_id: &s
         }
         None => State::Mirroring,
     };
-    Ok(vec![Link { spec: spec.clone(), source_cluster_id: source_cluster_id.to_owned(), state }.record(name)])
+    let link = Link { spec: spec.clone(), source_cluster_id: source_cluster_id.to_owned(), state };
+    Ok(move_to_own_range(image).into_iter().chain([link.record(name)]).collect())
 }
 
 /// The selected topics that are not promoted.
@@ -154,8 +182,10 @@ fn set_state(image: &MetadataImage, name: &str, link: &Link, selection: &Selecti
         );
         return reject(PolicyViolation, why);
     }
+    // Whoever resumes one topic may not have seen the warnings of the others.
+    let dismisses = topics.iter().all(|(_, linked)| linked.state == State::Mirroring);
     let changed = topics.into_iter().filter_map(|(topic, linked)| match (linked.state, state) {
-        (State::Mirroring, State::Mirroring) if linked.warning.is_some() => {
+        (State::Mirroring, State::Mirroring) if dismisses && linked.warning.is_some() => {
             Some(LinkedTopic { warning: None, ..linked.clone() }.record(topic.id))
         }
         // A pause must not hide a failure.
@@ -197,28 +227,25 @@ pub(super) fn fail(image: &MetadataImage, (topic, linked): Topic<'_>, why: &str)
 }
 
 /// Opens topics for clients. Each partition gets a new leader epoch, which ends the copy and separates the two clusters' producers.
-fn promote(topics: Vec<Topic<'_>>) -> Decided {
+fn promote(topics: Vec<Topic<'_>>, complete: &Complete) -> Decided {
     let mut records = Vec::new();
     for (topic, linked) in topics {
         for (number, p) in (0..).zip(&topic.partitions) {
             records.extend(partition_change(topic, number, p, p.clone(), true)?);
         }
         let epochs = topic.partitions.iter().map(|p| LeaderEpoch(p.leader_epoch.0.saturating_add(1)));
-        records.push(linked.promoted(epochs).record(topic.id));
+        let end = |partition: i32| Some(complete.get(&TopicIdPartition { topic_id: topic.id, partition })?.1);
+        let source_ends = (0..).map_while(end).collect();
+        records.push(LinkedTopic { source_ends, ..linked.promoted(epochs) }.record(topic.id));
     }
     Ok(records)
 }
 
-/// Completes a promotion. `complete` has the partitions that were found to have all records, with their leader epochs then. Nothing
-/// happens unless these are exactly the ones that are being promoted.
+/// Completes a promotion. Nothing happens unless the `complete` partitions are exactly the ones that are being promoted.
 ///
 /// # Errors
 /// If a partition has no epochs left.
-pub fn finish_promotion(
-    image: &MetadataImage,
-    name: &str,
-    complete: &BTreeSet<(TopicIdPartition, LeaderEpoch)>,
-) -> Decided {
+pub fn finish_promotion(image: &MetadataImage, name: &str, complete: &Complete) -> Decided {
     let Some(link) = image.link(name) else { return Ok(Vec::new()) };
     let (topics, others): (Vec<_>, Vec<_>) =
         image.topics_of_link(name).partition(|(_, it)| it.state == State::Promoting);
@@ -229,14 +256,33 @@ pub fn finish_promotion(
         (0..).zip(&topic.partitions).map(|(number, p)| in_epoch(topic.id, number, p.leader_epoch))
     });
     let is_whole = link.state == State::Promoting;
-    if BTreeSet::from_iter(partitions) != *complete
+    if BTreeMap::from_iter(partitions).into_iter().ne(complete.iter().map(|(id, (epoch, _))| (*id, *epoch)))
         || is_whole && others.iter().any(|(topic, _)| topic.mirror().is_some())
     {
         return Ok(Vec::new());
     }
-    let mut records = promote(topics)?;
+    let mut records = promote(topics, complete)?;
     records.extend(is_whole.then(|| Link { state: State::Promoted, ..Link::clone(link) }.record(name)));
     Ok(records)
+}
+
+/// Warns of the promoted topics that have grown on the source, whose partitions end at `ends` now.
+pub fn warn_of_late_records(
+    image: &MetadataImage,
+    name: &str,
+    ends: &BTreeMap<(String, i32), Offset>,
+) -> Vec<MetadataRecord> {
+    let late = |(topic, linked): Topic<'_>| {
+        let has_grown =
+            |(partition, end): &(i32, &Offset)| ends.get(&(topic.name.to_string(), *partition)) > Some(*end);
+        let (partition, end) = (0..).zip(&linked.source_ends).find(has_grown)?;
+        let why = format!(
+            "Records were written on the source after the promotion, such as offset {end} of partition {partition}. \
+             They are not copied. Stop their producer, and write them here again."
+        );
+        warn((topic, linked), &why)
+    };
+    image.topics_of_link(name).filter_map(late).collect()
 }
 
 fn delete(image: &MetadataImage, name: &str, with_topics: bool) -> Decided {
@@ -253,6 +299,13 @@ fn delete(image: &MetadataImage, name: &str, with_topics: bool) -> Decided {
     for deleted in results {
         let topic = deleted.name.unwrap_or_default();
         deleted.result.or_else(|e| reject(PolicyViolation, format!("Topic {topic}: {e}")))?;
+    }
+    // A later link of this name has nothing to do with them.
+    for (topic, linked) in image.topics_of_link(name).filter(|(topic, _)| topic.mirror().is_none()) {
+        records.push(
+            LinkedTopic { link: String::new(), source_ends: Vec::new(), warning: None, ..linked.clone() }
+                .record(topic.id),
+        );
     }
     records.push(MetadataRecord::Link { name: name.to_owned(), link: None });
     Ok(records)

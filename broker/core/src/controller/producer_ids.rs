@@ -9,6 +9,22 @@ use crate::metadata::{MetadataImage, MetadataRecord};
 
 /// Producer ids in a block, as in Kafka.
 pub const PRODUCER_ID_BLOCK: i64 = 1000;
+/// A cluster that has had a link gives out only ids from here on.
+pub const LINKED_PRODUCER_IDS: ProducerId = ProducerId(1 << 44);
+
+/// Moves the ids to a range that depends on the cluster. A producer that survives a failover keeps its id from the source, and its
+/// records would be taken for duplicates if a new producer had the same one.
+pub(super) fn move_to_own_range(image: &MetadataImage) -> Option<MetadataRecord> {
+    // All stay below 2^53, which JavaScript's numbers can hold.
+    let range = i64::from(crc32c::crc32c(image.cluster_id().as_bytes()) >> 16);
+    let next_producer_id = ProducerId(LINKED_PRODUCER_IDS.0 + (range << 36));
+    let (broker_id, broker_epoch) = (BrokerId(-1), BrokerEpoch(-1));
+    (image.next_producer_id() < next_producer_id).then_some(MetadataRecord::ProducerIds {
+        broker_id,
+        broker_epoch,
+        next_producer_id,
+    })
+}
 
 /// Producer ids that belong to one broker: `first`, and `count` of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

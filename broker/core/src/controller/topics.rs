@@ -10,6 +10,7 @@ use super::internal::internal_topic;
 use super::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
 use super::{ControllerError, after, configs};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
+use crate::link::status::State;
 use crate::metadata::config::table::BrokerSetting;
 use crate::metadata::config::{ConfigEntry, DEFAULT_FACTOR, DELETION_PROTECTION, describe_topic};
 use crate::metadata::image::{INTERNAL_TOPICS, NO_LEADER};
@@ -345,11 +346,12 @@ pub fn auto_create_topics(
     names: &[String],
     fresh_id: &mut dyn FnMut() -> TopicId,
 ) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
-    if setting!("auto.create.topics.enable").value(image) != "true" {
-        let message = "This server does not host this topic-partition.";
-        let answer = |name: &String| (name.clone(), reject(ResponseError::UnknownTopicOrPartition, message));
-        return (Vec::new(), names.iter().map(answer).collect());
-    }
+    let is_enabled = setting!("auto.create.topics.enable").value(image) == "true";
+    // A link may be about to create the topic.
+    let links = image.links().links.values().filter(|link| link.state != State::Promoted);
+    let filters = Vec::from_iter(links.filter_map(|link| link.spec.check().ok()));
+    let (names, refused): (Vec<&String>, Vec<&String>) =
+        names.iter().partition(|name| is_enabled && !filters.iter().any(|filters| filters.has_topic(name)));
     let defaults = |name: &String| {
         internal_topic(image, name).unwrap_or_else(|| NewTopic {
             name: name.clone(),
@@ -358,7 +360,15 @@ pub fn auto_create_topics(
             ..NewTopic::default()
         })
     };
-    create_topics(image, &names.iter().map(defaults).collect::<Vec<_>>(), false, fresh_id)
+    let (records, mut results) =
+        create_topics(image, &Vec::from_iter(names.into_iter().map(defaults)), false, fresh_id);
+    let message = "This server does not host this topic-partition.";
+    results.extend(
+        refused
+            .into_iter()
+            .map(|name| (name.clone(), reject(ResponseError::UnknownTopicOrPartition, message))),
+    );
+    (records, results)
 }
 
 /// Deletes topics. Duplicates in the request are rejected with a single result; so is a name whose id is also in the

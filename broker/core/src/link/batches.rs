@@ -1,9 +1,11 @@
 //! Decides which of the batches from a source continue a copy of its log.
 
+use std::collections::BTreeSet;
+
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
-use crate::ids::{LeaderEpoch, Offset};
+use crate::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::record_batch::{BatchError, BatchHeader, Batches, Crc, empty_batch, patch_base};
 
 /// Why fetched batches are not copied.
@@ -28,6 +30,25 @@ pub struct NewBatches {
     pub is_verified: bool,
     /// Whether compaction has removed records among them, or directly before them.
     pub is_compacted: bool,
+}
+
+impl NewBatches {
+    /// Whether a batch is missing before the markers of these producers, whose transactions are open at `end`.
+    pub fn has_gap_in_transaction(&self, mut end: Offset, mut open: BTreeSet<ProducerId>) -> bool {
+        for (header, _) in Batches::new(&self.bytes, Crc::Skip).flatten() {
+            if open.is_empty() {
+                break;
+            }
+            if header.base_offset > end || is_placeholder(&header) {
+                return true;
+            }
+            if header.is_control() {
+                open.remove(&header.producer_id);
+            }
+            end = header.next_offset();
+        }
+        false
+    }
 }
 
 /// Selects the batches that follow a copy which ends at `end` with the batch `last`. To be compared with that one, they must have
@@ -107,7 +128,8 @@ pub fn with_epoch(batches: &[u8], epoch: LeaderEpoch) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record_batch::{BatchBuilder, BatchRewriter};
+    use crate::ids::ProducerEpoch;
+    use crate::record_batch::{BatchBuilder, BatchRewriter, EndMarker};
 
     fn batch(offset: Offset, values: &[&str]) -> Vec<u8> {
         let empty = BatchBuilder::new().at(offset, LeaderEpoch(3));
@@ -117,6 +139,28 @@ mod tests {
     fn after(last: &[u8], fetched: &[&[u8]]) -> Result<NewBatches, Mismatch> {
         let last = BatchHeader::parse(last).unwrap();
         new_batches(&fetched.concat().into(), last.next_offset(), Some(&last))
+    }
+
+    #[test]
+    fn a_gap_counts_only_before_the_marker_of_an_open_transaction() {
+        let marker = |offset| {
+            let mut batch = EndMarker {
+                producer_id: ProducerId(7),
+                producer_epoch: ProducerEpoch(0),
+                coordinator_epoch: 0,
+                commit: true,
+            }
+            .batch(1);
+            patch_base(&mut batch, offset, LeaderEpoch(3)).unwrap();
+            batch
+        };
+        let has_gap = |fetched: [Vec<u8>; 2]| {
+            new_batches(&fetched.concat().into(), 4, None)
+                .unwrap()
+                .has_gap_in_transaction(4, [ProducerId(7)].into())
+        };
+        assert!(!has_gap([marker(4), batch(9, &["a"])]));
+        assert!(has_gap([batch(4, &["a"]), marker(9)]));
     }
 
     #[test]

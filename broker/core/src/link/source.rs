@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::Uuid;
+use crate::ids::{Offset, Uuid};
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 
@@ -20,6 +20,8 @@ pub struct SourceTopic {
     /// `None` before Kafka 2.8.
     pub id: Option<Uuid>,
     pub partitions: usize,
+    /// Their first offsets, for a topic that is not copied yet.
+    pub starts: Vec<Offset>,
     /// Or why they cannot be read.
     pub settings: Result<Vec<SourceSetting>, String>,
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::metadata::image::INTERNAL_TOPICS;
 use crate::pattern;
+use crate::security::acl::{Acl, Permission};
 
 const NAME_LENGTH_MAX: usize = 253;
 /// Of all texts of a link together.
@@ -66,6 +67,7 @@ pub struct Filters {
     topics: [Regex; 2],
     groups: [Regex; 2],
     settings: [Regex; 2],
+    has_acls: bool,
     acls: Regex,
     quotas: Regex,
 }
@@ -143,6 +145,7 @@ impl LinkSpec {
                 compile("settings", &self.settings)?,
                 compile("excluded settings", &self.exclude_settings)?,
             ],
+            has_acls: !self.acls.is_empty(),
             acls: compile("ACLs", &self.acls)?,
             quotas: compile("quotas", &self.quotas)?,
         })
@@ -181,8 +184,10 @@ impl Filters {
         self.has_setting(name) && !is_cluster_specific(name)
     }
 
-    pub fn has_acls_of(&self, principal: &str) -> bool {
-        !principal.is_empty() && self.acls.is_match(principal)
+    /// Without the rules that deny everybody something, the selected ones would allow more than on the source.
+    pub fn has_acl(&self, acl: &Acl) -> bool {
+        let denies_all = acl.permission == Permission::Deny && acl.principal == "User:*";
+        self.has_acls && (denies_all || self.acls.is_match(&acl.principal))
     }
 
     pub fn has_quotas_of(&self, entity: &crate::security::quota::Entity) -> bool {
@@ -204,7 +209,7 @@ mod tests {
             LinkSpec { topics: "a.*|__.*".into(), exclude_topics: "ab".into(), ..spec() }.check().unwrap();
         let names = ["a", "ab", "abc", "ba", "__consumer_offsets"];
         assert_eq!(names.map(|name| filters.has_topic(name)), [true, false, true, false, false]);
-        assert!(filters.has_group("g") && !filters.has_acls_of("User:a"));
+        assert!(filters.has_group("g"));
         assert!(filters.follows_setting("retention.ms") && !filters.follows_setting("min.insync.replicas"));
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::image::{MetadataImage, TopicImage};
 use super::record::MetadataRecord;
-use crate::ids::{LeaderEpoch, Uuid};
+use crate::ids::{LeaderEpoch, Offset, Uuid};
 use crate::link::LinkSpec;
 use crate::link::status::State;
 use crate::log::Writers;
@@ -39,6 +39,10 @@ pub struct LinkedTopic {
     pub warning: Option<String>,
     /// Once it is promoted: for each partition that it had then, the first epoch with records of this cluster's clients.
     pub own_epochs: Vec<LeaderEpoch>,
+    /// By partition: where the source began when the copy was created, or 0 if that is missing.
+    pub source_starts: Vec<Offset>,
+    /// By partition: where it ended at the promotion, unless that was forced.
+    pub source_ends: Vec<Offset>,
 }
 
 /// What a link has added to this cluster.
@@ -113,7 +117,13 @@ impl LinkedTopic {
     pub fn promoted(&self, epochs: impl Iterator<Item = LeaderEpoch>) -> LinkedTopic {
         let own_epochs =
             if self.state == State::Promoted { self.own_epochs.clone() } else { epochs.collect() };
-        LinkedTopic { state: State::Promoted, failure: None, own_epochs, ..self.clone() }
+        LinkedTopic {
+            state: State::Promoted,
+            failure: None,
+            own_epochs,
+            source_starts: Vec::new(),
+            ..self.clone()
+        }
     }
 
     /// Why a client may not change the topic.

@@ -40,7 +40,33 @@ impl Backup {
             Topic { .. } | KafkaPlacement { .. } | Partition { .. } | Tier { .. } | DeletedTopic { .. } => {
                 true
             }
-            _ => false,
+            Link { .. } | LinkedTopic { .. } | Copied { .. } => true,
+            // These describe brokers, or work in progress. Snapshots have none of the changes.
+            SafeDefaults { .. }
+            | DecidedIn { .. }
+            | Part { .. }
+            | DiskGeneration { .. }
+            | DiskStart { .. }
+            | RegisterBroker { .. }
+            | BeginFencing { .. }
+            | FenceBroker { .. }
+            | UnfenceBroker { .. }
+            | BrokerRegistrationChange { .. }
+            | UnregisterBroker { .. }
+            | LogDir { .. }
+            | Maintenance { .. }
+            | Impairment { .. }
+            | DisruptionLease { .. }
+            | Voters { .. }
+            | RetireDisk { .. }
+            | WantedReplicas { .. }
+            | RemoveTopic { .. }
+            | PartitionChange { .. }
+            | UncleanElection { .. }
+            | LastLeader { .. }
+            | TierOwner { .. }
+            | Restore { .. }
+            | RestoredEnd { .. } => false,
         };
         let defaults = TOPIC_SETTINGS.iter().filter_map(|setting| match setting.fallback {
             Fallback::Broker(name) if !NOT_INHERITED.contains(&name) => {

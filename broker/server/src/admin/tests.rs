@@ -307,13 +307,16 @@ async fn every_call_responds_as_the_openapi_description_says() {
     let (address, _fixture) = with_broker().await;
     let (_, api) = call(address, "get", "/v1/openapi.json", "").await;
     let paths = api["paths"].as_object().unwrap();
-    assert_eq!(paths.len(), 16);
+    assert_eq!(paths.len(), 22);
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
             let url = format!(
                 "{}?lease={lease}",
-                path.replace("{id}", "1").replace("{topic}", "none").replace("{partition}", "0")
+                path.replace("{id}", "1")
+                    .replace("{topic}", "none")
+                    .replace("{partition}", "0")
+                    .replace("{name}", "none")
             );
             let request = match path.rsplit('/').next() {
                 Some("give-up") => r#"{"partitions":[]}"#,
@@ -329,6 +332,9 @@ async fn every_call_responds_as_the_openapi_description_says() {
             // The only broker cannot be decommissioned.
             let (expected, response) = if method == "put" && path.ends_with("decommission") {
                 (409, "default")
+            } else if path.starts_with("/v1/links") {
+                // Links need real logs, which this broker does not have.
+                (503, "default")
             } else if path.ends_with("recopy") || path.starts_with("/v1/tier/") {
                 (404, "default")
             } else {

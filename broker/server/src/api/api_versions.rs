@@ -171,7 +171,7 @@ mod tests {
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
                 ("eligible.leader.replicas.version", 0, 1),
-                ("chronik.version", 1, 8),
+                ("chronik.version", 1, 9),
             ];
             assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[4]] });
             let finalized = response.finalized_features.iter();
@@ -182,10 +182,10 @@ mod tests {
                 ("group.version", 1, 1),
                 ("transaction.version", 2, 2),
                 ("eligible.leader.replicas.version", 1, 1),
-                ("chronik.version", 8, 8),
+                ("chronik.version", 9, 9),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 8);
+            assert_eq!(response.finalized_features_epoch, 9);
         }
     }
 

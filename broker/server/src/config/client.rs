@@ -38,10 +38,11 @@ impl ClientConfig {
                 Some("SSL") => (true, None),
                 Some("SASL_PLAINTEXT") => (false, Some(login(&all)?)),
                 Some("SASL_SSL") => (true, Some(login(&all)?)),
-                Some(other) => {
-                    return Err(format!(
-                        "security.protocol={other}: must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL"
-                    ));
+                // The value is not shown: after a stray backslash, it has the next line, which may be a password.
+                Some(_) => {
+                    return Err(
+                        "security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL".to_owned()
+                    );
                 }
             };
         match load(Settings::new(&all, "")) {

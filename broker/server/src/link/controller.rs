@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use chronik_core::controller::follow_source;
+use chronik_core::controller::{follow_source, warn_of_late_records};
 use chronik_core::ids::{TopicId, Uuid};
 use chronik_core::link::status::State;
 use chronik_core::link::{Filters, Findings, Source};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use super::LinkService;
 use super::preview::share_groups_note;
 use super::promotion::Promotion;
-use super::source::SourceClient;
+use super::source::{Position, SourceClient};
 use crate::peer::message::link::ControllerReport;
 
 /// Between rounds. They take at most a tenth of the time, so a large source is read less often.
@@ -66,9 +66,14 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
             waiting_for: Vec::new(),
         };
         let result = if is_active { rounds.next(is_promoting, &mut report).await } else { Ok(()) };
+        // After a promotion, the source may be gone.
+        if let Err(e) = rounds.watch_promoted().await {
+            tracing::debug!(link = name, "{}", rounds.source.failed(&e));
+        }
         if !is_promoting || result.is_err() {
             rounds.promotion = Promotion::default();
         }
+        let has_failed = result.is_err();
         if let Err(e) = result {
             report.problems.push(rounds.source.failed(&e));
             report.waiting_for = report.problems.iter().filter(|_| is_promoting).cloned().collect();
@@ -86,6 +91,8 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
         lock(&service.reports).insert(name.clone(), report);
         let pause = if is_promoting {
             PROMOTION_INTERVAL
+        } else if has_failed {
+            INTERVAL
         } else {
             (began.elapsed() * 10).clamp(INTERVAL, INTERVAL_MAX)
         };
@@ -101,10 +108,11 @@ impl Rounds {
         let (topology, image) = (self.source.topology(None).await?, service.metadata.image());
         let is_linked =
             |topic: &str| image.topic(topic).and_then(|it| it.mirror()).is_some_and(|it| it.link == name);
-        let source = self
+        let mut source = self
             .source
             .survey(&topology, &filters, |topic| filters.has_topic(topic) || is_linked(topic))
             .await?;
+        self.source.read_starts(&topology, &mut source, |topic| image.topic(topic).is_none()).await?;
         let Some(findings) = self.follow(&filters, &source).await else {
             report.problems.push("The metadata of this cluster cannot be changed at the moment.".to_owned());
             return Ok(());
@@ -126,6 +134,32 @@ impl Rounds {
                 report,
             };
             report.waiting_for = self.promotion.advance(&service, &mut self.source, round).await?;
+        }
+        Ok(())
+    }
+
+    /// A producer that writes rarely may have been missed.
+    async fn watch_promoted(&mut self) -> Result<()> {
+        let image = self.service.metadata.image();
+        let watched = Vec::from_iter(
+            image.topics_of_link(&self.name).filter(|(_, linked)| !linked.source_ends.is_empty()),
+        );
+        if watched.is_empty() {
+            return Ok(());
+        }
+        let names = Vec::from_iter(watched.iter().map(|(topic, _)| &*topic.name));
+        let topology = self.source.topology(Some(names.clone())).await?;
+        let ends = self.source.offsets(&topology, &names, Position::End).await?;
+        let ends = ends.into_iter().filter_map(|(partition, end)| Some((partition, end.ok()?))).collect();
+        if !warn_of_late_records(&image, &self.name, &ends).is_empty() {
+            tracing::warn!(
+                link = self.name,
+                "the source has got records after the promotion: see `chronik link status`"
+            );
+            self.service
+                .metadata
+                .change(|image| Ok((warn_of_late_records(image, &self.name, &ends), ())))
+                .await?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use chronik_core::controller::{BrokerRequest, LinkChange, LinkReport};
 use chronik_core::ids::TopicIdPartition;
 use chronik_core::link::LinkSpec;
+use chronik_core::link::status::Lag;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::link::Link;
 use chronik_storage::lock;
@@ -87,12 +88,24 @@ impl Copier {
         self.interrupted.notify_one();
     }
 
+    /// Whether the newest metadata still has this partition copied. `update` comes a moment later, when a pause is confirmed already.
+    pub fn is_active(&self, id: TopicIdPartition) -> bool {
+        let image = self.metadata.image();
+        image.topic_by_id(id.topic_id).and_then(|topic| topic.mirror()).is_some_and(|it| it.state.is_active())
+    }
+
     pub fn partitions(&self) -> Vec<Arc<PartitionCopy>> {
         lock(&self.partitions).values().cloned().collect()
     }
 
     pub fn progress(&self) -> Vec<PartitionProgress> {
-        self.partitions().iter().filter_map(|copy| copy.progress()).collect()
+        let mut all = Vec::from_iter(self.partitions().iter().filter_map(|copy| copy.progress()));
+        // A partition that has not had its turn yet knows nothing about the size of its records.
+        let known: Lag = all.iter().map(|it| it.lag).filter(|lag| lag.bytes > 0).sum();
+        for lag in all.iter_mut().map(|it| &mut it.lag).filter(|lag| lag.bytes == 0) {
+            lag.bytes = lag.records.saturating_mul(known.bytes.checked_div(known.records).unwrap_or(0));
+        }
+        all
     }
 
     /// Runs until it is aborted.

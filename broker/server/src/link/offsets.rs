@@ -16,7 +16,7 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 
 use super::LinkService;
-use super::source::{SourceOffsets, topic_name};
+use super::source::{Groups, SourceOffsets, topic_name};
 use super::status::Progress;
 use crate::coordinator;
 use crate::peer::message::link::{GroupOffset, GroupOffsets, LinkRequest, LinkResponse};
@@ -42,6 +42,11 @@ impl LinkService {
         progress: &Progress,
     ) -> (Vec<String>, Vec<String>) {
         let (mut problems, mut notes) = (Vec::new(), Vec::new());
+        if source.may_be_incomplete {
+            // If it shows some, the user probably has the right for the selected ones.
+            if source.committed.is_empty() { &mut problems } else { &mut notes }
+                .push(Groups::HIDDEN.to_owned());
+        }
         for (code, groups) in &source.refused {
             let (groups, error) = (some_of(groups.iter().map(String::as_str)), error_name(*code));
             problems.push(format!("The source answers {error} for the offsets of {groups}. The link's user needs Describe on the groups that it selects."));
@@ -63,7 +68,7 @@ impl LinkService {
             let groups = some_of(groups.iter().map(String::as_str));
             match code == ResponseError::NonEmptyGroup.code() {
                 true => {
-                    notes.push(format!("The offsets of groups with members here are not copied: {groups}."))
+                    notes.push(format!("The offsets of {groups} are not copied: consumers here use these groups. To copy them again, delete the groups here."))
                 }
                 false => problems.push(format!(
                     "The offsets of {groups} cannot be committed here: {}. The link tries again.",

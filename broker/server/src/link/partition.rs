@@ -36,6 +36,8 @@ pub(super) struct PartitionCopy {
     pub partition: Arc<Partition>,
     pub epoch: LeaderEpoch,
     created_ms: i64,
+    /// Where the source began at that time.
+    first_offset: Offset,
     state: Mutex<State>,
 }
 
@@ -52,6 +54,8 @@ struct State {
     shorter_since: Option<Instant>,
     report: Option<LinkReport>,
     has_warned_of_tombstones: bool,
+    /// The first offset of the last warning about skipped records.
+    skips_from: Option<Offset>,
     delete_below: Offset,
     source_end: Option<Offset>,
     bytes_per_offset: f64,
@@ -63,6 +67,8 @@ struct State {
     newest_ms: Option<i64>,
     /// No record that the copy has was removed from the source before this.
     exact_ms: Option<i64>,
+    /// When the copy last had no open transaction.
+    decided_ms: Option<i64>,
 }
 
 /// Where the next fetch begins.
@@ -91,7 +97,15 @@ fn steady(time_ms: i64) -> i64 {
 
 impl PartitionCopy {
     pub fn new(partition: Arc<Partition>, epoch: LeaderEpoch, linked: &LinkedTopic) -> PartitionCopy {
-        PartitionCopy { partition, epoch, created_ms: linked.created_ms, state: Mutex::default() }
+        let index = usize::try_from(partition.id.partition).unwrap_or(usize::MAX);
+        let first_offset = linked.source_starts.get(index).copied().unwrap_or(0);
+        PartitionCopy {
+            partition,
+            epoch,
+            created_ms: linked.created_ms,
+            first_offset,
+            state: Mutex::default(),
+        }
     }
 
     pub fn update(&self, linked: &LinkedTopic, can_commit: bool) {
@@ -231,12 +245,19 @@ impl PartitionCopy {
         if self.cursor().as_ref() != Some(&cursor) {
             return None;
         }
-        if self.partition.copied_log(self.epoch).is_none_or(|log| log.end != cursor.end) {
+        if !copier.is_active(self.partition.id)
+            || self.partition.copied_log(self.epoch).is_none_or(|log| log.end != cursor.end)
+        {
             self.interrupt(None);
             return None;
         }
         let new = self.select(&cursor, &data)?;
         let batches = match cursor.source_start {
+            None if self.may_lack_marker(&cursor, &new) => {
+                let why = "the source was compacted while the copy was behind for longer than delete.retention.ms, and the outcome of a transaction is unknown";
+                self.fail(why, COPY_ANEW);
+                return None;
+            }
             Some(start) => self.skip_to(start, copier, &cursor, &new)?,
             None => new.bytes.clone(),
         };
@@ -287,7 +308,7 @@ impl PartitionCopy {
             Err(e @ Mismatch::Differs(_)) => self.fail(format_args!("{e}: it was truncated or created again"), COPY_ANEW),
             Err(e @ Mismatch::OldFormat(..)) => self.fail(
                 e,
-                "Raise message.format.version on the source, delete the old records there, and resume the link with --skip-deleted set.",
+                "Raise message.format.version on the source. Once the old records are deleted there, run `chronik link alter --skip-deleted` and `chronik link resume`. Or exclude the topic, and copy it with MirrorMaker.",
             ),
             Err(e @ Mismatch::Damaged(_)) => self.interrupt(Some(format!("In partition {}, {e}.", self.partition.id.partition))),
         }
@@ -297,14 +318,12 @@ impl PartitionCopy {
     /// The batches to append if the source's log begins after the end of the copy.
     fn skip_to(&self, start: Offset, copier: &Copier, cursor: &Cursor, new: &NewBatches) -> Option<Bytes> {
         let [first, _] = new.ends?;
-        if cursor.end == 0 || first.base_offset == cursor.end {
+        let needed = if cursor.end == 0 { self.first_offset } else { cursor.end };
+        if start <= needed || first.base_offset <= needed {
             return Some(new.bytes.clone());
         }
-        let why = format!(
-            "the source has deleted the offsets {} to {} before they were copied",
-            cursor.end,
-            start - 1
-        );
+        let why =
+            format!("the source has deleted the offsets {needed} to {} before they were copied", start - 1);
         // The markers of open transactions may be among them.
         let markers = self.partition.abort_markers();
         if !copier.spec.skip_deleted {
@@ -315,8 +334,19 @@ impl PartitionCopy {
             self.fail(format_args!("{why}, and the outcome of transactions is unknown"), COPY_ANEW);
             return None;
         }
-        let warning = format!("In partition {}, {why}. They were skipped.", self.partition.id.partition);
-        lock(&self.state).report = Some(LinkReport::Warning(warning));
+        // The warning is recorded first, so that no crash can lose it.
+        if lock(&self.state).skips_from.replace(needed) != Some(needed) {
+            let aborted = if markers.is_empty() {
+                ""
+            } else {
+                " The transactions that were open before them count as aborted."
+            };
+            let warning =
+                format!("In partition {}, {why}. They were skipped.{aborted}", self.partition.id.partition);
+            self.interrupt(None);
+            lock(&self.state).report = Some(LinkReport::Warning(warning));
+            return None;
+        }
         let mut batches = Vec::new();
         for (offset, marker) in (cursor.end..).zip(markers) {
             let mut batch = marker.batch(now_ms());
@@ -327,7 +357,25 @@ impl PartitionCopy {
         Some(batches.into())
     }
 
-    /// Warns if the source may have removed the tombstone or marker of a record that the copy has.
+    /// Whether compaction may have removed the marker of a transaction that is open in the copy. The next marker of its producer would
+    /// decide it then.
+    fn may_lack_marker(&self, cursor: &Cursor, new: &NewBatches) -> bool {
+        let (open, mut state) = (self.partition.abort_markers(), lock(&self.state));
+        if open.is_empty() {
+            state.decided_ms = Some(steady_ms());
+            return false;
+        }
+        let config = &self.partition.settings().topic;
+        let is_late = state
+            .exact_ms
+            .max(state.decided_ms)
+            .is_some_and(|ms| steady_ms() - ms > config.compaction.delete_retention_ms);
+        is_late
+            && config.cleanup.compact
+            && new.has_gap_in_transaction(cursor.end, open.iter().map(|it| it.producer_id).collect())
+    }
+
+    /// Warns if the source may have removed the tombstone of a record that the copy has.
     fn check_tombstones(&self, cursor: &Cursor, new: &NewBatches) {
         let (config, mut state) = (self.partition.settings().topic.clone(), lock(&self.state));
         let is_late =
@@ -381,7 +429,9 @@ impl PartitionCopy {
                 records,
                 bytes: (records as f64 * state.bytes_per_offset) as u64,
                 ms: (steady_ms() - complete_ms).max(0).unsigned_abs(),
-                unknown_partitions: usize::from(state.source_end.is_none()),
+                unknown_partitions: usize::from(
+                    state.source_end.is_none() || !state.is_active || problem.is_some(),
+                ),
             },
             problem,
         })

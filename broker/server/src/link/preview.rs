@@ -9,7 +9,7 @@ use chronik_core::link::status::{Preview, TopicPreview, some_of};
 use chronik_core::link::{LinkSpec, Source, SourceTopic};
 
 use super::LinkService;
-use super::source::{Position, SourceClient};
+use super::source::{Groups, Position, SourceClient};
 
 pub(super) fn share_groups_note(groups: &[String]) -> Option<String> {
     let groups = some_of(groups.iter().map(String::as_str));
@@ -66,6 +66,7 @@ impl LinkService {
         let topics = topics.collect();
         let groups = client.groups(&topology, &filters).await?;
         findings.notes.extend(self.access_notes(&mut client, &source, true).await);
+        findings.notes.extend(groups.may_be_incomplete.then(|| Groups::HIDDEN.to_owned()));
         findings.notes.extend(share_groups_note(&groups.share_groups));
         Ok(Preview {
             source_cluster_id,

@@ -16,6 +16,8 @@ use crate::peer::message::link::{ControllerReport, GroupOffset};
 
 /// For this long, neither the ends of the source's partitions nor its groups' offsets may change.
 const STILL_FOR: Duration = Duration::from_secs(1);
+/// The same if consumers may still read on the source. By default, they commit every 5 s.
+const STILL_WITH_MEMBERS_FOR: Duration = Duration::from_secs(6);
 /// The reasons to wait that are reported.
 const REASONS_MAX: usize = 20;
 
@@ -76,7 +78,7 @@ impl Promotion {
         // The end is read last, so that a record in between shows.
         let stable_ends = source.offsets(topology, &names, Position::StableEnd).await?;
         let ends = source.offsets(topology, &names, Position::End).await?;
-        let (mut now, mut complete) = (Snapshot::default(), BTreeSet::new());
+        let (mut now, mut complete) = (Snapshot::default(), BTreeMap::new());
         for (topic, linked) in &topics {
             let mut reason = None;
             for (partition, _) in (0..).zip(&topic.partitions) {
@@ -96,11 +98,11 @@ impl Promotion {
                         Some(copy) if copy.open_transactions > 0 => Err(format!(
                             "Partition {partition} lacks the end of a transaction. Delete the topic here to copy it anew, or promote by force to abort it."
                         )),
-                        Some(copy) => Ok(copy.leader_epoch),
+                        Some(copy) => Ok((copy.leader_epoch, end)),
                     }
                 });
                 match checked {
-                    Ok(epoch) => _ = complete.insert((id, epoch)),
+                    Ok(found) => _ = complete.insert(id, found),
                     Err(why) => _ = reason.get_or_insert(why),
                 }
             }
@@ -112,9 +114,22 @@ impl Promotion {
             now.offsets.extend((!offsets.is_empty()).then(|| (group.clone(), offsets)));
         }
 
-        if !self.stands_still(now, began) {
+        let is_unread = |it: &GroupOffset| now.ends.get(&(it.topic.clone(), it.partition)) > Some(&it.offset);
+        let reading = now
+            .offsets
+            .iter()
+            .filter(|(group, of_group)| offsets.in_use.contains(*group) && of_group.iter().any(is_unread));
+        let reading = some_of(reading.map(|(group, _)| group.as_str()));
+        let (time, check) = match reading.is_empty() {
+            true => (STILL_FOR, "Checking that the source stands still.".to_owned()),
+            false => (
+                STILL_WITH_MEMBERS_FOR,
+                format!("Checking that the members of {reading} on the source have stopped."),
+            ),
+        };
+        if !self.stands_still(now, began, time) {
             waiting.splice(0..0, self.activity.clone());
-            waiting.extend(waiting.is_empty().then(|| "Checking that the source stands still.".to_owned()));
+            waiting.extend(waiting.is_empty().then_some(check));
         }
         if waiting.is_empty() {
             let decide = |image: &_| {
@@ -130,11 +145,11 @@ impl Promotion {
         Ok(waiting)
     }
 
-    /// Whether the source has been the same for long enough when the last look at it `began`.
-    fn stands_still(&mut self, now: Snapshot, began: Instant) -> bool {
+    /// Whether the source has been the same for this `time` when the last look at it `began`.
+    fn stands_still(&mut self, now: Snapshot, began: Instant, time: Duration) -> bool {
         match &self.seen {
             Some((before, since)) if *before == now => {
-                return began.saturating_duration_since(*since) >= STILL_FOR;
+                return began.saturating_duration_since(*since) >= time;
             }
             Some((before, _)) => {
                 let grown =

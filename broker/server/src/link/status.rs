@@ -109,10 +109,7 @@ impl LinkService {
                 lag: partitions.iter().map(|it| it.lag).sum(),
                 copied_bytes: copier.map_or(0, |copier| copier.copied_bytes.load(Ordering::Relaxed)),
                 problems: of_controller + partitions.iter().filter(|it| it.problem.is_some()).count(),
-                warnings: topics
-                    .iter()
-                    .filter(|it| it.warning.is_some() && it.state != State::Promoted)
-                    .count(),
+                warnings: topics.iter().filter(|it| it.warning.is_some()).count(),
                 topics: State::ALL.map(|state| (state, topics.iter().filter(|it| it.state == state).count())),
             }
         };

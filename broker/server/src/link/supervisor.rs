@@ -54,8 +54,7 @@ pub(super) async fn run_controllers(service: Arc<LinkService>) {
     let mut changed = service.changed.subscribe();
     loop {
         let (image, leads) = (service.metadata.image(), service.metadata.leads());
-        let is_wanted =
-            |name: &str| leads && image.link(name).is_some_and(|link| link.state != State::Promoted);
+        let is_wanted = |name: &str| leads && image.link(name).is_some();
         running.extract_if(.., |name, _| !is_wanted(name)).for_each(|(_, task)| task.abort());
         lock(&service.reports).retain(|name, _| is_wanted(name));
         for name in image.links().links.keys().filter(|name| is_wanted(name)) {

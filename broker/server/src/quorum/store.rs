@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use chronik_core::controller::{
-    BrokerAnswer, BrokerRequest, ControllerError, Join, ProducerIdBlock, Quorum, decide,
+    BrokerAnswer, BrokerRequest, ControllerError, Join, LINKED_PRODUCER_IDS, ProducerIdBlock, Quorum, decide,
 };
 use chronik_core::ids::{BrokerId, DiskUuid, ProducerId, TopicId, Uuid};
 use chronik_core::metadata::config::tier::RESTORE_FROM;
@@ -775,8 +775,10 @@ impl MetadataStore {
     /// Allocates a producer id that was never used before (KIP-98), from this broker's block.
     pub async fn allocate_producer_id(&self) -> Result<ProducerId, ControllerError> {
         let mut block = self.producer_ids.lock().await;
-        if block.count == 0 {
-            let image = self.image();
+        let image = self.image();
+        if block.count == 0
+            || block.first < LINKED_PRODUCER_IDS && image.next_producer_id() >= LINKED_PRODUCER_IDS
+        {
             let broker_id = image.local().broker_id;
             let broker_epoch = image.broker(broker_id).map(|b| b.broker_epoch).unwrap_or_default();
             let request = BrokerRequest::AllocateProducerIds { broker_id, broker_epoch };

@@ -29,7 +29,7 @@ pub struct Definition {
     /// The settings of topics that are copied [default: all that do not depend on the cluster]
     #[arg(long, value_name = "REGEX")]
     settings: Option<String>,
-    /// Except these settings. Without retention.ms, records that the source deletes are kept
+    /// Except these settings. Without retention.ms, only this cluster's retention deletes records
     #[arg(long, value_name = "REGEX")]
     exclude_settings: Option<String>,
     /// Copy the ACLs of these principals, such as 'User:.*' [default: none]

@@ -95,6 +95,7 @@ pub async fn run(
     if options.force {
         report_losses(&before, &filter, out)?;
     }
+    before.notes.iter().try_for_each(|note| writeln!(out, "Note: {note}"))?;
     Ok(status.warnings().try_for_each(|warning| writeln!(out, "Warning: {warning}"))?)
 }
 
@@ -108,8 +109,11 @@ fn report_losses(before: &LinkStatus, filter: &Regex, out: &mut impl Write) -> R
     let time = duration(lag.ms.div_ceil(1000));
     writeln!(
         out,
-        "What the source got in the last {time} may be missing, and consumers may read some records again."
+        "What the source got in the last {time} may be missing, also parts of transactions. Consumers may read records again. \
+         Applications that write results to these topics may have offsets beyond the copied results: \
+         move them back by that time with `chronik groups reset-offsets`."
     )?;
+    before.all_problems().try_for_each(|problem| writeln!(out, "Before the promotion: {problem}"))?;
     for (what, of) in [
         ("Records known to be missing", (|it| it.lag.records) as fn(&TopicStatus) -> u64),
         ("Partitions whose end on the source is unknown", |it| it.lag.unknown_partitions as u64),

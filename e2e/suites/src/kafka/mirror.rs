@@ -32,7 +32,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let both = BOTH.map(str::to_owned);
     let of_chronik = [&both[..], &args.place.set].concat();
     let mut judge = Command::new("java");
-    judge.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]);
+    judge.args(chronik_rig::kafka::SMALL_JVM).arg("-cp");
     let mirror_maker = kafka::fetch_mirror_maker(root)?;
     judge.arg(format!("{}/*", mirror_maker.display())).arg(root.join("e2e/suites/kafka/Mirror.java"));
     let complaint = "MirrorMaker has not copied everything";

@@ -4,17 +4,20 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::OffsetCommitRequest;
 use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 
+use super::super::Groups;
 use super::super::context::Context;
-use super::super::{Group, Groups};
 use super::{Committed, Offsets, commit};
 
 /// Of OffsetCommit; it determines only error codes.
 const VERSION: i16 = 9;
 
-/// Commits those of the offsets that differ. A group that has consumed here is never moved back.
+/// Stored as the leader epoch of a copied offset. Clients see none.
+const COPIED: i32 = -2;
+
+/// Commits those of the offsets that differ. Offsets that were committed here are never replaced.
 ///
 /// # Errors
-/// `NonEmptyGroup` while the group has members, or the error of the commit.
+/// `NonEmptyGroup` while the group has members or such offsets, or the error of the commit.
 pub(in super::super) fn copy(
     ctx: &mut Context<'_>,
     groups: &mut Groups,
@@ -22,33 +25,31 @@ pub(in super::super) fn copy(
     mut request: OffsetCommitRequest,
 ) -> Result<(), ResponseError> {
     let id = &request.group_id.0;
-    let has_had_members = match groups.get(id) {
-        Some(group) if !group.is_empty() => return Err(ResponseError::NonEmptyGroup),
-        Some(Group::Classic(group)) => group.protocol_type().is_some(),
-        Some(Group::Consumer(_)) => true,
-        None => false,
+    if groups.get(id).is_some_and(|group| !group.is_empty()) {
+        return Err(ResponseError::NonEmptyGroup);
+    }
+    let (renew_before_ms, mut has_own) =
+        (ctx.now_ms.saturating_sub(ctx.config.offsets_retention_ms / 2), false);
+    let mut is_needed = |new: &OffsetCommitRequestPartition, Committed { value: old, .. }: &Committed| {
+        has_own |= old.leader_epoch != COPIED;
+        old.leader_epoch == COPIED
+            && (new.committed_offset != old.offset
+                || old.commit_timestamp_ms < renew_before_ms
+                || new.committed_metadata.as_ref() != Some(&old.metadata))
     };
-    let renew_before_ms = ctx.now_ms.saturating_sub(ctx.config.offsets_retention_ms / 2);
-    let is_needed = |new: &OffsetCommitRequestPartition, old: &Committed| match new
-        .committed_offset
-        .saturating_sub(old.value.offset)
-    {
-        0 => {
-            old.value.commit_timestamp_ms < renew_before_ms
-                || new.committed_metadata.as_ref() != Some(&old.value.metadata)
-        }
-        // Copied offsets have no epoch.
-        ..0 => !has_had_members && old.value.leader_epoch < 0,
-        1.. => true,
-    };
+    request.topics.retain(|topic| ctx.image.topic(&topic.name).is_some_and(|topic| topic.mirror().is_some()));
     request.topics.retain_mut(|topic| {
         let name = &topic.name.0;
-        topic.partitions.retain(|new| {
+        topic.partitions.retain_mut(|new| {
+            new.committed_leader_epoch = COPIED;
             offsets.committed.get(id, name, new.partition_index).is_none_or(|old| is_needed(new, old))
         });
-        !topic.partitions.is_empty() && ctx.image.topic(name).is_some_and(|topic| topic.mirror().is_some())
+        !topic.partitions.is_empty()
     });
     let response = commit(ctx, groups, offsets, &request, VERSION);
     let mut codes = response.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code);
-    codes.find_map(ResponseError::try_from_code).map_or(Ok(()), Err)
+    codes
+        .find_map(ResponseError::try_from_code)
+        .or(has_own.then_some(ResponseError::NonEmptyGroup))
+        .map_or(Ok(()), Err)
 }

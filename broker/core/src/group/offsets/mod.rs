@@ -115,7 +115,7 @@ impl Offsets {
             let Some(topic_id) = value.topic_id else { return };
             let end = image.tier().restored_end(TopicIdPartition { topic_id, partition });
             if value.offset > end {
-                (value.offset, value.leader_epoch) = (end, -1);
+                (value.offset, value.leader_epoch) = (end, value.leader_epoch.min(-1));
                 amended.insert(*order);
             }
         };

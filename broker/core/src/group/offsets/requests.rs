@@ -70,7 +70,7 @@ fn topic_response(
 
 fn fetched(index: i32, committed: Option<&Committed>) -> OffsetFetchResponsePartitions {
     let (offset, leader_epoch, metadata) = match committed {
-        Some(Committed { value, .. }) => (value.offset, value.leader_epoch, value.metadata.clone()),
+        Some(Committed { value, .. }) => (value.offset, value.leader_epoch.max(-1), value.metadata.clone()),
         None => (-1, -1, StrBytes::new()),
     };
     OffsetFetchResponsePartitions::default()

@@ -1,6 +1,6 @@
 //! Reads the groups of a source, and their offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use chronik_client::error_name;
@@ -26,10 +26,20 @@ pub struct Groups {
     pub of_consumers: BTreeMap<i32, Vec<GroupId>>,
     /// These have no offsets to copy.
     pub share_groups: Vec<String>,
+    /// Those that have members, or may have: Kafka tells from 2.6 on.
+    in_use: BTreeSet<String>,
+    /// The source shows only the groups that the link's user may describe.
+    pub may_be_incomplete: bool,
+}
+
+impl Groups {
+    pub const HIDDEN: &str = "The source shows only the groups that the link's user may describe. Allow it Describe on the cluster to see all, or select no groups.";
 }
 
 #[derive(Default)]
 pub struct SourceOffsets {
+    pub in_use: BTreeSet<String>,
+    pub may_be_incomplete: bool,
     pub committed: BTreeMap<String, Vec<GroupOffset>>,
     /// Group and topic of the offsets that cannot be read at the moment, such as those of an open transaction.
     pub unstable: Vec<(String, String)>,
@@ -80,6 +90,7 @@ impl SourceClient {
                 "some of its groups have no coordinator"
             );
         }
+        groups.may_be_incomplete = self.may_hide_groups().await?;
         for id in topology.brokers.keys() {
             let response = self.broker(*id).await?.call(&ListGroupsRequest::default()).await?;
             ensure!(
@@ -88,6 +99,9 @@ impl SourceClient {
                 error_name(response.error_code)
             );
             for group in response.groups.into_iter().filter(|group| filters.has_group(&group.group_id)) {
+                if !["Empty", "Dead"].contains(&&*group.group_state) {
+                    groups.in_use.insert(group.group_id.to_string());
+                }
                 match &*group.protocol_type == "share" {
                     true => groups.share_groups.push(group.group_id.to_string()),
                     false => groups.of_consumers.entry(*id).or_default().push(group.group_id),
@@ -104,8 +118,10 @@ impl SourceClient {
         filters: &Filters,
         stable: bool,
     ) -> Result<SourceOffsets> {
-        let Groups { of_consumers, share_groups } = self.groups(topology, filters).await?;
-        let mut offsets = SourceOffsets { share_groups, ..SourceOffsets::default() };
+        let Groups { of_consumers, share_groups, in_use, may_be_incomplete } =
+            self.groups(topology, filters).await?;
+        let mut offsets =
+            SourceOffsets { share_groups, in_use, may_be_incomplete, ..SourceOffsets::default() };
         for (id, groups) in of_consumers {
             let coordinator = self.broker(id).await?;
             let newest = coordinator.offered(ApiKey::OffsetFetch).map_or(0, |versions| versions.max);

@@ -16,7 +16,7 @@ use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, MetadataRequest, MetadataResponse, TopicName};
 
-pub(super) use self::groups::SourceOffsets;
+pub(super) use self::groups::{Groups, SourceOffsets};
 use crate::config::ClientConfig;
 
 /// For each connection and request.
@@ -173,6 +173,8 @@ pub(super) struct SourceClient {
     /// Each request for metadata goes to another broker, since one that is cut off from its cluster has old metadata.
     turn: usize,
     client: Option<Client>,
+    /// The last result of [`SourceClient::may_hide_groups`], and its time.
+    hides_groups: Option<(bool, tokio::time::Instant)>,
 }
 
 impl SourceClient {
@@ -184,6 +186,7 @@ impl SourceClient {
             known: Vec::new(),
             turn: 0,
             client: None,
+            hides_groups: None,
         }
     }
 

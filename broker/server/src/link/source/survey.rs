@@ -1,6 +1,7 @@
 //! Reads the topics of a source with their settings, and its ACLs, quotas and users.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_client::{ClientError, Sizes};
@@ -12,11 +13,14 @@ use chronik_core::security::quota::{Entity, Kind, Rate};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use tokio::time::Instant;
 
-use super::{SourceClient, Topology, refusal};
+use super::{Position, SourceClient, Topology, refusal};
 
 /// In one request for settings.
 const TOPICS_MAX: usize = 500;
+/// The source may log each refusal.
+const ASK_FOR_RIGHTS_EVERY: Duration = Duration::from_secs(30);
 
 impl SourceClient {
     /// The topics that `is_wanted` selects, and ACLs and quotas if the link copies any.
@@ -30,9 +34,12 @@ impl SourceClient {
         for (name, topic) in topology.topics.iter().filter(|(name, _)| is_wanted(name)) {
             let topic = match topic {
                 Ok(topic) if topic.is_internal => continue,
-                Ok(topic) => {
-                    SourceTopic { id: topic.id, partitions: topic.partitions.len(), settings: Ok(Vec::new()) }
-                }
+                Ok(topic) => SourceTopic {
+                    id: topic.id,
+                    partitions: topic.partitions.len(),
+                    starts: Vec::new(),
+                    settings: Ok(Vec::new()),
+                },
                 Err(error) => return Err(anyhow::anyhow!("it cannot describe topic {name}: {error}")),
             };
             source.topics.insert(name.clone(), topic);
@@ -42,13 +49,45 @@ impl SourceClient {
         }
         if !self.spec.acls.is_empty() {
             let acls = self.acls().await.context("its ACLs need Describe on the cluster")?;
-            source.acls =
-                acls.map(|acls| acls.into_iter().filter(|acl| filters.has_acls_of(&acl.principal)).collect());
+            source.acls = acls.map(|acls| acls.into_iter().filter(|acl| filters.has_acl(acl)).collect());
         }
         if !self.spec.quotas.is_empty() {
             source.quotas = self.quotas().await.context("its quotas need DescribeConfigs on the cluster")?;
         }
         Ok(source)
+    }
+
+    /// Adds the first offsets to the topics that `is_new` selects.
+    pub async fn read_starts(
+        &mut self,
+        topology: &Topology,
+        source: &mut Source,
+        is_new: impl Fn(&str) -> bool,
+    ) -> Result<()> {
+        let names = Vec::from_iter(source.topics.keys().map(String::as_str).filter(|name| is_new(name)));
+        let starts = self.offsets(topology, &names, Position::Start).await?;
+        for (name, topic) in source.topics.iter_mut().filter(|(name, _)| is_new(name)) {
+            // Without a leader, the copy may begin anywhere.
+            let start = |partition: i32| {
+                starts.get(&(name.clone(), partition)).cloned().and_then(Result::ok).unwrap_or(i64::MAX)
+            };
+            topic.starts = (0..).take(topic.partitions).map(start).collect();
+        }
+        Ok(())
+    }
+
+    /// Whether the source may leave out groups, as it does without an error if the user may describe neither them nor the cluster.
+    pub async fn may_hide_groups(&mut self) -> Result<bool> {
+        if let Some((hides, _)) = self.hides_groups.filter(|(_, at)| at.elapsed() < ASK_FOR_RIGHTS_EVERY) {
+            return Ok(hides);
+        }
+        let filter = Filter { principal: Some("User:chronik-link".to_owned()), ..Filter::default() };
+        let hides = matches!(
+            self.client().await?.acls(&filter).await,
+            Err(ClientError::Refused(refusal)) if refusal.code == ResponseError::ClusterAuthorizationFailed.code()
+        );
+        self.hides_groups = Some((hides, Instant::now()));
+        Ok(hides)
     }
 
     async fn read_settings(&mut self, topics: &mut BTreeMap<String, SourceTopic>) -> Result<()> {

@@ -1,0 +1,231 @@
+//! Links between real brokers, and their bad days. `cargo xtask link` has Kafka as the source.
+
+use anyhow::{Context, Result, ensure};
+use chronik_client::{Acks, BatchBuilder, Client, CommittedOffset, NewRecord};
+
+use crate::acls::AUTHORIZER;
+use crate::common::cluster::{Cluster, eventually};
+use crate::logs::{now_ms, produce, read, topic};
+use crate::tls::authority::Authority;
+use crate::transactions::Producer;
+
+const SMALL: &str = "offsets.topic.num.partitions: 2\ntransaction.state.log.num.partitions: 2\n";
+
+/// A source with the topic `t`, and an empty cluster.
+async fn start(brokers: u16, more: &str) -> Result<(Cluster, Client, Cluster)> {
+    let source = Cluster::new(1, SMALL)?;
+    let mut client = source.client().await?;
+    topic(&mut client, "t", &[]).await?;
+    Ok((source, client, Cluster::new(brokers, &format!("{SMALL}{more}"))?))
+}
+
+fn create(source: &Cluster) -> String {
+    format!("link create l --source {} --topics .*", source.running[&1].bootstrap)
+}
+
+async fn write(client: &mut Client, topic: &str, values: &str) -> Result<()> {
+    for value in values.split(' ') {
+        eventually(async || produce(client, topic, &[(now_ms(), b"k", Some(value.as_bytes()))]).await)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Waits until a topic has exactly these offsets and values.
+async fn has(cluster: &Cluster, topic: &str, expected: &str) -> Result<()> {
+    eventually(async || {
+        let mut client = cluster.client().await?;
+        let start = client.list_offset(topic, 0, chronik_client::Position::Earliest).await?;
+        let records = read(&mut client, topic, start).await?.into_iter();
+        // Without the markers of transactions.
+        let records = records.filter(|it| it.key.as_ref().is_none_or(|key| !key.starts_with(&[0])));
+        let found = records
+            .map(|it| format!("{}:{}", it.offset, String::from_utf8_lossy(&it.value.unwrap_or_default())));
+        let found = Vec::from_iter(found).join(" ");
+        ensure!(found == expected, "{found}");
+        Ok(())
+    })
+    .await
+}
+
+fn refuses(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
+    let refusal = cluster.shell.refusal(line, b"x\n")?;
+    ensure!(refusal.contains(words), "{line}: {refusal}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_keeps_offsets_and_waits_for_the_producers() -> Result<()> {
+    let store = tempfile::tempdir()?;
+    let (source, mut old, mut target) =
+        start(3, &crate::tier::settings(store.path(), "").replace("offsets.topic.num.partitions: 2\n", ""))
+            .await?;
+    write(&mut old, "t", "a b c").await?;
+    old.delete_records("t", 0, 1).await?;
+    target.expect(&format!("{} --dry-run", create(&source)), "Would copy from cluster").await?;
+    ensure!(target.client().await?.topic("t").await.is_err());
+    target.expect(&format!("{} --replication-factor 3", create(&source)), "mirroring").await?;
+    has(&target, "t", "1:b 2:c").await?;
+    refuses(&target, "produce --topic t", "read-only copy of the link l")?;
+    refuses(&target, "link delete l", "read-only topics: t")?;
+
+    // The next leader continues after records that only the tier has.
+    target
+        .expect("topics alter t --config remote.storage.enable=true --config local.retention.ms=0", "")
+        .await?;
+    let mut new = target.client().await?;
+    eventually(async || (new.local_start("t", 0).await? == 3).then_some(()).context("not uploaded")).await?;
+    target.voters(&[1, 2, 3]).await?;
+    target.kill(new.topic("t").await?.partitions[0].leader.context("a leader")?.try_into()?);
+    write(&mut old, "t", "d").await?;
+    let at = |offset: i64| [CommittedOffset { topic: "t".into(), partition: 0, offset }];
+    eventually(async || Ok(target.client().await?.commit("local", &at(2)).await?)).await?;
+    for group in ["g", "local"] {
+        eventually(async || Ok(old.commit(group, &at(4)).await?)).await?;
+    }
+    has(&target, "t", "1:b 2:c 3:d").await?;
+
+    let mut open = Producer::connect(&source.running[&1], "open")?;
+    open.init(60_000)?;
+    open.produce("e")?;
+    eventually(async || {
+        refuses(&target, "link promote l --timeout 2", "has an open transaction on the source")
+    })
+    .await?;
+    refuses(&target, "produce --topic t", "read-only copy")?;
+    open.end(true)?;
+    target.expect("link promote l", "1 topic can be written now").await?;
+    let mut new = target.client().await?;
+    ensure!(new.committed("g").await? == at(4) && new.committed("local").await? == at(2));
+    write(&mut old, "t", "late").await?;
+    target.expect("link status l", "on the source after the promotion, such as offset 6").await?;
+    write(&mut new, "t", "f").await?;
+    target.expect("link delete l", "").await?;
+    has(&target, "t", "1:b 2:c 3:d 4:e 6:f").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_forced_promotion_a_producer_with_a_copied_id_loses_nothing() -> Result<()> {
+    let (mut source, mut old, mut target) = start(1, "").await?;
+    let batch = |producer, value: &str| {
+        let mut batch = BatchBuilder::new().producer(producer, 0);
+        batch.push(NewRecord { timestamp: now_ms(), key: None, value: Some(value.as_bytes()), headers: &[] });
+        batch.build()
+    };
+    let copied = old.init_producer_id().await?;
+    ensure!(target.client().await?.init_producer_id().await? == copied);
+    old.produce("t", 0, Acks::All, batch(copied, "old")).await?;
+    let mut open = Producer::connect(&source.running[&1], "app")?;
+    open.init(600_000)?;
+    open.produce("undecided")?;
+    target.expect(&create(&source), "mirroring").await?;
+    has(&target, "t", "0:old 1:undecided").await?;
+    source.kill(1);
+    target.expect("link status l", "The source cannot be read").await?;
+    target
+        .expect("link promote l --force", "Open transactions aborted, counted in each partition: 1")
+        .await?;
+    // The source's producers may come here with their ids.
+    ensure!(target.client().await?.init_producer_id().await?.id > 1 << 40);
+    target.kill(1);
+    target.start(1)?;
+
+    let mut new = target.client().await?;
+    eventually(async || Ok(new.produce("t", 0, Acks::All, batch(copied, "new")).await?)).await?;
+    has(&target, "t", "0:old 1:undecided 3:new").await?;
+    assert_eq!(Producer::connect(&target.running[&1], "app")?.committed()?, ["old", "new"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_cannot_be_copied_is_named_and_not_skipped() -> Result<()> {
+    let (source, mut old, target) = start(1, "").await?;
+    for name in ["again", "taken", "empty"] {
+        topic(&mut old, name, &[]).await?;
+    }
+    topic(&mut target.client().await?, "taken", &[]).await?;
+    refuses(&target, &create(&target), "needs another cluster")?;
+    refuses(&target, &create(&source).replace(".*", "*"), "Write .* for any text")?;
+    for name in ["t", "again", "taken"] {
+        write(&mut old, name, "a").await?;
+    }
+    target.expect(&create(&source), "").await?;
+    has(&target, "t", "0:a").await?;
+    has(&target, "again", "0:a").await?;
+
+    target.expect("link pause l", "paused").await?;
+    write(&mut old, "t", "b c d").await?;
+    old.delete_records("t", 0, 3).await?;
+    write(&mut old, "empty", "a b").await?;
+    old.delete_records("empty", 0, 1).await?;
+    old.delete_topic("again").await?;
+    topic(&mut old, "again", &[]).await?;
+    write(&mut old, "again", "x y").await?;
+    target.expect("link resume l", "").await?;
+    for words in
+        ["deleted the offsets 1 to 2 before they were copied", "created again", "exists here already"]
+    {
+        target.expect("link status l", words).await?;
+    }
+    target.expect("link status l", "3 topics failed").await?;
+    refuses(&target, "link promote l", "has failed")?;
+    has(&target, "t", "0:a").await?;
+    has(&target, "again", "0:a").await?;
+
+    target.expect("link alter l --skip-deleted", "").await?;
+    target.expect("topics delete again", "").await?;
+    target.expect("link resume l", "").await?;
+    target.expect("link status l", "They were skipped").await?;
+    has(&target, "t", "3:d").await?;
+    has(&target, "empty", "1:b").await?;
+    has(&target, "again", "0:x 1:y").await?;
+    has(&target, "taken", "").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_secured_source_is_read_with_a_file_whose_secret_is_stored_nowhere() -> Result<()> {
+    let ca = Authority::new("ca");
+    let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
+    let mut source = Cluster::new(
+        1,
+        &format!(
+            "{SMALL}{AUTHORIZER}super.users: User:admin\nssl.keystore.location: {}\nsasl.enabled.mechanisms: PLAIN\n\
+             listener.name.internal.plain.sasl.jaas.config: {module} user_admin=root user_link=s3cret;",
+            ca.keystore("broker")
+        ),
+    )?;
+    source.shell.server = source.running[&1].bootstrap.clone();
+    let login = |user: &str, password: &str| {
+        let text = format!(
+            "security.protocol=SASL_SSL\nssl.truststore.location={}\nsasl.mechanism=PLAIN\n",
+            ca.trust
+        );
+        ca.file(user, &format!("{text}sasl.jaas.config={module} username={user} password={password};"))
+    };
+    let admin = |line: &str| {
+        source.shell.output(&format!("{line} --command-config {}", login("admin", "root")), b"a\n")
+    };
+    admin("topics create t --partitions 1")?;
+    admin("produce --topic t")?;
+    admin("acls add --user link --topic t --operation describe --operation describe-configs")?;
+
+    let (audit, token) = (ca.file("audit", ""), ca.file("token", "admin-token"));
+    let target =
+        Cluster::new(1, &format!("{SMALL}chronik.admin.token.file: {token}\nchronik.audit.log: {audit}"))?;
+    let create = format!("{} --source-config {}", create(&source), login("link", "wrong"));
+    refuses(&target, &create, "token")?;
+    refuses(&target, &format!("{create} --token-file {token}"), "SASL_AUTHENTICATION_FAILED")?;
+    login("link", "s3cret");
+    target.expect(&format!("{create} --token-file {token}"), "").await?;
+    target.expect(&format!("link status l --token-file {token}"), "Allow the link's user Read").await?;
+    target.expect(&format!("link status l --token-file {token}"), "shows only the groups").await?;
+    admin("acls add --user link --topic t --operation read")?;
+    has(&target, "t", "0:a").await?;
+
+    eventually(async || std::fs::read_to_string(&audit)?.find("/v1/links/l").context("no audit line"))
+        .await?;
+    let found =
+        std::process::Command::new("grep").args(["-rl", "s3cret", &audit]).arg(target.dir(1)).output()?;
+    ensure!(found.status.code() == Some(1), "{found:?}");
+    Ok(())
+}
