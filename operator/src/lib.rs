@@ -1,5 +1,5 @@
-//! The inside of the Kubernetes operator, not a stable interface: reconciles `ChronikCluster`, `ChronikTopic` and
-//! `ChronikUser` resources.
+//! The inside of the Kubernetes operator, not a stable interface: reconciles `ChronikCluster`, `ChronikTopic`,
+//! `ChronikUser` and `ChronikLink` resources.
 
 pub mod broker;
 pub mod certificates;
@@ -9,8 +9,10 @@ pub mod crd;
 pub mod dependent;
 pub mod http;
 pub mod leader;
+pub mod link;
 pub mod metrics;
 pub mod plugin;
+mod properties;
 pub mod seccomp;
 pub mod topic;
 pub mod unwatched;

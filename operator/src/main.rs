@@ -1,5 +1,8 @@
-//! `chronik-operator`: command line, leader election, and the controllers for clusters, topics and users. Under the name
+//! `chronik-operator`: command line, leader election, and the controllers for clusters, topics, users and links. Under the name
 //! `kubectl-chronik`, the plugin for kubectl.
+
+// For the proof that the controllers' futures are `Send`.
+#![recursion_limit = "256"]
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -10,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use chronik_operator::context::{Context, Options};
-use chronik_operator::crd::{ChronikTopic, ChronikUser};
+use chronik_operator::crd::{ChronikLink, ChronikTopic, ChronikUser};
 use chronik_operator::http::Server;
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
@@ -22,7 +25,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
 
-/// Kubernetes operator for Chronik clusters, topics and users.
+/// Kubernetes operator for Chronik clusters, topics, users and links.
 #[derive(Parser)]
 #[command(name = "chronik-operator", version, about, args_conflicts_with_subcommands = true)]
 struct Cli {
@@ -174,6 +177,7 @@ async fn lead_and_reconcile(
     controllers.spawn(cluster::run(ctx.clone()));
     controllers.spawn(dependent::run::<ChronikTopic>(ctx.clone()));
     controllers.spawn(dependent::run::<ChronikUser>(ctx.clone()));
+    controllers.spawn(dependent::run::<ChronikLink>(ctx.clone()));
     controllers.spawn(unwatched::run(ctx));
     let lost = async {
         match &mut leader {

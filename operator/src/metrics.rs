@@ -29,6 +29,7 @@ pub struct Metrics {
     cluster_conditions: Family<[(&'static str, String); 3], Gauge>,
     topics: Family<Labels, Gauge>,
     users: Family<Labels, Gauge>,
+    links: Family<Labels, Gauge>,
     broker_calls: Family<Labels, Counter>,
     pods_deleted: Family<Labels, Counter>,
 }
@@ -44,6 +45,7 @@ impl Default for Metrics {
             cluster_conditions: Family::default(),
             topics: Family::default(),
             users: Family::default(),
+            links: Family::default(),
             broker_calls: Family::default(),
             pods_deleted: Family::default(),
         };
@@ -69,6 +71,7 @@ impl Metrics {
         registry.register("cluster_condition", help, self.cluster_conditions.clone());
         registry.register("topics", "ChronikTopic objects by state", self.topics.clone());
         registry.register("users", "ChronikUser objects by state", self.users.clone());
+        registry.register("links", "ChronikLink objects by state", self.links.clone());
         registry.register("broker_calls", "Calls to brokers by result", self.broker_calls.clone());
         registry.register("pods_deleted", "Brokers' pods deleted, by reason", self.pods_deleted.clone());
     }
@@ -120,6 +123,11 @@ impl Metrics {
     pub fn users(&self, ready: i64, not_ready: i64) {
         self.users.get_or_create(&vec![("state", "ready")]).set(ready);
         self.users.get_or_create(&vec![("state", "not_ready")]).set(not_ready);
+    }
+
+    pub fn links(&self, ready: i64, not_ready: i64) {
+        self.links.get_or_create(&vec![("state", "ready")]).set(ready);
+        self.links.get_or_create(&vec![("state", "not_ready")]).set(not_ready);
     }
 
     /// Counts a call to a broker. `result` is `ok`, `refused` or `unreachable`.

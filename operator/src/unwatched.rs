@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::crd::{ChronikCluster, ChronikTopic, ChronikUser, FIELD_MANAGER, conditions};
+use crate::crd::{ChronikCluster, ChronikLink, ChronikTopic, ChronikUser, FIELD_MANAGER, conditions};
 use crate::dependent::Dependent;
 
 /// How long another operator has time to write a status.
@@ -35,8 +35,9 @@ pub async fn run(ctx: Arc<Context>) {
         let clusters = report(&ctx, has_conditions).await;
         let topics = report(&ctx, |topic: &ChronikTopic| !topic.conditions().is_empty()).await;
         let users = report(&ctx, |user: &ChronikUser| !user.conditions().is_empty()).await;
+        let links = report(&ctx, |link: &ChronikLink| !link.conditions().is_empty()).await;
         // An installation with its own RBAC rules may not allow this. Watched namespaces do not depend on it.
-        if let Err(e) = clusters.and(topics).and(users) {
+        if let Err(e) = clusters.and(topics).and(users).and(links) {
             tracing::debug!("cannot report objects outside of the watched namespaces: {e}");
         }
         tokio::time::sleep(INTERVAL).await;

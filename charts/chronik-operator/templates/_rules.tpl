@@ -4,10 +4,10 @@
   resources: [chronikclusters, chroniktopics]
   verbs: [get, list, watch, update, patch]
 - apiGroups: [chronik.io]
-  resources: [chronikusers]
+  resources: [chronikusers, chroniklinks]
   verbs: [get, list, watch, patch]
 - apiGroups: [chronik.io]
-  resources: [chronikusers/status]
+  resources: [chronikusers/status, chroniklinks/status]
   verbs: [patch]
 - apiGroups: [chronik.io]
   resources: [chronikclusters/status, chroniktopics/status]
@@ -49,7 +49,7 @@
 - apiGroups: ["", events.k8s.io]
   resources: [events]
   verbs: [create, patch]
-# To detect that the namespace of a topic or user is being deleted.
+# To detect that the namespace of a topic, user or link is being deleted.
 - apiGroups: [""]
   resources: [namespaces]
   verbs: [get]

@@ -64,6 +64,14 @@ spec:
           annotations:
             summary: "{{ "{{ $value }}" }} Chronik user(s) are not ready."
             description: "Run `kubectl get chronikusers -A` to find them. The message of the condition Ready gives the reason."
+        - alert: ChronikLinkNotReady
+          expr: sum by (namespace) (chronik_operator_links{state="not_ready"}) > 0
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $value }}" }} Chronik link(s) are not ready."
+            description: "Run `kubectl get chroniklinks -A` to find them. The message of the condition Ready gives the reason."
         - alert: ChronikPodsReplacedAgainAndAgain
           expr: sum by (namespace) (increase(chronik_operator_pods_deleted_total{reason="broken"}[1h])) > 3
           labels:
@@ -171,6 +179,22 @@ spec:
           annotations:
             summary: "The uploads of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} to the tier are behind."
             description: The recovery point gets older, and the disks fill. The store fails or is slow, uploads are throttled, or a transaction stays open.
+        - alert: ChronikLinkBehind
+          expr: max by (namespace, broker_cluster, link) (chronik_link_lag_seconds) > 300
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: "The link {{ "{{ $labels.link }}" }} of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} is more than 5 minutes behind its source."
+            description: A failover would lose that much. `chronik link status` says whether it is paused, throttled or failing.
+        - alert: ChronikLinkFailing
+          expr: max by (namespace, broker_cluster, link) (chronik_link_problems + chronik_link_warnings) > 0
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: "The link {{ "{{ $labels.link }}" }} of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} does not copy everything."
+            description: "`chronik link status` names the cause and the next step."
         - alert: ChronikAuditLinesLost
           expr: sum by (namespace, broker_cluster, pod) (increase(chronik_audit_lost_lines_total[15m])) > 0
           labels:

@@ -24,10 +24,10 @@ rules:
   # To detect that the CRD itself is being deleted: finalizers must not block that.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames: [chronikclusters.chronik.io, chroniktopics.chronik.io, chronikusers.chronik.io]
+    resourceNames: [chronikclusters.chronik.io, chroniktopics.chronik.io, chronikusers.chronik.io, chroniklinks.chronik.io]
     verbs: [get]
   {{- if .Values.watchNamespaces }}
-  # When a namespace is deleted, the operator's Role in it may go before topics and users do. The operator must still be able
+  # When a namespace is deleted, the operator's Role in it may go before topics, users and links do. The operator must still be able
   # to remove their finalizers.
   - apiGroups: [chronik.io]
     resources: [chroniktopics]
@@ -36,10 +36,10 @@ rules:
     resources: [chroniktopics/status, chroniktopics/finalizers]
     verbs: [get, update, patch]
   - apiGroups: [chronik.io]
-    resources: [chronikusers]
+    resources: [chronikusers, chroniklinks]
     verbs: [get, list, watch, patch]
   - apiGroups: [chronik.io]
-    resources: [chronikusers/status]
+    resources: [chronikusers/status, chroniklinks/status]
     verbs: [patch]
   - apiGroups: [chronik.io]
     resources: [chronikclusters]
@@ -167,7 +167,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [chronik.io]
-    resources: [chronikclusters, chroniktopics, chronikusers]
+    resources: [chronikclusters, chroniktopics, chronikusers, chroniklinks]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -180,7 +180,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [chronik.io]
-    resources: [chronikclusters, chroniktopics, chronikusers]
+    resources: [chronikclusters, chroniktopics, chronikusers, chroniklinks]
     verbs: [create, update, patch, delete, deletecollection]
   - apiGroups: [chronik.io]
     resources: [chronikclusters/scale]

@@ -19,6 +19,7 @@ mod restore;
 mod seccomp;
 mod securing;
 mod security;
+mod standby;
 mod upgrade;
 mod waiting;
 
@@ -75,7 +76,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 21] = [
+pub const ALL: [Scenario; 22] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -89,6 +90,7 @@ pub const ALL: [Scenario; 21] = [
     scenario!(operations, "three brokers by helm: restarts, scaling and lost nodes, under load"),
     scenario!(recovery, "a new broker takes the node of an old one; two of three nodes are lost"),
     scenario!(restore, "a cluster with a tier is deleted under load, and restored from YAML alone"),
+    scenario!(standby, "a link keeps a standby; the first cluster is killed; promotion by force"),
     scenario!(growth, "one broker becomes three, and its topics get replicas; all pods deleted at once"),
     scenario!(pools, "roles and WAL volumes; a pool replaces another"),
     scenario!(waiting, "maintenance windows, too few brokers, and the kubectl plugin"),

@@ -32,6 +32,7 @@ fn path(kind: &str, namespace: &str) -> Result<String> {
         "crd" => ("apis/apiextensions.k8s.io/v1", "customresourcedefinitions", false),
         "chronikcluster" => ("apis/chronik.io/v1alpha1", "chronikclusters", true),
         "chroniktopic" => ("apis/chronik.io/v1alpha1", "chroniktopics", true),
+        "chroniklink" => ("apis/chronik.io/v1alpha1", "chroniklinks", true),
         "chronikuser" => ("apis/chronik.io/v1alpha1", "chronikusers", true),
         other => bail!("unknown kind {other}"),
     };

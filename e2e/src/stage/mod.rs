@@ -41,8 +41,12 @@ pub const SYSTEM: &str = "chronik-system";
 /// The operator's Helm release.
 pub const OPERATOR: &str = "chronik-operator";
 /// The CRDs that its chart installs.
-pub const CRDS: [&str; 3] =
-    ["chronikusers.chronik.io", "chroniktopics.chronik.io", "chronikclusters.chronik.io"];
+pub const CRDS: [&str; 4] = [
+    "chroniklinks.chronik.io",
+    "chronikusers.chronik.io",
+    "chroniktopics.chronik.io",
+    "chronikclusters.chronik.io",
+];
 /// Prefix of the directories with diagnostics of a failure.
 pub const FAILED: &str = "failed-";
 /// Time limit for kubectl and helm.

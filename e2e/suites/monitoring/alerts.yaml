@@ -81,6 +81,33 @@ tests:
               summary: A certificate of listener OUTSIDE in shop/main expires in less than 14 days, or has expired.
               description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
 
+  - name: a link whose source goes away
+    interval: 1m
+    input_series:
+      - series: chronik_link_lag_seconds{namespace="shop",broker_cluster="main",pod="main-1",link="standby"}
+        values: 0+0x9 60+60x30
+      - series: chronik_link_problems{namespace="shop",broker_cluster="main",pod="main-1",link="standby"}
+        values: 0+0x9 3+0x30
+      - series: chronik_link_warnings{namespace="shop",broker_cluster="main",pod="main-1",link="standby"}
+        values: 0+0x40
+    alert_rule_test:
+      - { eval_time: 12m, alertname: ChronikLinkFailing }
+      - { eval_time: 16m, alertname: ChronikLinkBehind }
+      - eval_time: 16m
+        alertname: ChronikLinkFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, link: standby }
+            exp_annotations:
+              summary: The link standby of shop/main does not copy everything.
+              description: "`chronik link status` names the cause and the next step."
+      - eval_time: 22m
+        alertname: ChronikLinkBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, link: standby }
+            exp_annotations:
+              summary: The link standby of shop/main is more than 5 minutes behind its source.
+              description: A failover would lose that much. `chronik link status` says whether it is paused, throttled or failing.
+
   - name: a store that fails for a moment, and later for long
     interval: 1m
     input_series:

@@ -3,6 +3,7 @@
 //! Callers must not act after an error. So everything unexpected is an error: a response that is late, too long, or has
 //! another status or format.
 
+mod links;
 mod messages;
 
 use std::net::{IpAddr, SocketAddr};
@@ -20,6 +21,7 @@ use tokio::net::TcpStream;
 
 use super::tls::{OperatorTls, SERVER_NAME};
 use crate::metrics::Metrics;
+pub use links::Links;
 pub use messages::*;
 
 /// The admin server's port in every pod.
@@ -27,17 +29,18 @@ pub const ADMIN_PORT: u16 = 9644;
 /// Time limit of one call, from connecting to the last byte of the response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASE: &str = "/v1/disruption-lease";
+const CONFIG_CHECK: &str = "/v1/config/check";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// How much of an error response is reported.
-const ERROR_BYTES_MAX: usize = 512;
+const ERROR_BYTES_MAX: usize = 1024;
 
 /// Why a call failed.
 #[derive(Debug, Error)]
 pub enum AdminError {
     #[error("cannot connect to {0}: {1}")]
     Connect(SocketAddr, String),
-    #[error("{0} did not respond within {time} s", time = CALL_TIMEOUT.as_secs())]
-    Timeout(SocketAddr),
+    #[error("{} did not respond within {} s", .0, .1.as_secs())]
+    Timeout(SocketAddr, Duration),
     #[error("the call to {0} failed: {1}")]
     Http(SocketAddr, String),
     #[error("{path} returned status {status}: {text}")]
@@ -52,6 +55,8 @@ pub struct Admin {
     token: String,
     tls: Option<Arc<OperatorTls>>,
     metrics: Arc<Metrics>,
+    timeout: Duration,
+    response_bytes_max: usize,
 }
 
 impl Admin {
@@ -61,7 +66,14 @@ impl Admin {
     }
 
     pub fn at(metrics: Arc<Metrics>, address: SocketAddr, token: &str) -> Admin {
-        Admin { address, token: token.trim().to_string(), tls: None, metrics }
+        Admin {
+            address,
+            token: token.trim().to_string(),
+            tls: None,
+            metrics,
+            timeout: CALL_TIMEOUT,
+            response_bytes_max: RESPONSE_BYTES_MAX,
+        }
     }
 
     /// The certificate that the admin server shows, if it is a trusted one.
@@ -139,7 +151,7 @@ impl Admin {
     /// Asks whether a broker of this version would start with the text of a `broker.yaml`.
     pub async fn check_config(&self, yaml: &str) -> Result<ConfigCheck, AdminError> {
         let expected = [StatusCode::OK];
-        self.call("config_check", Method::POST, "/v1/config/check", yaml.to_string(), &expected).await
+        self.call("config_check", Method::POST, CONFIG_CHECK, yaml.to_string(), &expected).await
     }
 
     async fn get<T: DeserializeOwned>(&self, call: &'static str, path: &str) -> Result<T, AdminError> {
@@ -154,23 +166,29 @@ impl Admin {
         body: String,
         expected: &[StatusCode],
     ) -> Result<T, AdminError> {
-        let response = tokio::time::timeout(CALL_TIMEOUT, self.exchange(method, path, body)).await;
+        let response = tokio::time::timeout(self.timeout, self.exchange(method, path, body)).await;
         let response = response.map(|response| {
             response.map_err(|e| match e {
                 HttpError::Connect(why) => AdminError::Connect(self.address, why),
                 other => AdminError::Http(self.address, other.to_string()),
             })
         });
-        let answer =
-            response.unwrap_or(Err(AdminError::Timeout(self.address))).and_then(|(status, bytes)| {
+        let answer = response.unwrap_or(Err(AdminError::Timeout(self.address, self.timeout))).and_then(
+            |(status, bytes)| {
                 if !expected.contains(&status) {
-                    let text = String::from_utf8_lossy(&bytes).trim().to_string();
+                    let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+                    let text = json["error"]
+                        .as_str()
+                        .map_or(String::from_utf8_lossy(&bytes), Into::into)
+                        .trim()
+                        .to_string();
                     let text = crate::context::truncate(text, ERROR_BYTES_MAX);
                     return Err(AdminError::Refused { path: path.to_string(), status, text });
                 }
                 serde_json::from_slice(&bytes)
                     .map_err(|source| AdminError::Malformed { path: path.to_string(), source })
-            });
+            },
+        );
         let result = match &answer {
             Ok(_) => "ok",
             Err(AdminError::Refused { .. } | AdminError::Malformed { .. }) => "refused",
@@ -194,8 +212,8 @@ impl Admin {
         let client = http_client::internal(self.tls.as_deref().map(OperatorTls::tls));
         let request = (client.resolve(SERVER_NAME, self.address).build()?.request(method, url))
             .bearer_auth(&self.token)
-            .header(CONTENT_TYPE, if path == LEASE { "application/json" } else { "application/yaml" });
-        http_client::send(request.body(body), RESPONSE_BYTES_MAX).await
+            .header(CONTENT_TYPE, if path == CONFIG_CHECK { "application/yaml" } else { "application/json" });
+        http_client::send(request.body(body), self.response_bytes_max).await
     }
 }
 

@@ -21,7 +21,6 @@ use thiserror::Error;
 pub use self::replicas::{Moving, Replicas};
 pub use self::users::{Account, principal};
 use super::tls::OperatorTls;
-use crate::certificates;
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::ListenerType;
@@ -153,15 +152,6 @@ fn uses_own_listener(cluster: &ChronikCluster) -> bool {
     cluster.status.iter().flat_map(|status| &status.security).any(|security| security.uses_operator_listener)
 }
 
-async fn operator_tls(ctx: &Context, cluster: &ChronikCluster) -> Result<OperatorTls, String> {
-    let name = certificates::brokers_secret(&cluster.name_any());
-    match certificates::read(&ctx.client, cluster, &name).await {
-        Ok(Some(secret)) => OperatorTls::new(&secret),
-        Ok(None) => Err(format!("Secret {name} does not exist; see the conditions of the cluster")),
-        Err(e) => Err(format!("cannot read Secret {name}: {e}")),
-    }
-}
-
 /// A connection to a cluster.
 pub struct Kafka {
     client: Client,
@@ -176,7 +166,7 @@ impl Kafka {
             .ok_or_else(|| KafkaError::Unreachable("the cluster has no internal listener".to_string()))?;
         let id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
         let tls = match uses_own_listener(cluster) {
-            true => Some(Arc::new(operator_tls(ctx, cluster).await.map_err(KafkaError::Unreachable)?)),
+            true => Some(Arc::new(OperatorTls::of(ctx, cluster).await.map_err(KafkaError::Unreachable)?)),
             false => None,
         };
         Kafka::connect(&ctx.metrics, &address, id, tls).await

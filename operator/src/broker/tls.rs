@@ -6,7 +6,9 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use tokio::net::TcpStream;
 
-use crate::certificates::{OPERATOR_FILE, Purpose, text};
+use crate::certificates::{self, OPERATOR_FILE, Purpose, text};
+use crate::context::Context;
+use crate::crd::ChronikCluster;
 
 /// No certificate has the addresses of pods. The authority signs only this cluster's brokers, so a name that all have will do.
 pub const SERVER_NAME: &str = "localhost";
@@ -15,6 +17,15 @@ pub const SERVER_NAME: &str = "localhost";
 pub struct OperatorTls(Tls);
 
 impl OperatorTls {
+    pub async fn of(ctx: &Context, cluster: &ChronikCluster) -> Result<OperatorTls, String> {
+        let name = certificates::brokers_secret(&cluster.name_any());
+        match certificates::read(&ctx.client, cluster, &name).await {
+            Ok(Some(secret)) => OperatorTls::new(&secret),
+            Ok(None) => Err(format!("Secret {name} does not exist; see the conditions of the cluster")),
+            Err(e) => Err(format!("cannot read Secret {name}: {e}")),
+        }
+    }
+
     /// From the Secret that the brokers mount.
     pub fn new(secret: &Secret) -> Result<OperatorTls, String> {
         let unusable = |why: String| format!("Secret {} cannot be used: {why}", secret.name_any());

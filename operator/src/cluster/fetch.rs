@@ -17,6 +17,7 @@ use kube::{Client, Error, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use crate::broker::admin::{Admin, Readiness};
+use crate::broker::tls::OperatorTls;
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
@@ -183,6 +184,19 @@ pub fn admin(metrics: &Arc<Metrics>, pod: &Pod, facts: &Facts) -> Option<Admin> 
     let token = facts.token.as_ref()?;
     let tls = if found.peer_tls.is_on() { Some(facts.tls.clone()?) } else { None };
     is_running.then(|| Admin::new(metrics.clone(), address, token, tls))
+}
+
+/// The pods of the running brokers with clients for their admin API, the ready ones first.
+pub async fn running_brokers(ctx: &Context, cluster: &ChronikCluster) -> Result<Vec<(Pod, Admin)>, Error> {
+    let mut facts = objects(ctx, cluster, &Names::of(cluster, &ctx.options.cluster_domain)).await?;
+    if facts.pods.values().any(|pod| PodFacts::of(pod).peer_tls.is_on()) {
+        facts.tls = OperatorTls::of(ctx, cluster).await.ok().map(Arc::new);
+    }
+    let running =
+        facts.pods.values().filter_map(|pod| Some((pod.clone(), admin(&ctx.metrics, pod, &facts)?)));
+    let mut brokers: Vec<(Pod, Admin)> = running.collect();
+    brokers.sort_by_key(|(pod, _)| !PodFacts::of(pod).ready);
+    Ok(brokers)
 }
 
 /// A starting broker also lists the steps that it has not reached. They would hide the one that it is waiting in.

@@ -32,6 +32,8 @@ mod tier;
 mod validate;
 mod watch;
 
+pub(crate) use apply::{annotate, merge_params};
+pub(crate) use fetch::running_brokers;
 pub(crate) use nodes::how_to_give_up;
 pub use plan::Cause;
 pub use watch::run;

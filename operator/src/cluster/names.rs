@@ -67,6 +67,9 @@ pub const CONFIG_DIR: &str = "/etc/chronik/config";
 pub const TLS_DIR: &str = "/etc/chronik/certificates";
 /// The directory with the token of the brokers' ServiceAccount, which they show to Kubernetes' own issuer.
 pub const ISSUER_TOKEN_DIR: &str = "/etc/chronik/issuer";
+/// The volume and the directory with the client properties for the sources of links.
+pub const LINKS_VOLUME: &str = "chronik-link-sources";
+pub const LINKS_DIR: &str = "/etc/chronik/link-sources";
 /// The key in the token's Secret.
 pub const TOKEN_KEY: &str = "token";
 
@@ -110,6 +113,11 @@ impl Names {
 
     pub fn token(&self) -> String {
         format!("{}-admin-token", self.cluster)
+    }
+
+    /// The Secret with one file for each link.
+    pub fn link_sources(&self) -> String {
+        format!("{}-link-sources", self.cluster)
     }
 
     pub fn stateful_set(&self, pool: &str) -> String {

@@ -9,12 +9,14 @@ use kube::CustomResourceExt;
 
 pub mod cluster;
 pub mod conditions;
+pub mod link;
 mod metadata;
 mod settings;
 pub mod topic;
 pub mod user;
 
 pub use cluster::{ChronikCluster, ChronikClusterSpec, ChronikClusterStatus};
+pub use link::ChronikLink;
 pub use metadata::ExtraMetadata;
 pub use topic::{ChronikTopic, ChronikTopicSpec, ChronikTopicStatus};
 pub use user::ChronikUser;
@@ -31,9 +33,10 @@ fn unobserved() -> serde_json::Value {
 pub const COPIES: [&str; 2] = ["crds", "charts/chronik-operator/files/crds"];
 
 /// The CustomResourceDefinitions as YAML, by file name.
-pub fn definitions() -> Result<[(&'static str, String); 3], serde_yaml::Error> {
+pub fn definitions() -> Result<[(&'static str, String); 4], serde_yaml::Error> {
     Ok([
         ("chronikclusters.chronik.io.yaml", yaml(&ChronikCluster::crd())?),
+        ("chroniklinks.chronik.io.yaml", yaml(&ChronikLink::crd())?),
         ("chroniktopics.chronik.io.yaml", yaml(&ChronikTopic::crd())?),
         ("chronikusers.chronik.io.yaml", yaml(&ChronikUser::crd())?),
     ])

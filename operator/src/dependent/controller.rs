@@ -137,7 +137,8 @@ async fn reconcile_current<K: Dependent>(
     let before = object.ready_reason().map(str::to_string);
     let Some(verdict) = object.reconcile(scope).await? else { return Ok(None) };
     if before.as_deref() != Some(verdict.reason.name()) {
-        let is_normal = matches!(verdict.reason, Reason::Synced | Reason::Reassigning);
+        let is_normal = verdict.is_ready()
+            || matches!(verdict.reason, Reason::Reassigning | Reason::Promoting | Reason::Applying);
         let kind = if is_normal { EventType::Normal } else { EventType::Warning };
         scope.record_event(cached, kind, verdict.reason.name(), &verdict.message).await;
     }
@@ -153,8 +154,13 @@ fn requeue_delay(reason: Reason, resync: Duration) -> Duration {
         | Reason::Reassigning
         | Reason::TooFewBrokers
         | Reason::TooFewInSync
+        | Reason::Promoting
         | Reason::SecretMissing => SHORT_DELAY.min(resync),
         Reason::Refused | Reason::Conflict | Reason::FeatureLevelTooLow => LONG_DELAY.min(resync),
+        // The status has the lag.
+        Reason::Mirroring | Reason::LinkFailing | Reason::SourceMissing | Reason::RestartNeeded => {
+            LONG_DELAY.min(resync)
+        }
         _ => resync,
     }
 }

@@ -1,4 +1,4 @@
-//! What `ChronikTopic` and `ChronikUser` share: each declares something in a cluster, and is reconciled over the Kafka protocol.
+//! What `ChronikTopic`, `ChronikUser` and `ChronikLink` share: each declares something in a cluster, and is reconciled through its brokers.
 
 mod controller;
 mod facts;

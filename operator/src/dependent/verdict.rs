@@ -31,6 +31,13 @@ pub enum Reason {
     SecretTaken,
     Refused,
     BrokerUnreachable,
+    Mirroring,
+    Paused,
+    Promoting,
+    Promoted,
+    LinkFailing,
+    SourceMissing,
+    RestartNeeded,
 }
 
 impl Reason {
@@ -59,6 +66,13 @@ impl Reason {
             Reason::SecretTaken => "SecretTaken",
             Reason::Refused => "Refused",
             Reason::BrokerUnreachable => "BrokerUnreachable",
+            Reason::Mirroring => "Mirroring",
+            Reason::Paused => "Paused",
+            Reason::Promoting => "Promoting",
+            Reason::Promoted => "Promoted",
+            Reason::LinkFailing => "LinkFailing",
+            Reason::SourceMissing => "SourceMissing",
+            Reason::RestartNeeded => "RestartNeeded",
         }
     }
 
@@ -82,7 +96,7 @@ impl Verdict {
     }
 
     pub fn is_ready(&self) -> bool {
-        self.reason == Reason::Synced
+        matches!(self.reason, Reason::Synced | Reason::Mirroring | Reason::Paused | Reason::Promoted)
     }
 }
 

@@ -7,7 +7,6 @@ mod act;
 mod decide;
 mod facts;
 mod fetch;
-mod properties;
 mod secret;
 mod status;
 #[cfg(test)]

@@ -8,12 +8,13 @@ use k8s_openapi::jiff::Timestamp;
 use kube::{Resource, ResourceExt};
 
 use super::facts::{SecretFacts, Source};
-use super::{properties, wanted};
+use super::wanted;
 use crate::certificates::{CA_CERTIFICATE, Issued, Usage, text};
 use crate::cluster::metadata;
 use crate::cluster::names::CLUSTER_LABEL;
 use crate::crd::{ChronikUser, FIELD_MANAGER};
 use crate::dependent::{Dependent, RENEW};
+use crate::properties;
 
 pub const PASSWORD: &str = "password";
 pub const CERTIFICATE: &str = "tls.crt";

@@ -36,7 +36,7 @@
         annotations:
           chronik.io/config-hash: 558e047fb505813c
           chronik.io/spec-hash: a3f61e8b5051961f
-          chronik.io/template-version: '2'
+          chronik.io/template-version: '3'
           note: x
         labels:
           app.kubernetes.io/component: broker
@@ -134,6 +134,9 @@
           - mountPath: /etc/chronik/placement
             name: placement
             readOnly: true
+          - mountPath: /etc/chronik/link-sources
+            name: chronik-link-sources
+            readOnly: true
         enableServiceLinks: false
         imagePullSecrets:
         - name: pull
@@ -182,6 +185,10 @@
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
           name: placement
+        - name: chronik-link-sources
+          secret:
+            optional: true
+            secretName: demo-link-sources
     updateStrategy:
       type: OnDelete
     volumeClaimTemplates:

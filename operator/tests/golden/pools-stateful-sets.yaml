@@ -36,7 +36,7 @@
         annotations:
           chronik.io/config-hash: be831afcc8a56aea
           chronik.io/spec-hash: 77a36c1ac3ad4006
-          chronik.io/template-version: '2'
+          chronik.io/template-version: '3'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -134,6 +134,9 @@
           - mountPath: /etc/chronik/placement
             name: placement
             readOnly: true
+          - mountPath: /etc/chronik/link-sources
+            name: chronik-link-sources
+            readOnly: true
         enableServiceLinks: false
         securityContext:
           fsGroup: 10001
@@ -173,6 +176,10 @@
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
           name: placement
+        - name: chronik-link-sources
+          secret:
+            optional: true
+            secretName: demo-link-sources
     updateStrategy:
       type: OnDelete
     volumeClaimTemplates:
@@ -235,7 +242,7 @@
         annotations:
           chronik.io/config-hash: be831afcc8a56aea
           chronik.io/spec-hash: 4caa0b5dcd2b3954
-          chronik.io/template-version: '2'
+          chronik.io/template-version: '3'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -337,6 +344,9 @@
           - mountPath: /etc/chronik/placement
             name: placement
             readOnly: true
+          - mountPath: /etc/chronik/link-sources
+            name: chronik-link-sources
+            readOnly: true
           - mountPath: /extra
             name: extra
         enableServiceLinks: false
@@ -386,6 +396,10 @@
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
           name: placement
+        - name: chronik-link-sources
+          secret:
+            optional: true
+            secretName: demo-link-sources
         - configMap:
             name: extra
           name: extra

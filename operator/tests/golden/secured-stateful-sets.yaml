@@ -37,7 +37,7 @@
           chronik.io/config-hash: 5784cc91521b23fd
           chronik.io/peer-tls: required
           chronik.io/spec-hash: da29f3d70bd9d384
-          chronik.io/template-version: '2'
+          chronik.io/template-version: '3'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -137,6 +137,9 @@
           - mountPath: /etc/chronik/placement
             name: placement
             readOnly: true
+          - mountPath: /etc/chronik/link-sources
+            name: chronik-link-sources
+            readOnly: true
           - mountPath: /etc/chronik/certificates
             name: chronik-certificates
             readOnly: true
@@ -179,6 +182,10 @@
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
           name: placement
+        - name: chronik-link-sources
+          secret:
+            optional: true
+            secretName: demo-link-sources
         - name: chronik-certificates
           secret:
             secretName: demo-certificates

@@ -36,7 +36,7 @@
         annotations:
           chronik.io/config-hash: ec30c3084b8335d1
           chronik.io/spec-hash: 53911365ffea29ec
-          chronik.io/template-version: '2'
+          chronik.io/template-version: '3'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -121,6 +121,9 @@
           - mountPath: /etc/chronik/placement
             name: placement
             readOnly: true
+          - mountPath: /etc/chronik/link-sources
+            name: chronik-link-sources
+            readOnly: true
         enableServiceLinks: false
         securityContext:
           fsGroup: 10001
@@ -160,6 +163,10 @@
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
           name: placement
+        - name: chronik-link-sources
+          secret:
+            optional: true
+            secretName: demo-link-sources
     updateStrategy:
       type: OnDelete
     volumeClaimTemplates:

@@ -91,5 +91,5 @@ async fn unexpected_responses_are_errors() {
 async fn a_call_to_an_unresponsive_broker_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let admin = Admin::at(Arc::new(Metrics::default()), listener.local_addr().unwrap(), "secret");
-    assert!(matches!(admin.identity().await, Err(AdminError::Timeout(_))));
+    assert!(matches!(admin.identity().await, Err(AdminError::Timeout(..))));
 }

@@ -20,8 +20,8 @@ use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::certificates::brokers_secret;
 use crate::cluster::names::{
     ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA,
-    EXPECTED_BROKERS, ISSUER_TOKEN_DIR, PEER_PORT, PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR,
-    TOKEN_KEY, WAL, has_peer_port,
+    EXPECTED_BROKERS, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME, PEER_PORT, PEER_TLS, RACK, SPEC_HASH,
+    TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL, has_peer_port,
 };
 use crate::cluster::{settings, template, tier};
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
@@ -132,6 +132,7 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
         mount("config", CONFIG_DIR, true),
         mount("admin", "/etc/chronik/admin", true),
         mount("placement", "/etc/chronik/placement", true),
+        mount(LINKS_VOLUME, LINKS_DIR, true),
     ]);
     mounts.extend(input.peer_tls.is_on().then(|| mount(TLS_VOLUME, TLS_DIR, true)));
     mounts.extend(needs_issuer_token(input).then(|| mount(ISSUER_TOKEN_VOLUME, ISSUER_TOKEN_DIR, true)));
@@ -267,6 +268,15 @@ fn volumes(input: &Input<'_>) -> Vec<Volume> {
                 ..DownwardAPIVolumeSource::default()
             }),
             ..volume("placement")
+        },
+        // Always there, so that the first link restarts no broker.
+        Volume {
+            secret: Some(SecretVolumeSource {
+                secret_name: Some(input.names.link_sources()),
+                optional: Some(true),
+                ..SecretVolumeSource::default()
+            }),
+            ..volume(LINKS_VOLUME)
         },
     ];
     if input.peer_tls.is_on() {

@@ -1,0 +1,60 @@
+//! The calls that manage links.
+
+use std::time::Duration;
+
+use chronik_core::link::LinkSpec;
+use chronik_core::link::status::{LinkStatus, Selection};
+use reqwest::{Method, StatusCode};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::json;
+
+use super::{Admin, AdminError};
+
+/// The broker asks the others, and they ask the source.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// A status lists all topics of its link.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+pub struct Links(Admin);
+
+impl Links {
+    pub fn new(admin: Admin) -> Links {
+        Links(Admin { timeout: CALL_TIMEOUT, response_bytes_max: RESPONSE_BYTES_MAX, ..admin })
+    }
+
+    pub async fn find(&self, name: &str) -> Result<Option<LinkStatus>, AdminError> {
+        match self.call(Method::GET, name, String::new()).await {
+            Err(AdminError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            other => other,
+        }
+    }
+
+    pub async fn put(&self, name: &str, spec: &LinkSpec) -> Result<LinkStatus, AdminError> {
+        self.call(Method::PUT, name, json!(spec).to_string()).await
+    }
+
+    /// `verb`: pause, resume or promote.
+    pub async fn change(
+        &self,
+        name: &str,
+        verb: &str,
+        selection: &Selection,
+    ) -> Result<LinkStatus, AdminError> {
+        self.call(Method::POST, &format!("{name}/{verb}"), json!(selection).to_string()).await
+    }
+
+    pub async fn delete(&self, name: &str, with_topics: bool) -> Result<(), AdminError> {
+        self.call::<IgnoredAny>(Method::DELETE, &format!("{name}?topics={with_topics}"), String::new())
+            .await
+            .map(drop)
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        rest: &str,
+        body: String,
+    ) -> Result<T, AdminError> {
+        self.0.call("link", method, &format!("/v1/links/{rest}"), body, &[StatusCode::OK]).await
+    }
+}
