@@ -311,8 +311,9 @@ async fn every_call_responds_as_the_openapi_description_says() {
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
+            let query = if path.starts_with("/v1/links") { String::new() } else { format!("?lease={lease}") };
             let url = format!(
-                "{}?lease={lease}",
+                "{}{query}",
                 path.replace("{id}", "1")
                     .replace("{topic}", "none")
                     .replace("{partition}", "0")
