@@ -13,6 +13,7 @@ import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.Serdes;
+import org.apache.kafka.streams.CloseOptions;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.StreamsConfig;
@@ -115,7 +116,8 @@ final class Application {
         try (KafkaStreams streams = new KafkaStreams(builder.build(), settings)) {
             streams.start();
             watchPurges(bootstrap, streams);
-            Check.that(streams.close(Duration.ofMillis(LinkMain.PATIENCE_MS)), "Kafka Streams does not close");
+            CloseOptions leave = CloseOptions.groupMembershipOperation(CloseOptions.GroupMembershipOperation.LEAVE_GROUP);
+            Check.that(streams.close(leave.withTimeout(Duration.ofMillis(LinkMain.PATIENCE_MS))), "Kafka Streams does not close");
         }
     }
 
