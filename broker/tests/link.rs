@@ -168,6 +168,15 @@ async fn what_cannot_be_copied_is_named_and_not_skipped() -> Result<()> {
         target.expect("link status l", words).await?;
     }
     target.expect("link status l", "3 topics failed").await?;
+    // The alerts use these.
+    eventually(async || {
+        let metrics = target.running[&1].metrics()?;
+        ensure!(metrics.sum("chronik_link_problems", &[]) > 0.0, "no problem in the metrics");
+        let is_exported = |name: &str| metrics.text.contains(&format!("chronik_link_{name}{{"));
+        ensure!(is_exported("lag_seconds") && is_exported("warnings"), "{}", metrics.text);
+        Ok(())
+    })
+    .await?;
     refuses(&target, "link promote l", "has failed")?;
     has(&target, "t", "0:a").await?;
     has(&target, "again", "0:a").await?;

@@ -32,9 +32,14 @@ const PROGRAMS: [Program; 2] = [
 
 const RULES: &str = "charts/chronik-operator/templates/prometheusrule.yaml";
 const DASHBOARD: &str = "charts/chronik-operator/files/dashboards/chronik.json";
-/// A broker has these only with TLS, or while it coordinates a group.
-const OCCASIONAL: [&str; 2] =
-    ["chronik_tls_certificate_expiry_timestamp_seconds", "chronik_consumer_group_lag_seconds"];
+/// A broker has these only with TLS, while it coordinates a group, or with a link.
+const OCCASIONAL: [&str; 5] = [
+    "chronik_tls_certificate_expiry_timestamp_seconds",
+    "chronik_consumer_group_lag_seconds",
+    "chronik_link_lag_seconds",
+    "chronik_link_problems",
+    "chronik_link_warnings",
+];
 
 /// Returns the number of checked metrics, and all problems.
 pub fn check(root: &Path, live: &Live) -> Result<(usize, Vec<String>)> {
