@@ -29,7 +29,6 @@ mod released;
 mod replication;
 mod sasl;
 mod scrub;
-mod share;
 mod stalled_disk;
 mod tier;
 mod tls;

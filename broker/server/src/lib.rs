@@ -27,7 +27,6 @@ pub mod group;
 
 pub mod link;
 pub mod placement;
-pub mod share;
 pub mod txn;
 
 pub mod broker;

@@ -11,7 +11,6 @@ mod members;
 mod records;
 mod report;
 mod security;
-pub mod share;
 mod streams;
 mod table;
 mod tests;

@@ -60,10 +60,7 @@ impl GroupMetrics {
             ("Reconciling", sum(|c| c.consumer.reconciling)),
             ("Stable", sum(|c| c.consumer.stable)),
         ];
-        let share = [("Empty", sum(|c| c.empty_share)), ("Stable", sum(|c| c.stable_share))];
-        for (protocol, states) in
-            [("classic", &classic[..]), ("consumer", &consumer[..]), ("share", &share[..])]
-        {
+        for (protocol, states) in [("classic", &classic[..]), ("consumer", &consumer[..])] {
             for (state, count) in states {
                 let labels = vec![("protocol", protocol.to_string()), ("state", state.to_string())];
                 self.groups.get_or_create(&labels).set(*count);

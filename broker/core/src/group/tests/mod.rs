@@ -10,7 +10,6 @@ mod liveness;
 mod loading;
 mod model;
 mod offsets;
-mod share;
 mod static_members;
 mod sync;
 mod transactions;
