@@ -29,6 +29,7 @@ mod released;
 mod replication;
 mod sasl;
 mod scrub;
+mod share;
 mod stalled_disk;
 mod tier;
 mod tls;

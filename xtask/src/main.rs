@@ -54,6 +54,8 @@ enum Task {
     Throughput(throughput::Args),
     /// Test the tier with a real S3 server and real clients, or measure it.
     Tier(clients::tier::Args),
+    /// Test share groups with real clients over failovers, or measure them beside Kafka.
+    Share(clients::share::Args),
     /// Run the end-to-end tests in a real Kubernetes cluster.
     E2e(e2e::Args),
     /// Generate the table of request schemas for the broker's request guard.
@@ -99,6 +101,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Lifecycle(args) => lifecycle::run(&root, args),
         Task::Partitions(args) => partitions::run(&root, args),
         Task::Throughput(args) => throughput::run(&root, args),
+        Task::Share(args) => clients::share::run(&root, args),
         Task::Tier(args) => clients::tier::run(&root, args),
         Task::E2e(args) => e2e::run(&root, args),
         Task::Shapes(args) => shapes::run(&root, args),

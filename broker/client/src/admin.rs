@@ -57,8 +57,46 @@ impl std::fmt::Display for Resource {
     }
 }
 
-impl Resource {
-    pub(super) fn wire(&self) -> (i8, StrBytes) {
+/// What has settings: a [`Resource`], or a [`GroupResource`].
+pub trait Configurable: std::fmt::Display + Sync {
+    /// Its type and its name in requests.
+    fn wire(&self) -> (i8, StrBytes);
+
+    /// The broker that must handle requests for it; `None` if any broker can.
+    fn broker(&self) -> Option<i32> {
+        None
+    }
+}
+
+/// A group, by its id. It is not a variant of [`Resource`], since programs may match all of those.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupResource(pub String);
+
+impl std::fmt::Display for GroupResource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "group {}", self.0)
+    }
+}
+
+impl Configurable for GroupResource {
+    fn wire(&self) -> (i8, StrBytes) {
+        (32, StrBytes::from_string(self.0.clone()))
+    }
+}
+
+/// References and smart pointers.
+impl<T: std::ops::Deref<Target: Configurable> + std::fmt::Display + Sync> Configurable for T {
+    fn wire(&self) -> (i8, StrBytes) {
+        (**self).wire()
+    }
+
+    fn broker(&self) -> Option<i32> {
+        (**self).broker()
+    }
+}
+
+impl Configurable for Resource {
+    fn wire(&self) -> (i8, StrBytes) {
         match self {
             Self::Topic(name) => (2, StrBytes::from_string(name.clone())),
             Self::Broker(id) => (4, StrBytes::from_string(id.to_string())),
@@ -68,8 +106,7 @@ impl Resource {
         }
     }
 
-    /// The broker that must handle requests for this resource; `None` if any broker can.
-    pub(super) fn broker(&self) -> Option<i32> {
+    fn broker(&self) -> Option<i32> {
         match self {
             Self::Broker(id) | Self::Loggers(id) => Some(*id),
             Self::Topic(_) | Self::ClusterDefault | Self::ClientMetrics(_) => None,
@@ -258,7 +295,7 @@ impl Client {
     /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `INVALID_CONFIG`.
     pub async fn alter_configs(
         &mut self,
-        resource: &Resource,
+        resource: &dyn Configurable,
         changes: &[(String, Option<String>)],
     ) -> Result<(), ClientError> {
         let (kind, name) = resource.wire();

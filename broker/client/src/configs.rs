@@ -7,7 +7,7 @@ use kafka_protocol::messages::describe_configs_response::{
 use kafka_protocol::messages::{ApiKey, DescribeConfigsRequest};
 use kafka_protocol::protocol::StrBytes;
 
-use super::admin::{ConfigEntry, ConfigSource, Resource, first};
+use super::admin::{ConfigEntry, ConfigSource, Configurable, Resource, first};
 use super::cluster::Client;
 use super::error::{ClientError, check};
 
@@ -77,7 +77,10 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
-    pub async fn describe_configs(&mut self, resource: &Resource) -> Result<Vec<ConfigEntry>, ClientError> {
+    pub async fn describe_configs(
+        &mut self,
+        resource: &dyn Configurable,
+    ) -> Result<Vec<ConfigEntry>, ClientError> {
         Ok(self.describe(resource, &[], false).await?.iter().map(entry).collect())
     }
 
@@ -87,7 +90,7 @@ impl Client {
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn config_details(
         &mut self,
-        resource: &Resource,
+        resource: &dyn Configurable,
         names: &[String],
     ) -> Result<Vec<ConfigDetails>, ClientError> {
         Ok(self.describe(resource, names, true).await?.into_iter().map(details).collect())
@@ -104,7 +107,7 @@ impl Client {
 
     async fn describe(
         &mut self,
-        resource: &Resource,
+        resource: &dyn Configurable,
         names: &[String],
         with_details: bool,
     ) -> Result<Vec<DescribeConfigsResourceResult>, ClientError> {

@@ -20,8 +20,12 @@ use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslHandshakeRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
+use kafka_protocol::messages::{
+    AlterShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareGroupDescribeRequest,
+    ShareGroupHeartbeatRequest,
+};
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
-use kafka_protocol::protocol::{Decodable, HeaderVersion, Request, StrBytes, VersionRange};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes, VersionRange};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -79,6 +83,10 @@ supported! {
     DescribeGroupsRequest => 5..=5,
     ConsumerGroupHeartbeatRequest => 1..=1,
     ConsumerGroupDescribeRequest => 1..=1,
+    ShareGroupHeartbeatRequest => 1..=1,
+    ShareGroupDescribeRequest => 1..=1,
+    ShareAcknowledgeRequest => 1..=1,
+    AlterShareGroupOffsetsRequest => 0..=0,
     OffsetFetchRequest => 8..=9,
     OffsetCommitRequest => 8..=9,
     DeleteGroupsRequest => 2..=2,
@@ -98,6 +106,10 @@ supported! {
     UpdateFeaturesRequest => 2..=2,
     AddRaftVoterRequest => 0..=0,
     RemoveRaftVoterRequest => 0..=0,
+}
+
+pub(super) fn encode(message: &impl Encodable, frame: &mut BytesMut, version: i16) -> Result<(), String> {
+    message.encode(frame, version).map_err(|error| error.to_string())
 }
 
 /// A connection to one server.
@@ -213,7 +225,31 @@ impl Connection {
         versions: VersionRange,
         request: &R,
     ) -> Result<R::Response, ClientError> {
-        let (api, frame, version) = self.frame(versions, request)?;
+        let frame = self.frame::<R>(versions, |frame, version| encode(request, frame, version))?;
+        self.exchange_with::<R, _>(frame, |body, version| {
+            R::Response::decode(body, version).map_err(|e| e.to_string())
+        })
+        .await
+    }
+
+    /// For a version that the codec lacks: `write` appends the request's body, and `read` gets a checked response.
+    pub(super) async fn call_newer<R: Request, T>(
+        &mut self,
+        version: i16,
+        write: impl FnOnce(&mut BytesMut) -> Result<(), String>,
+        read: fn(&mut Bytes) -> Option<T>,
+    ) -> Result<T, ClientError> {
+        self.authenticate_if_due().await?;
+        let frame = self.frame::<R>(VersionRange { min: version, max: version }, |frame, _| write(frame))?;
+        self.exchange_with::<R, T>(frame, |body, _| read(body).ok_or_else(|| "cannot be decoded".to_owned()))
+            .await
+    }
+
+    async fn exchange_with<R: Request, T>(
+        &mut self,
+        (api, frame, version): (ApiKey, Bytes, i16),
+        decode: impl FnOnce(&mut Bytes, i16) -> Result<T, String>,
+    ) -> Result<T, ClientError> {
         let response = self.exchange(&frame, api).await?;
         let mut body = self.without_header(response, R::Response::header_version(version))?;
         let malformed = |what: String| ClientError::Malformed {
@@ -222,7 +258,7 @@ impl Connection {
         };
         // The codec would reserve memory for as many elements as the server claims.
         guard::check_response(R::KEY, version, &body).map_err(|error| malformed(error.to_string()))?;
-        R::Response::decode(&mut body, version).map_err(|error| malformed(error.to_string()))
+        decode(&mut body, version).map_err(malformed)
     }
 
     /// Sends `request` without waiting for a response, for Produce requests with `acks=0`.
@@ -231,7 +267,8 @@ impl Connection {
     /// [`ClientError`]. Success does not mean that the server has received the request.
     pub async fn send<R: RequestVersion>(&mut self, request: &R) -> Result<(), ClientError> {
         self.authenticate_if_due().await?;
-        let (_, frame, _) = self.frame(R::SUPPORTED, request)?;
+        let (_, frame, _) =
+            self.frame::<R>(R::SUPPORTED, |frame, version| encode(request, frame, version))?;
         let result = write(&mut self.stream, &frame).await;
         self.last_call = Instant::now();
         result.map_err(|source| self.io(source))
@@ -240,7 +277,7 @@ impl Connection {
     fn frame<R: Request>(
         &mut self,
         versions: VersionRange,
-        request: &R,
+        write_body: impl FnOnce(&mut BytesMut, i16) -> Result<(), String>,
     ) -> Result<(ApiKey, Bytes, i16), ClientError> {
         let bad = |what: String| ClientError::Request { api: format!("API {}", R::KEY), what };
         let api = ApiKey::try_from(R::KEY).map_err(|()| bad("unknown API".into()))?;
@@ -257,9 +294,9 @@ impl Connection {
             .with_client_id(Some(StrBytes::from_static_str(CLIENT_ID)));
         let mut frame = BytesMut::new();
         frame.put_i32(0);
-        kafka_protocol::protocol::Encodable::encode(&header, &mut frame, R::header_version(version))
-            .and_then(|()| request.encode(&mut frame, version))
-            .map_err(|error| bad(error.to_string()))?;
+        encode(&header, &mut frame, R::header_version(version))
+            .and_then(|()| write_body(&mut frame, version))
+            .map_err(bad)?;
         let length = i32::try_from(frame.len() - 4).map_err(|_| bad("more than 2 GiB".into()))?;
         frame[..4].copy_from_slice(&length.to_be_bytes());
         Ok((api, frame.freeze(), version))

@@ -78,7 +78,12 @@ impl Client {
     }
 
     /// The id of the broker that coordinates `id`.
-    async fn coordinator(&mut self, kind: Kind, id: &str, deadline: Instant) -> Result<i32, ClientError> {
+    pub(super) async fn coordinator(
+        &mut self,
+        kind: Kind,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<i32, ClientError> {
         let key = StrBytes::from_string(id.to_owned());
         let request =
             FindCoordinatorRequest::default().with_key_type(kind as i8).with_coordinator_keys(vec![key]);

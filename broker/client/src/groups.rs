@@ -1,4 +1,4 @@
-//! Administration of consumer groups. This client never joins a group itself.
+//! Administration of consumer groups. This client never joins one itself.
 
 use kafka_protocol::messages::consumer_group_describe_response::Assignment;
 use kafka_protocol::messages::offset_commit_request::{
@@ -17,7 +17,7 @@ use super::coordinators::Kind;
 use super::error::{ClientError, check};
 
 /// `GROUP_ID_NOT_FOUND`, and `UNSUPPORTED_VERSION` if the new protocol is disabled.
-const NOT_A_CONSUMER_GROUP: [i16; 2] = [69, 35];
+pub(super) const OF_ANOTHER_TYPE: [i16; 2] = [69, 35];
 /// The type of a member that uses the classic protocol.
 const CLASSIC_MEMBER: i8 = 0;
 
@@ -30,7 +30,7 @@ pub struct ListedGroup {
     pub state: String,
     /// `consumer` for consumers; empty for a group that only has committed offsets.
     pub protocol_type: String,
-    /// The rebalance protocol: `classic`, or `consumer` for the new one (KIP-848). Empty if the server does not
+    /// The rebalance protocol: `classic`, `consumer` for the new one (KIP-848), or `share`. Empty if the server does not
     /// return it.
     pub kind: String,
 }
@@ -42,13 +42,13 @@ pub struct Group {
     pub id: String,
     /// `Dead` if the group does not exist.
     pub state: String,
-    /// `consumer` for consumers.
+    /// `consumer` for consumers, `share` for a share group.
     pub protocol_type: String,
     /// The assignor that is used.
     pub protocol: String,
     /// In the coordinator's order.
     pub members: Vec<GroupMember>,
-    /// Only for groups of the new protocol.
+    /// Not for classic groups.
     pub epochs: Option<GroupEpochs>,
 }
 
@@ -121,13 +121,18 @@ impl Client {
         Ok(groups)
     }
 
-    /// Describes a group of either protocol. A group that does not exist has the state `Dead`.
+    /// Describes a group of any type. A group that does not exist has the state `Dead`.
     ///
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn describe_group(&mut self, id: &str) -> Result<Group, ClientError> {
         if self.offered(ApiKey::ConsumerGroupDescribe).await?.is_some_and(|offered| offered.max >= 1)
             && let Some(group) = self.describe_consumer_group(id).await?
+        {
+            return Ok(group);
+        }
+        if self.offered(ApiKey::ShareGroupDescribe).await?.is_some_and(|offered| offered.max >= 1)
+            && let Some(group) = self.describe_share_group(id).await?
         {
             return Ok(group);
         }
@@ -167,7 +172,7 @@ impl Client {
         let response = self.call_coordinator(Kind::Group, id, &request, code).await?;
         let what = || format!("describe group {id}");
         let group = first(response.groups, what)?;
-        if NOT_A_CONSUMER_GROUP.contains(&group.error_code) {
+        if OF_ANOTHER_TYPE.contains(&group.error_code) {
             return Ok(None);
         }
         check(group.error_code, group.error_message.as_deref(), what)?;
@@ -291,7 +296,7 @@ fn partitions_of(assignment: Assignment) -> Vec<(String, i32)> {
     all
 }
 
-fn group_id(id: &str) -> GroupId {
+pub(super) fn group_id(id: &str) -> GroupId {
     GroupId(StrBytes::from_string(id.to_owned()))
 }
 

@@ -1,7 +1,7 @@
 //! Chronik's Kafka client. It is used by `chronik topics`, `produce`, `consume` and `bench`, by the operator to
 //! manage topics and settings, and by tests.
 //!
-//! It is deliberately small: one request at a time per connection, no group membership, no background tasks. Errors
+//! It is deliberately small: one request at a time per connection, no membership in consumer groups, no background tasks. Errors
 //! returned by the server are reported with Kafka's error names. The server is not trusted: lengths are checked
 //! before memory is allocated, and record batches are decoded by this crate's own reader, which keeps duplicate
 //! header keys.
@@ -21,13 +21,17 @@ mod quotas;
 mod reassignments;
 mod records;
 mod replicas;
+mod share_groups;
+mod share_member;
 mod sizes;
 mod transact;
 mod transactions;
 mod transport;
 mod users;
 
-pub use admin::{ConfigEntry, ConfigSource, LogDir, NewTopic, PartitionSize, Resource};
+pub use admin::{
+    ConfigEntry, ConfigSource, Configurable, GroupResource, LogDir, NewTopic, PartitionSize, Resource,
+};
 pub use batch::{
     Batch, BatchBuilder, BatchError, NewRecord, Producer, Record, batches, header as batch_header,
 };
@@ -42,6 +46,8 @@ pub use quorum::{Members, Quorum, QuorumReplica};
 pub use reassignments::{Move, Reassignment};
 pub use records::{Acks, Fetched, Position};
 pub use replicas::ReplicaFetched;
+pub use share_groups::ShareOffset;
+pub use share_member::{Acquired, ShareMember, Verdict};
 pub use sizes::{Sizes, readable};
 pub use transactions::{ListedTransaction, Transaction};
 pub use transport::{Beginning, Login, Opening, Plaintext, Stream, Transport};

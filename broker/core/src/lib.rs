@@ -20,6 +20,7 @@ pub mod record_batch;
 pub mod replication;
 pub mod scrub;
 pub mod security;
+pub mod share;
 pub mod store;
 pub mod telemetry;
 pub mod tier;

@@ -130,6 +130,14 @@ bugs! {
     CopiedProducersCount,
     /// After a promotion by force, the copied transactions stay open.
     CopiedTransactionsStayOpen,
+    /// A share group's acknowledgement is confirmed before it is stored.
+    ShareAckBeforeCommit,
+    /// The share coordinator accepts the write of a leader that another has replaced.
+    DeposedShareWriteAccepted,
+    /// Offsets between the stored ranges of a share-partition count as done.
+    ShareHoleSkipped,
+    /// A share group with `read_committed` gets aborted records.
+    AbortedRecordShared,
 }
 
 impl Bug {

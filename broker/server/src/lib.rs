@@ -27,6 +27,7 @@ pub mod group;
 
 pub mod link;
 pub mod placement;
+pub mod share;
 pub mod txn;
 
 pub mod broker;

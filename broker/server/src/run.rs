@@ -252,6 +252,7 @@ async fn serve(
     // Requests of group members that wait for a rebalance would delay the shutdown.
     broker.groups.stop();
     broker.txn.stop();
+    broker.shares.store.coordinator.stop();
     connections.stop(limit / CLIENTS_PART).await;
     controller.leave().await;
     broker.tier.iter().for_each(|tier| tier.stop());

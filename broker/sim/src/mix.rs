@@ -30,6 +30,8 @@ listed! {
         Offsets,
         ClassicGroup,
         ConsumerGroup,
+        /// Members of a share group accept, release and reject the committed records, or let their locks expire.
+        ShareGroup,
         RecreatedTopics,
         /// Replicas move between four brokers.
         Moves,

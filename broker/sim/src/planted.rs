@@ -78,6 +78,10 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::LiveObjectSwept => (&[SingleBroker, Tier, DeleteRecords], &[Kill]),
         Bug::TierEndIgnored => (&[SingleBroker, Tier, Restore], &[Kill]),
         Bug::CopiedProducersCount | Bug::CopiedTransactionsStayOpen => (&[SingleBroker, Links], &[Kill]),
+        Bug::ShareAckBeforeCommit => (&[SingleBroker, ShareGroup], &[PowerLoss, HungDisk]),
+        Bug::DeposedShareWriteAccepted => (&[ShareGroup], &[CutLinks, Pause]),
+        Bug::ShareHoleSkipped => (&[SingleBroker, ShareGroup], &[Kill]),
+        Bug::AbortedRecordShared => (&[SingleBroker, ShareGroup, Transactions], &[Kill]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
     Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }

@@ -19,7 +19,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::cluster::Cluster;
 use crate::mix::{Feature, Mix};
-use crate::oracle::{Groups, Records};
+use crate::oracle::{Groups, Queue, Records};
 use crate::report::{self, NO_PANIC, ensure};
 use crate::store::Store;
 use crate::{clients, faults, os, planted, restore, source};
@@ -43,6 +43,7 @@ pub struct Run {
     pub store: Store,
     pub records: RefCell<Records>,
     pub groups: RefCell<Groups>,
+    pub queue: RefCell<Queue>,
     /// Clients finish what they have begun.
     pub is_ending: Cell<bool>,
     running_clients: RefCell<BTreeSet<String>>,
@@ -104,6 +105,7 @@ async fn simulate(mix: Mix) {
         store: Store::default(),
         records: RefCell::new(Records::new(&mix)),
         groups: RefCell::default(),
+        queue: RefCell::default(),
         is_ending: Cell::new(false),
         running_clients: RefCell::default(),
         mix,

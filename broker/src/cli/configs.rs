@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_client::{Client, ConfigDetails, ConfigSource, Resource};
+use chronik_client::{Client, ConfigDetails, ConfigSource, Configurable, GroupResource, Resource};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -63,6 +63,9 @@ struct Of {
     /// A topic
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
+    /// A share group, or a group of the consumer protocol
+    #[arg(long, value_name = "GROUP")]
+    group: Option<String>,
     /// The log levels of a broker, by its id
     #[arg(long, value_name = "ID")]
     loggers: Option<i32>,
@@ -72,15 +75,20 @@ struct Of {
 }
 
 impl Of {
-    fn resource(self) -> Resource {
-        match self {
+    fn resource(self) -> Box<dyn Configurable> {
+        Box::new(match self {
+            Of { group: Some(id), .. } => return Box::new(GroupResource(id)),
             Of { topic: Some(topic), .. } => Resource::Topic(topic),
             Of { broker: Some(id), .. } => Resource::Broker(id),
             Of { loggers: Some(id), .. } => Resource::Loggers(id),
             Of { client_metrics: Some(name), .. } => Resource::ClientMetrics(name),
             Of { .. } => Resource::ClusterDefault,
-        }
+        })
     }
+}
+
+fn has_log_levels(resource: &dyn Configurable) -> bool {
+    resource.wire().0 == chronik_core::controller::resource_type::BROKER_LOGGER
 }
 
 /// Runs `chronik configs`. Must not be called inside an async runtime, since it creates its own.
@@ -119,8 +127,8 @@ pub fn run(args: ConfigsArgs) -> Result<()> {
 }
 
 /// The settings of a list, ordered by name.
-fn selected(resource: &Resource, mut settings: Vec<ConfigDetails>, all: bool) -> Vec<ConfigDetails> {
-    let all = all || matches!(resource, Resource::Loggers(_));
+fn selected(resource: &dyn Configurable, mut settings: Vec<ConfigDetails>, all: bool) -> Vec<ConfigDetails> {
+    let all = all || has_log_levels(resource);
     settings.retain(|s| all || s.entry.source != ConfigSource::Default);
     settings.sort_by(|one, other| one.entry.name.cmp(&other.entry.name));
     settings
@@ -141,8 +149,8 @@ pub fn keys_as_json() -> String {
     format!("{:#}\n", keys.collect::<Value>())
 }
 
-fn list(resource: &Resource, settings: &[ConfigDetails], out: &mut impl Write) -> Result<()> {
-    if let Resource::Loggers(_) = resource {
+fn list(resource: &dyn Configurable, settings: &[ConfigDetails], out: &mut impl Write) -> Result<()> {
+    if has_log_levels(resource) {
         let rows = settings.iter().map(|s| [s.entry.name.clone().into(), value(s).into()]);
         return Table::new(["LOGGER", "LEVEL"], rows).print(out);
     }
@@ -200,7 +208,7 @@ fn show(setting: &ConfigDetails, out: &mut impl Write) -> Result<()> {
 
 async fn alter(
     client: &mut Client,
-    resource: &Resource,
+    resource: &dyn Configurable,
     config: Vec<(String, String)>,
     reset: Vec<String>,
     out: &mut impl Write,
@@ -235,7 +243,7 @@ mod tests {
         }
     }
 
-    fn listed(resource: &Resource, settings: &[ConfigDetails], all: bool) -> String {
+    fn listed(resource: &dyn Configurable, settings: &[ConfigDetails], all: bool) -> String {
         let mut out = Vec::new();
         list(resource, &selected(resource, settings.to_vec(), all), &mut out).unwrap();
         String::from_utf8(out).unwrap()

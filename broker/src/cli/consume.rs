@@ -1,4 +1,6 @@
-//! `chronik consume`: prints the records of a topic, without a consumer group.
+//! `chronik consume`: prints the records of a topic, without a group or as a member of a share group.
+
+mod share;
 
 use std::io::{BufWriter, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -35,6 +37,9 @@ pub struct ConsumeArgs {
     /// '2h ago', or milliseconds since 1970
     #[arg(long, value_name = "TIME", value_parser = time::parse, conflicts_with_all = ["offset", "from_beginning"])]
     from_time: Option<i64>,
+    /// Take records from this share group's queue, and accept them when they are printed. Waits for new records
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "offset", "from_beginning", "from_time"])]
+    share_group: Option<String>,
     /// Stop after this many records
     #[arg(long, short = 'n', alias = "max-messages", short_alias = 'c')]
     max: Option<u64>,
@@ -123,6 +128,9 @@ pub fn run(args: ConsumeArgs) -> Result<()> {
 
 async fn consume(args: &ConsumeArgs, format: Format, out: &mut impl Write) -> Result<u64> {
     let mut client = args.server.connect().await?;
+    if let Some(group) = &args.share_group {
+        return share::consume(&mut client, args, group, format, out).await;
+    }
     let mut cursors = cursors(&mut client, args).await?;
     let max = args.max.unwrap_or(u64::MAX);
     let timeout = args.timeout_ms.map_or(Duration::MAX, Duration::from_millis);

@@ -1,4 +1,4 @@
-//! `chronik groups`: lists, describes and deletes consumer groups, and resets their offsets.
+//! `chronik groups`: lists, describes and deletes consumer groups and share groups, and resets their offsets.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Server, Table, count, find_topic, note, runtime, table, time};
 
-/// List, describe and delete consumer groups, and reset their offsets
+/// List, describe and delete consumer groups and share groups, and reset their offsets
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
 pub struct GroupsArgs {
@@ -70,6 +70,9 @@ struct ResetArgs {
     topic: Vec<String>,
     #[command(flatten)]
     to: To,
+    /// If there is no such group yet, create a share group
+    #[arg(long)]
+    share: bool,
     /// Show the new offsets without setting them
     #[arg(long)]
     dry_run: bool,
@@ -138,6 +141,8 @@ async fn list(client: &mut Client, json: bool, out: &mut impl Write) -> Result<(
 struct Row {
     offset: Option<i64>,
     end: Option<i64>,
+    /// In a share group, whose records are not done in order.
+    share_lag: Option<i64>,
     member: Option<usize>,
 }
 
@@ -145,8 +150,8 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
     let group = client.describe_group(id).await?;
     ensure!(group.state != "Dead", "there is no group {id}");
     let mut rows: BTreeMap<(String, i32), Row> = BTreeMap::new();
-    for at in client.committed(id).await? {
-        rows.entry((at.topic, at.partition)).or_default().offset = Some(at.offset);
+    for (at, share_lag) in offsets_of(client, &group).await? {
+        rows.insert((at.topic, at.partition), Row { offset: Some(at.offset), share_lag, ..Row::default() });
     }
     for (number, member) in group.members.iter().enumerate() {
         for at in &member.assigned {
@@ -163,9 +168,21 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
     }
 }
 
+/// A group's offsets, and the lags if it is a share group.
+async fn offsets_of(client: &mut Client, group: &Group) -> Result<Vec<(CommittedOffset, Option<i64>)>> {
+    Ok(match is_shared(group) {
+        true => client.share_offsets(&group.id).await?.into_iter().map(|it| (it.start, it.lag)).collect(),
+        false => client.committed(&group.id).await?.into_iter().map(|at| (at, None)).collect(),
+    })
+}
+
+fn is_shared(group: &Group) -> bool {
+    kind(group) == "share"
+}
+
 /// The number of records that the group has not read yet.
 fn lag(row: &Row) -> Option<i64> {
-    row.offset.zip(row.end).map(|(offset, end)| (end - offset).max(0))
+    row.share_lag.or(row.offset.zip(row.end).map(|(offset, end)| (end - offset).max(0)))
 }
 
 fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
@@ -185,7 +202,7 @@ fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
         })
     });
     let partitions = rows.iter().map(|((topic, partition), row)| {
-        let member = row.member.and_then(|number| group.members.get(number));
+        let member = row.member.and_then(|number| group.members.get(number)).filter(|_| !is_shared(group));
         json!({
             "topic": topic,
             "partition": partition,
@@ -208,8 +225,8 @@ fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
 }
 
 /// The rebalance protocol of a group.
-fn kind(group: &Group) -> &'static str {
-    if group.epochs.is_some() { "consumer" } else { "classic" }
+fn kind(group: &Group) -> &str {
+    if group.epochs.is_some() { &group.protocol_type } else { "classic" }
 }
 
 fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write) -> Result<()> {
@@ -217,13 +234,25 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
     writeln!(out, "Type      {}", kind(group))?;
     writeln!(out, "State     {}", group.state)?;
     writeln!(out, "Assignor  {}", or_dash(group.protocol.clone()))?;
+    let has_members = !group.members.is_empty();
     if let Some(GroupEpochs { group, assignment }) = group.epochs {
-        let behind =
-            if assignment < group { format!(", assigned up to {assignment}") } else { String::new() };
+        let behind = if assignment < group && has_members {
+            format!(", assigned up to {assignment}")
+        } else {
+            String::new()
+        };
         writeln!(out, "Epoch     {group}{behind}")?;
     }
     writeln!(out, "Members   {}", group.members.len())?;
     show_reconciliation(group, out)?;
+    if is_shared(group) && has_members {
+        let header = ["MEMBER", "CLIENT", "HOST", "PARTITIONS"].map(str::to_owned).to_vec();
+        let row = |it: &GroupMember| {
+            vec![name(it), or_dash(it.client_id.clone()), it.host.clone(), partitions(&it.assigned)]
+        };
+        writeln!(out)?;
+        table(out, [header].into_iter().chain(group.members.iter().map(row)).collect())?;
+    }
     if rows.is_empty() {
         return Ok(writeln!(out, "\nNo committed offsets, and no assigned partitions.")?);
     }
@@ -231,7 +260,7 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
     let header = ["TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER", "HOST"];
     let mut shown = vec![header.map(str::to_owned).to_vec()];
     for ((topic, partition), row) in rows {
-        let member = row.member.and_then(|number| group.members.get(number));
+        let member = row.member.and_then(|number| group.members.get(number)).filter(|_| !is_shared(group));
         shown.push(vec![
             topic.clone(),
             partition.to_string(),
@@ -241,6 +270,11 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
             member.map_or("-".to_owned(), name),
             member.map_or("-".to_owned(), |member| member.host.clone()),
         ]);
+    }
+    if is_shared(group) {
+        // A partition may have many members.
+        shown.iter_mut().for_each(|row| row.truncate(5));
+        return table(out, shown);
     }
     let idle = group.members.iter().filter(|member| member.assigned.is_empty());
     shown.extend(idle.map(|member| {
@@ -297,8 +331,12 @@ fn or_dash(text: String) -> String {
 
 async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Result<()> {
     let group = &String::from(args.group);
-    let before: BTreeMap<(String, i32), i64> =
-        client.committed(group).await?.into_iter().map(|at| ((at.topic, at.partition), at.offset)).collect();
+    let described = client.describe_group(group).await?;
+    let before: BTreeMap<(String, i32), i64> = offsets_of(client, &described)
+        .await?
+        .into_iter()
+        .map(|(at, _)| ((at.topic, at.partition), at.offset))
+        .collect();
     let mut partitions: Vec<(String, i32)> = Vec::new();
     for list in &args.topic {
         for (topic, partition) in selections(list)? {
@@ -321,11 +359,14 @@ async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Re
         rows.push([at.0.clone().into(), at.1.into(), known.into(), offset.into()]);
         offsets.push(CommittedOffset { topic: at.0, partition: at.1, offset });
     }
-    let members = client.describe_group(group).await?.members.len();
+    let members = described.members.len();
     let active = format!("group {group} has {}; stop them first", count(members, "active member"));
     if !args.dry_run {
         ensure!(members == 0, "{active}");
-        client.commit(group, &offsets).await?;
+        match args.share || is_shared(&described) {
+            true => client.set_share_offsets(group, &offsets).await?,
+            false => client.commit(group, &offsets).await?,
+        }
     }
     Table::new(["TOPIC", "PARTITION", "BEFORE", "NOW"], rows).list(args.json, "", out)?;
     if args.dry_run && !args.json {
@@ -424,8 +465,8 @@ mod tests {
     fn a_group_is_shown_with_lag_and_members() {
         let group = group(vec![member("m-1", None, &[0]), member("m-2", Some("one"), &[])]);
         let rows = BTreeMap::from([
-            (("t".to_owned(), 0), Row { offset: Some(5), end: Some(9), member: Some(0) }),
-            (("t".to_owned(), 1), Row { offset: None, end: Some(9), member: None }),
+            (("t".to_owned(), 0), Row { offset: Some(5), end: Some(9), share_lag: None, member: Some(0) }),
+            (("t".to_owned(), 1), Row { offset: None, end: Some(9), share_lag: None, member: None }),
         ]);
         assert_eq!(
             shown(&group, &rows),
@@ -451,8 +492,10 @@ mod tests {
     #[test]
     fn a_group_in_json_has_numbers_and_nulls() {
         let group = group(vec![member("m-1", None, &[0])]);
-        let rows =
-            BTreeMap::from([(("t".to_owned(), 0), Row { offset: Some(5), end: Some(9), member: Some(0) })]);
+        let rows = BTreeMap::from([(
+            ("t".to_owned(), 0),
+            Row { offset: Some(5), end: Some(9), share_lag: None, member: Some(0) },
+        )]);
         let shown = as_json(&group, &rows);
         assert_eq!(
             (&shown["partitions"][0]["lag"], &shown["partitions"][0]["member"]),
@@ -471,7 +514,7 @@ mod tests {
         group.epochs = Some(GroupEpochs { group: 7, assignment: 6 });
         group.members[0].progress = way(6, &[0], false);
         group.members[1].progress = way(5, &[1], true);
-        let row = |offset| Row { offset, end: Some(9), member: Some(0) };
+        let row = |offset| Row { share_lag: None, offset, end: Some(9), member: Some(0) };
         let rows = BTreeMap::from([(("t".to_owned(), 0), row(Some(5))), (("t".to_owned(), 1), row(None))]);
         assert_eq!(
             shown(&group, &rows),

@@ -276,6 +276,7 @@ pub(super) fn source(source: ConfigSource) -> String {
         ConfigSource::Default => "default".to_owned(),
         ConfigSource::Other(6) => "logger (dynamic)".to_owned(),
         ConfigSource::Other(7) => "subscription".to_owned(),
+        ConfigSource::Other(8) => "group".to_owned(),
         ConfigSource::Other(other) => format!("source {other}"),
     }
 }

@@ -22,7 +22,7 @@ use chronik_core::compaction::Hold;
 use chronik_core::controller::IsrChange;
 use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_core::log::{Closed, LogError, Replicated};
-use chronik_core::metadata::image::{NO_LEADER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use chronik_core::metadata::image::{INTERNAL_TOPICS, NO_LEADER};
 use chronik_core::metadata::record::{INTEGRITY_LEVEL, SAFE_DEFAULTS_LEVEL};
 use chronik_core::metadata::{AckRule, PartitionImage};
 use chronik_core::planted::Bug;
@@ -395,7 +395,7 @@ impl Partition {
             return false;
         };
         let is_in_sync = image.isr.contains(&links.me);
-        if [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].contains(&&*self.topic) {
+        if INTERNAL_TOPICS.contains(&&*self.topic) {
             return is_in_sync && !self.disk.is_exhausted() || self.disk.space.admits_from_reserve(bytes);
         }
         if !std::mem::replace(&mut follower.is_full, true) {

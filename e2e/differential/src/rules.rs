@@ -163,7 +163,7 @@ pub const RULES: &[Rule] = &[
         "ApiVersions",
         "*Features[*]",
         ["*", ABSENT],
-        "features of Kafka that Chronik does not have: KRaft, share groups and Streams groups",
+        "features of Kafka that Chronik does not have: KRaft and Streams groups",
     ),
     allowed(
         "*",
@@ -237,6 +237,27 @@ pub const RULES: &[Rule] = &[
             "Chronik does not count deleted records; Kafka does until their segment is deleted",
         )
     },
+    allowed(
+        "DescribeLogDirs",
+        "Results.Topics[__*].Partitions[*].PartitionSize",
+        ["*", "*"],
+        "Chronik stores fewer records for share groups, and all state of a group in one partition",
+    ),
+    allowed(
+        "DescribeShareGroupOffsets",
+        "Groups.Topics[queue-*].Partitions.StartOffset",
+        ["0", "4"],
+        "the same lag: Kafka stores a new start offset only later",
+    ),
+    in_case(
+        "members: *",
+        allowed(
+            "ShareGroup*",
+            "*Epoch",
+            ["*", "*"],
+            "Kafka needs one more epoch, to create the state of the partitions",
+        ),
+    ),
     allowed(
         "DescribeTopicPartitions",
         "Topics.ErrorCode",

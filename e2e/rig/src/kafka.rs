@@ -63,6 +63,8 @@ fn start_node(
         format!("offsets.topic.replication.factor={replicas}"),
         format!("transaction.state.log.replication.factor={replicas}"),
         "transaction.state.log.min.isr=1".to_owned(),
+        format!("share.coordinator.state.topic.replication.factor={replicas}"),
+        "share.coordinator.state.topic.min.isr=1".to_owned(),
     ];
     fs::write(&properties, [&settings[..], more].concat().join("\n") + "\n")?;
     // All jars, and the classes beside them.

@@ -11,6 +11,7 @@ mod members;
 mod records;
 mod report;
 mod security;
+pub mod share;
 mod streams;
 mod table;
 mod tests;

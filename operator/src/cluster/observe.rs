@@ -22,9 +22,10 @@ use crate::crd::cluster::{Pool, Role};
 use crate::metrics::Metrics;
 
 /// The internal topics, and the settings with their replication factors.
-const INTERNAL_TOPICS: [(&str, &str); 2] = [
+const INTERNAL_TOPICS: [(&str, &str); 3] = [
     ("__consumer_offsets", "offsets.topic.replication.factor"),
     ("__transaction_state", "transaction.state.log.replication.factor"),
+    ("__share_group_state", "share.coordinator.state.topic.replication.factor"),
 ];
 
 /// A cluster, as one reconciliation has found it.

@@ -11,7 +11,7 @@ use crate::cargo;
 
 /// In the order in which they start. Kafka's clients come last of the steps that wait: their sessions and retries go by the
 /// clock, and by then the processors are free.
-pub static STEPS: [Step; 20] = [
+pub static STEPS: [Step; 21] = [
     step("format", "rustfmt finds nothing to change", Load::Computes, &[], format),
     step("broker", "builds the broker, in the profile that all tests share", Load::Computes, &[], broker),
     step("build", "builds all other programs", Load::Computes, &["broker"], build),
@@ -70,6 +70,13 @@ pub static STEPS: [Step; 20] = [
         Load::Computes,
         &["clients"],
         tier,
+    ),
+    step(
+        "share",
+        "real share consumers work through a queue, over failovers",
+        Load::Computes,
+        &["clients"],
+        share,
     ),
 ];
 
@@ -228,6 +235,10 @@ fn mirror(shell: &Shell<'_>) -> Result<()> {
 
 fn link(shell: &Shell<'_>) -> Result<()> {
     with_broker(shell, "link", &[], "--program")
+}
+
+fn share(shell: &Shell<'_>) -> Result<()> {
+    with_broker(shell, "share", &[], "--program")
 }
 
 fn tier(shell: &Shell<'_>) -> Result<()> {

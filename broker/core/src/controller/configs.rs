@@ -450,7 +450,17 @@ fn check(
             check_topic_level(image, name)?;
             return Ok(check_topic(image, name, value)?);
         }
-        ConfigResource::Group(_) => return Ok(groups::check(name, value)?),
+        ConfigResource::Group(_) => {
+            let value = groups::check(name, value)?;
+            if !name.starts_with("consumer.") {
+                require_level(
+                    image,
+                    crate::metadata::record::SHARE_GROUPS_LEVEL,
+                    "A setting of share groups",
+                )?;
+            }
+            return Ok(value);
+        }
         ConfigResource::ClientMetrics(_) => return Ok(client_metrics::check(name, value)?),
         ConfigResource::Broker(_) | ConfigResource::BrokerDefault => {}
     }
@@ -636,7 +646,7 @@ mod tests {
         let group = || ConfigResource::Group("g".into());
         let cases = [
             (group(), set("foo", "1"), InvalidConfig, "Unknown group config name: foo"),
-            (group(), set("share.session.timeout.ms", "1"), InvalidConfig, "no effect here yet"),
+            (group(), set("streams.session.timeout.ms", "1"), InvalidConfig, "no effect here yet"),
             (group(), set("consumer.session.timeout.ms", "x"), InvalidConfig, "Not a number"),
             (group(), set("consumer.session.timeout.ms", "44999"), InvalidConfig, "greater than or equal to"),
             (group(), op("consumer.session.timeout.ms", Set, None), InvalidRequest, "Null value"),

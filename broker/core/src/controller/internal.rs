@@ -7,7 +7,7 @@ use super::topics::{NewTopic, create_topics};
 use crate::ids::TopicId;
 use crate::metadata::config::table::broker_setting;
 use crate::metadata::config::{ConfigSource, broker_value, broker_value_of};
-use crate::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::metadata::image::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use crate::metadata::{MetadataImage, MetadataRecord};
 
 /// How the names of an internal topic's settings begin; `None` for other topics.
@@ -15,6 +15,7 @@ fn settings_prefix(name: &str) -> Option<&'static str> {
     match name {
         OFFSETS_TOPIC => Some("offsets.topic"),
         TRANSACTIONS_TOPIC => Some("transaction.state.log"),
+        SHARE_STATE_TOPIC => Some("share.coordinator.state.topic"),
         _ => None,
     }
 }

@@ -14,6 +14,7 @@ use super::{
 use crate::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use crate::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
 use crate::security::users::Change;
+use crate::share::dead_letter;
 
 /// A request of a broker. Each may be repeated if its answer was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +67,10 @@ pub enum BrokerRequest {
     ChangeLink(String, LinkChange),
     /// Creates an internal topic unless it exists.
     CreateInternalTopic {
+        name: String,
+    },
+    /// Creates a dead-letter topic unless it exists. From feature level 10 on.
+    CreateDeadLetterTopic {
         name: String,
     },
     /// Creates topics that a client has asked for, if `auto.create.topics.enable` allows it.
@@ -164,6 +169,12 @@ pub fn decide(
         BrokerRequest::CreateInternalTopic { name } => {
             let (records, created) = create_internal_topic(image, name, fresh_id);
             created.map(|()| (records, BrokerAnswer::Done))
+        }
+        BrokerRequest::CreateDeadLetterTopic { name } => {
+            let missing = Vec::from_iter(image.topic(name).is_none().then(|| dead_letter::new_topic(name)));
+            let (records, results) = super::create_topics(image, &missing, false, fresh_id);
+            results.into_iter().try_for_each(|(_, created)| created.map(drop))?;
+            Ok((records, BrokerAnswer::Done))
         }
         BrokerRequest::CreateMissingTopics { names } => {
             let (records, topics) = auto_create_topics(image, names, fresh_id);

@@ -12,7 +12,7 @@ use super::{ControllerError, is_active};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, ProducerId, TopicId, TopicIdPartition};
 use crate::link::status::State;
 use crate::metadata::config::tier::ADOPTED;
-use crate::metadata::image::{ConfigMap, INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::metadata::image::{ConfigMap, INTERNAL_TOPICS, TRANSACTIONS_TOPIC};
 use crate::metadata::link::{Link, LinkedTopic};
 use crate::metadata::tier::Restore;
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord};
@@ -113,8 +113,8 @@ pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Ve
         steps.extend(missing.map(|(id, state)| vec![moved(image, *id, state)]));
     }
     let mut topics: Vec<_> = source.topics().filter(|topic| &*topic.name != TRANSACTIONS_TOPIC).collect();
-    // Its coordinators remove the offsets of topics that do not exist.
-    topics.sort_by_key(|topic| &*topic.name == OFFSETS_TOPIC);
+    // Coordinators remove the progress of groups in topics that do not exist.
+    topics.sort_by_key(|topic| topic.is_internal);
     for topic in topics {
         let id_of = |partition| TopicIdPartition { topic_id: topic.id, partition };
         let state_of = |partition| source.tier().states.get(&id_of(partition)).map(|state| &**state);

@@ -13,7 +13,7 @@ use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
 use crate::link::status::State;
 use crate::metadata::config::table::BrokerSetting;
 use crate::metadata::config::{ConfigEntry, DEFAULT_FACTOR, DELETION_PROTECTION, describe_topic};
-use crate::metadata::image::{INTERNAL_TOPICS, NO_LEADER};
+use crate::metadata::image::{INTERNAL_TOPICS, NO_LEADER, SHARE_STATE_TOPIC};
 use crate::metadata::record::KAFKA_PLACEMENT_LEVEL;
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord, TopicImage};
 use crate::setting;
@@ -492,6 +492,11 @@ pub(super) fn grow_topic(
             topic.name, request.count
         );
         return reject(ResponseError::InvalidPartitions, message);
+    }
+    if request.name == SHARE_STATE_TOPIC {
+        let message =
+            "With more partitions of this topic, share groups would not find their state, and skip records.";
+        return reject(ResponseError::PolicyViolation, message);
     }
     let added = count - now;
     if added > MAX_PARTITIONS_PER_REQUEST {

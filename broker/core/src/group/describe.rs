@@ -14,13 +14,14 @@ const DEAD: &str = "Dead";
 /// The types of groups in responses and filters.
 const CLASSIC_TYPE: &str = "classic";
 const CONSUMER_TYPE: &str = "consumer";
+const SHARE_TYPE: &str = "share";
 
 /// Describes one group for DescribeGroups, which only covers classic groups. Before version 6 a missing group is not
 /// an error.
 pub(super) fn describe(groups: &Groups, id: GroupId, version: i16) -> DescribedGroup {
     let why = match groups.get(&id.0) {
         Some(Group::Classic(group)) => return describe_classic(group).with_group_id(id),
-        Some(Group::Consumer(_)) => "is not a classic group",
+        Some(_) => "is not a classic group",
         None => "not found",
     };
     if version < 6 {
@@ -66,6 +67,7 @@ pub(super) fn list(groups: &Groups, states: &[String], types: &[String]) -> Vec<
             Group::Consumer(group) => {
                 (CONSUMER_TYPE, group.state().name(), StrBytes::from_static_str(CONSUMER))
             }
+            Group::Share(group) => (SHARE_TYPE, group.state(), StrBytes::from_static_str(SHARE_TYPE)),
         };
         ListedGroup::default()
             .with_group_id(GroupId(id.clone()))

@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::{Group, Shard};
 use crate::ids::Offset;
 use crate::log::AbortedTransaction;
+use crate::metadata::MetadataImage;
 use crate::record_batch::BatchHeader;
+use crate::share::state::Progress;
 
 /// A group has one series of metrics, and this many for each topic and each partition.
 const SERIES: usize = 2;
@@ -16,6 +18,8 @@ pub struct GroupLag {
     pub id: String,
     pub state: &'static str,
     pub members: usize,
+    /// A share group's offsets come from the share coordinator: see [`GroupLag::add_progress`].
+    pub is_share_group: bool,
     pub topics: Vec<TopicLag>,
 }
 
@@ -31,6 +35,8 @@ pub struct TopicLag {
 pub struct PartitionLag {
     pub index: i32,
     pub committed: Offset,
+    /// In a share group: how many offsets after the committed one are done.
+    pub done: i64,
     /// `None` unless the leader has answered.
     pub unread: Option<Unread>,
 }
@@ -59,11 +65,7 @@ impl Oldest {
     /// `None` if no consumer processes this batch. Many commit the offset after their last record, so that a marker or an aborted
     /// transaction stays unread for as long as nothing else is written.
     pub fn of(batch: &BatchHeader, last_stable: Offset, aborted: &[AbortedTransaction]) -> Option<Oldest> {
-        let contains = |txn: &AbortedTransaction| {
-            txn.producer_id == batch.producer_id
-                && (txn.first_offset..txn.last_offset).contains(&batch.base_offset)
-        };
-        let is_aborted = batch.is_transactional() && aborted.iter().any(contains);
+        let is_aborted = aborted.iter().any(|txn| txn.contains(batch));
         if batch.is_control() || batch.record_count == 0 || is_aborted {
             return None;
         }
@@ -79,7 +81,7 @@ impl Oldest {
 impl PartitionLag {
     /// Never negative, although a client may commit any offset, and a new leader may not know the high watermark yet.
     pub fn records(&self) -> Option<i64> {
-        Some(self.unread?.high_watermark.saturating_sub(self.committed).max(0))
+        Some(self.unread?.high_watermark.saturating_sub(self.committed).saturating_sub(self.done).max(0))
     }
 
     /// The age of the oldest unread record. Never negative, although a producer may give it any timestamp.
@@ -95,6 +97,25 @@ impl PartitionLag {
 }
 
 impl GroupLag {
+    /// Adds the partitions of a share group, if all fit into the budget.
+    pub fn add_progress(&mut self, image: &MetadataImage, mut all: Vec<Progress>, budget: &mut SeriesBudget) {
+        all.retain(|it| it.start >= 0);
+        let topics = || all.chunk_by(|a, b| a.partition.topic_id == b.partition.topic_id);
+        if !budget.admit(&self.id, SERIES * (topics().count() + all.len())) {
+            return;
+        }
+        self.topics.extend(topics().filter_map(|of_topic| {
+            let name = image.topic_by_id(of_topic.first()?.partition.topic_id)?.name.to_string();
+            let lag = |it: &Progress| PartitionLag {
+                index: it.partition.partition,
+                committed: it.start,
+                done: it.done,
+                unread: None,
+            };
+            Some(TopicLag { name, partitions: of_topic.iter().map(lag).collect() })
+        }));
+    }
+
     /// The partitions of all its topics.
     pub fn partitions(&self) -> impl Iterator<Item = &PartitionLag> + Clone {
         self.topics.iter().flat_map(|topic| &topic.partitions)
@@ -121,6 +142,16 @@ pub struct SeriesBudget {
     pub omitted: usize,
 }
 
+impl SeriesBudget {
+    /// Takes series for a group, or counts it as omitted.
+    fn admit(&mut self, id: &str, series: usize) -> bool {
+        // Each series repeats the id, which may have 32 kB.
+        let left = self.left.checked_sub(series * (1 + id.len() / 256));
+        (self.left, self.omitted) = (left.unwrap_or(self.left), self.omitted + usize::from(left.is_none()));
+        left.is_some()
+    }
+}
+
 impl Shard {
     /// The groups that fit into the budget, with their committed offsets. A group is complete or left out, since a part of it would
     /// give wrong sums.
@@ -128,21 +159,21 @@ impl Shard {
         let mut lags = Vec::new();
         for (id, group) in &self.groups {
             let topics = || self.offsets.of(id).into_iter().flatten();
-            let series: usize = topics().map(|(_, partitions)| SERIES * (1 + partitions.len())).sum();
-            // Each series repeats the id, which may have 32 kB.
-            let Some(left) = budget.left.checked_sub((1 + series) * (1 + id.len() / 256)) else {
-                budget.omitted += 1;
+            if !budget
+                .admit(id, 1 + topics().map(|(_, partitions)| SERIES * (1 + partitions.len())).sum::<usize>())
+            {
                 continue;
-            };
-            budget.left = left;
+            }
             let (state, members) = match group {
                 Group::Classic(group) => (group.state().name(), group.members().len()),
                 Group::Consumer(group) => (group.state().name(), group.members().len()),
+                Group::Share(group) => (group.state(), group.member_count()),
             };
             let topics = topics().map(|(name, partitions)| {
                 let partitions = partitions.iter().map(|(index, committed)| PartitionLag {
                     index: *index,
                     committed: committed.value.offset,
+                    done: 0,
                     unread: None,
                 });
                 // Clients commit -1 for a partition in which they have no position.
@@ -150,7 +181,13 @@ impl Shard {
                 TopicLag { name: name.to_string(), partitions }
             });
             let topics = topics.filter(|topic| !topic.partitions.is_empty()).collect();
-            lags.push(GroupLag { id: id.to_string(), state, members, topics });
+            lags.push(GroupLag {
+                id: id.to_string(),
+                state,
+                members,
+                is_share_group: matches!(group, Group::Share(_)),
+                topics,
+            });
         }
         lags
     }

@@ -1,5 +1,5 @@
 //! The group coordinator's state for one partition of `__consumer_offsets`: classic groups, groups of the consumer
-//! protocol (KIP-848), and committed offsets. It behaves like Apache Kafka's.
+//! protocol (KIP-848), share groups (KIP-932), and committed offsets. It behaves like Apache Kafka's.
 //!
 //! Requests and time go in; records for the log and answers come out ([`Step`]). State changes immediately and is
 //! never rolled back: an answer is sent once the step's records, and those of all previous steps, are durable. If
@@ -16,6 +16,7 @@ mod expiry;
 pub mod lag;
 mod offsets;
 mod record;
+mod share;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -29,11 +30,13 @@ use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
+use kafka_protocol::messages::share_group_describe_response::DescribedGroup as DescribedShareGroup;
 use kafka_protocol::messages::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, GroupId, HeartbeatRequest,
     HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse,
-    OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, SyncGroupRequest,
-    SyncGroupResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
+    ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, SyncGroupRequest, SyncGroupResponse,
+    TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
@@ -45,11 +48,14 @@ use consumer::ConsumerGroup;
 use context::Context;
 use offsets::Offsets;
 use record::{ConsumerRecord, GroupValue, Key, OffsetValue};
+pub use share::ShareChange;
+use share::ShareGroup;
 use timers::{Timer, Timers};
 
 use crate::clock::Now;
+use crate::controller::ControllerError;
 use crate::expired::Expired;
-use crate::ids::{ProducerEpoch, ProducerId};
+use crate::ids::{ProducerEpoch, ProducerId, TopicId};
 use crate::metadata::{LocalConfig, MetadataImage};
 use crate::record_batch::{EndMarker, Verified};
 use crate::security::acl::Subject;
@@ -92,6 +98,13 @@ pub enum Call {
         types: Vec<String>,
     },
     DeleteGroup(GroupId),
+    ShareGroupHeartbeat(ShareGroupHeartbeatRequest, Caller),
+    ShareGroupDescribe(GroupId),
+    /// Asks whether this is a share group without members.
+    EmptyShareGroup {
+        id: GroupId,
+        change: ShareChange,
+    },
 }
 
 /// The answer to the [`Call`] of the same name.
@@ -113,6 +126,10 @@ pub enum Answer {
     ConsumerGroupDescribe(DescribedConsumerGroup),
     ListGroups(Vec<ListedGroup>),
     DeleteGroup(DeletableGroupResult),
+    /// With the topics that the member is assigned.
+    ShareGroupHeartbeat(ShareGroupHeartbeatResponse, Vec<TopicId>),
+    ShareGroupDescribe(DescribedShareGroup),
+    EmptyShareGroup(Result<(), ControllerError>),
 }
 
 /// The result of a call or a tick. The records of a call form one batch. Those of a tick and tombstones may exceed
@@ -139,6 +156,8 @@ pub struct Counts {
     /// Always 0: unlike Kafka's, dead groups are removed.
     pub dead: usize,
     pub consumer: ConsumerCounts,
+    pub empty_share: usize,
+    pub stable_share: usize,
     pub offsets: usize,
 }
 
@@ -155,6 +174,7 @@ pub struct ConsumerCounts {
 enum Group {
     Classic(ClassicGroup),
     Consumer(ConsumerGroup),
+    Share(ShareGroup),
 }
 
 /// All groups, by id.
@@ -252,6 +272,7 @@ impl Shard {
                 let is_tombstone = value.is_none();
                 self.replay_consumer(id, ConsumerRecord::decode(key, value)?, is_tombstone);
             }
+            (Key::Share(id, member), value) => share::replay(&mut self.groups, id, member, value)?,
         }
         Ok(())
     }
@@ -290,6 +311,7 @@ impl Shard {
             match group {
                 Group::Classic(group) => group.loaded(&mut ctx),
                 Group::Consumer(group) => group.loaded(&mut ctx),
+                Group::Share(group) => group.loaded(&mut ctx),
             }
         }
         self.offsets.delete_topics(&mut ctx);
@@ -348,6 +370,15 @@ impl Shard {
             }
             Call::ListGroups { states, types } => Answer::ListGroups(describe::list(groups, &states, &types)),
             Call::DeleteGroup(id) => Answer::DeleteGroup(expiry::delete_group(&mut ctx, groups, offsets, id)),
+            Call::ShareGroupHeartbeat(request, caller) => {
+                let (response, topics) = share::heartbeat(&mut ctx, groups, &request, caller);
+                Answer::ShareGroupHeartbeat(response, topics)
+            }
+            Call::ShareGroupDescribe(id) => Answer::ShareGroupDescribe(share::describe(&ctx, groups, id)),
+            Call::EmptyShareGroup { id, change } => {
+                let checked = share::check_empty(&mut ctx, groups, &id, change);
+                Answer::EmptyShareGroup(checked.map_err(|e| ControllerError::new(e.error, e.message)))
+            }
         };
         ctx.answer(ticket, answer);
         ctx.step
@@ -372,6 +403,7 @@ impl Shard {
                 Timer::Session(id, member_id) => match groups.get_mut(&id) {
                     Some(Group::Classic(group)) => group.session_expired(&mut ctx, &member_id),
                     Some(Group::Consumer(_)) => consumer::fence(&mut ctx, groups, &id, &[member_id]),
+                    Some(Group::Share(group)) => group.remove_member(&mut ctx, &member_id),
                     None => {}
                 },
                 Timer::Revocation(id, member_id) => {
@@ -414,6 +446,8 @@ impl Shard {
                     consumer::State::Reconciling => &mut counts.consumer.reconciling,
                     consumer::State::Stable => &mut counts.consumer.stable,
                 },
+                Group::Share(group) if group.member_count() == 0 => &mut counts.empty_share,
+                Group::Share(_) => &mut counts.stable_share,
             };
             *count += 1;
         }
@@ -432,12 +466,13 @@ fn schedule_expiry(ctx: &mut Context<'_>) {
     ctx.timers.schedule(Timer::OffsetExpiry, at_ms);
 }
 
-/// Operations that both kinds of groups support.
+/// Operations that all kinds of groups support.
 impl Group {
     fn is_empty(&self) -> bool {
         match self {
             Group::Classic(group) => group.is_empty(),
             Group::Consumer(group) => group.is_empty(),
+            Group::Share(group) => group.member_count() == 0,
         }
     }
 
@@ -445,6 +480,8 @@ impl Group {
         match self {
             Group::Classic(group) => group.is_subscribed_to(topic),
             Group::Consumer(group) => group.is_subscribed_to(topic),
+            // This is asked for committed offsets, of which it has none.
+            Group::Share(_) => false,
         }
     }
 }

@@ -19,6 +19,15 @@ pub struct AbortedTransaction {
     pub last_stable_offset: Offset,
 }
 
+impl AbortedTransaction {
+    /// Whether the batch has records of this transaction.
+    pub fn contains(&self, batch: &crate::record_batch::BatchHeader) -> bool {
+        batch.is_transactional()
+            && self.producer_id == batch.producer_id
+            && (self.first_offset..self.last_offset).contains(&batch.base_offset)
+    }
+}
+
 /// A transaction that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {

@@ -187,6 +187,7 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
         metrics.partitions_fenced.set(broker.logs.partitions_fenced() as i64);
         admin.metrics.active_controller.set(i64::from(broker.metadata.leads()));
         broker.metrics.groups.set(&broker.groups.look(group::Shard::counts));
+        broker.metrics.shares.sessions.set(broker.shares.sessions().count() as i64);
         let transactions = broker.txn.coordinator().look(txn::Shard::counts);
         broker.metrics.transactions.set(&transactions);
     }

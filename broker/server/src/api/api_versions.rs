@@ -2,7 +2,7 @@
 //! receives the client's name and version (KIP-511).
 
 use chronik_core::controller::FEATURE_NAME;
-use chronik_core::metadata::record::{CLIENT_METRICS_LEVEL, FEATURE_LEVEL};
+use chronik_core::metadata::record::{CLIENT_METRICS_LEVEL, FEATURE_LEVEL, SHARE_GROUPS_LEVEL};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
@@ -26,6 +26,8 @@ const GROUP_VERSION: Feature = ("group.version", 0, 1);
 const TRANSACTION_VERSION: Feature = ("transaction.version", 0, 2);
 /// Level 1 keeps replicas eligible to lead after they have left the ISR (KIP-966).
 const ELR_VERSION: Feature = ("eligible.leader.replicas.version", 0, 1);
+/// Level 1 enables share groups (KIP-932), level 2 their dead-letter topics (KIP-1191).
+const SHARE_VERSION: Feature = ("share.version", 0, 2);
 /// Clients below this version cannot decode a minimum level of 0. Their responses contain these features only
 /// as finalized ones.
 pub(super) const LEVEL_0_FROM: i16 = 4;
@@ -102,19 +104,20 @@ pub(super) fn with_features(
             .with_max_version_level(level)
     };
     let features = |own: u16| {
-        [
+        let always = [
             METADATA_VERSION,
             GROUP_VERSION,
             TRANSACTION_VERSION,
             ELR_VERSION,
             (FEATURE_NAME, 1, own.cast_signed()),
-        ]
+        ];
+        always.into_iter().chain((own >= SHARE_GROUPS_LEVEL).then_some(SHARE_VERSION))
     };
     let known = |(_, min, _): &Feature| *min > 0 || version >= LEVEL_0_FROM;
     response
-        .with_supported_features(features(FEATURE_LEVEL).into_iter().filter(known).map(supported).collect())
+        .with_supported_features(features(FEATURE_LEVEL).filter(known).map(supported).collect())
         .with_finalized_features_epoch(feature_level.into())
-        .with_finalized_features(features(feature_level).map(finalized).to_vec())
+        .with_finalized_features(features(feature_level).map(finalized).collect())
 }
 
 fn row(api: &Api) -> ApiVersion {
@@ -171,7 +174,8 @@ mod tests {
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
                 ("eligible.leader.replicas.version", 0, 1),
-                ("chronik.version", 1, 9),
+                ("chronik.version", 1, 10),
+                ("share.version", 0, 2),
             ];
             assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[4]] });
             let finalized = response.finalized_features.iter();
@@ -182,10 +186,11 @@ mod tests {
                 ("group.version", 1, 1),
                 ("transaction.version", 2, 2),
                 ("eligible.leader.replicas.version", 1, 1),
-                ("chronik.version", 9, 9),
+                ("chronik.version", 10, 10),
+                ("share.version", 2, 2),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 9);
+            assert_eq!(response.finalized_features_epoch, 10);
         }
     }
 

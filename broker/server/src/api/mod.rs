@@ -16,6 +16,7 @@ pub mod relay;
 mod request;
 mod security;
 mod service;
+mod share;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -113,6 +114,13 @@ pub static TABLE: &[Api] = &[
     security::sasl::HANDSHAKE,
     security::sasl::AUTHENTICATE,
     security::alter_user_scram_credentials::API,
+    share::share_group_heartbeat::API,
+    share::share_group_describe::API,
+    share::share_fetch::API,
+    share::share_acknowledge::API,
+    share::describe_offsets::API,
+    share::alter_offsets::API,
+    share::delete_offsets::API,
 ];
 
 /// The table entry of an API key.
@@ -187,6 +195,13 @@ pub fn name(key: ApiKey) -> &'static str {
         ApiKey::SaslHandshake => "SaslHandshake",
         ApiKey::SaslAuthenticate => "SaslAuthenticate",
         ApiKey::AlterUserScramCredentials => "AlterUserScramCredentials",
+        ApiKey::ShareGroupHeartbeat => "ShareGroupHeartbeat",
+        ApiKey::ShareGroupDescribe => "ShareGroupDescribe",
+        ApiKey::ShareFetch => "ShareFetch",
+        ApiKey::ShareAcknowledge => "ShareAcknowledge",
+        ApiKey::DescribeShareGroupOffsets => "DescribeShareGroupOffsets",
+        ApiKey::AlterShareGroupOffsets => "AlterShareGroupOffsets",
+        ApiKey::DeleteShareGroupOffsets => "DeleteShareGroupOffsets",
         _ => "Other",
     }
 }

@@ -298,15 +298,15 @@ impl HeaderVersion for LogDir {
 }
 
 /// Ends a struct.
-const NO_TAGS: u8 = 0;
+pub(super) const NO_TAGS: u8 = 0;
 
-fn encoded_size(message: &impl Encodable, version: i16) -> Result<usize> {
+pub(super) fn encoded_size(message: &impl Encodable, version: i16) -> Result<usize> {
     let mut bytes = BytesMut::new();
     message.encode(&mut bytes, version).map(|()| bytes.len())
 }
 
 /// Begins an array.
-fn put_length<B: ByteBufMut>(buf: &mut B, length: usize) {
+pub(super) fn put_length<B: ByteBufMut>(buf: &mut B, length: usize) {
     let mut rest = length + 1;
     while rest >= 0x80 {
         buf.put_u8(rest as u8 | 0x80);
@@ -315,8 +315,14 @@ fn put_length<B: ByteBufMut>(buf: &mut B, length: usize) {
     buf.put_u8(rest as u8);
 }
 
+pub(super) fn put_string<B: ByteBufMut>(buf: &mut B, text: Option<&str>) {
+    let Some(text) = text else { return buf.put_u8(0) };
+    put_length(buf, text.len());
+    buf.put_slice(text.as_bytes());
+}
+
 /// Reads the tagged fields that end a struct. These versions know none.
-fn end<B: ByteBuf, T>(buf: &mut B, read: T) -> Result<T> {
+pub(super) fn end<B: ByteBuf, T>(buf: &mut B, read: T) -> Result<T> {
     for _ in 0..varint(buf)? {
         let _tag = varint(buf)?;
         let size = varint(buf)?;
@@ -325,7 +331,7 @@ fn end<B: ByteBuf, T>(buf: &mut B, read: T) -> Result<T> {
     Ok(read)
 }
 
-fn array<B: ByteBuf, T>(buf: &mut B, element: impl Fn(&mut B) -> Result<T>) -> Result<Vec<T>> {
+pub(super) fn array<B: ByteBuf, T>(buf: &mut B, element: impl Fn(&mut B) -> Result<T>) -> Result<Vec<T>> {
     array_or_null(buf, element)?.context("the array is null")
 }
 
@@ -341,7 +347,7 @@ fn string<B: ByteBuf>(buf: &mut B) -> Result<StrBytes> {
     string_or_null(buf)?.context("the string is null")
 }
 
-fn string_or_null<B: ByteBuf>(buf: &mut B) -> Result<Option<StrBytes>> {
+pub(super) fn string_or_null<B: ByteBuf>(buf: &mut B) -> Result<Option<StrBytes>> {
     let Some(length) = varint(buf)?.checked_sub(1) else { return Ok(None) };
     Ok(Some(StrBytes::from_utf8(buf.try_get_bytes(usize::try_from(length)?)?)?))
 }

@@ -39,6 +39,7 @@ impl Service for Broker {
                     Some(links) => Ok(PeerResponse::Link(links.answer(request).await)),
                     None => Err(ServiceError::Starting),
                 },
+                PeerRequest::Share(request) => Ok(PeerResponse::Share(self.shares.answer(request).await)),
                 PeerRequest::Relay(request) => {
                     relay::answer(self, caller, *request).await.map_err(ServiceError::refused)
                 }

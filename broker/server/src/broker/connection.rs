@@ -1,6 +1,7 @@
 //! What the broker knows of a client's connection.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use chronik_core::ids::BrokerId;
@@ -13,6 +14,8 @@ use crate::broker::throttler::ConnectionQuotas;
 /// The connection on which a request was received.
 #[derive(Debug)]
 pub struct ConnectionInfo {
+    /// No other connection of this process has it.
+    pub id: u64,
     pub peer: SocketAddr,
     /// The name of the listener. Responses contain the brokers' addresses on this listener.
     pub listener: Arc<str>,
@@ -29,7 +32,9 @@ pub struct ConnectionInfo {
 
 impl ConnectionInfo {
     pub fn new(peer: SocketAddr, listener: Arc<str>) -> ConnectionInfo {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         ConnectionInfo {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             peer,
             listener,
             software: OnceLock::new(),

@@ -34,6 +34,7 @@ use crate::link::LinkService;
 use crate::logging::LineLimit;
 use crate::metrics::{Lags, Metrics, Space, TierReport};
 use crate::quorum::MetadataStore;
+use crate::share::Shares;
 use crate::tier::Tier;
 use crate::txn::Transactions;
 use crate::txn::verifier::TransactionVerifier;
@@ -78,6 +79,7 @@ pub struct Broker {
     pub audit: AuditLog,
     pub throttler: Throttler,
     pub groups: Arc<group::Coordinator>,
+    pub shares: Arc<Shares>,
     pub txn: Arc<Transactions>,
     /// The same as `txn`, except in tests.
     pub verifier: Arc<dyn TransactionVerifier>,
@@ -107,6 +109,7 @@ impl Broker {
         if let Some(peers) = metadata.peers() {
             txn.connect(Arc::new(peers.clone()));
         }
+        let shares = Shares::start(config.broker_id, metadata.clone(), logs.clone(), &metrics.shares);
         let verifier = txn.clone();
         let throttler = Throttler::new(&config, metadata.clone());
         Broker {
@@ -126,6 +129,7 @@ impl Broker {
             audit: AuditLog::default(),
             throttler,
             groups,
+            shares,
             txn,
             verifier,
             change_slots: Arc::new(Semaphore::new(CHANGES_MAX)),

@@ -166,10 +166,6 @@ const TABLE: &[(&str, Meaning)] = &[
         },
     ),
     (
-        "group.share.enable",
-        Asks { nothing: &["false"], instead: "there are no share groups; remove the key" },
-    ),
-    (
         "sasl.oauthbearer.allow.unverified.audience sasl.oauthbearer.allow.unverified.issuer",
         Asks {
             nothing: &["false"],
@@ -232,37 +228,27 @@ const TABLE: &[(&str, Meaning)] = &[
         ",
         NoEffect,
     ),
-    // There are no share groups, and no streams groups.
+    // There are no streams groups. Share groups are always on, and have neither plugins nor threads of their own.
     (
         "
-        errors.deadletterqueue.auto.create.topics.enable errors.deadletterqueue.topic.name.prefix
-        group.share.assignment.interval.ms group.share.assignor.offload.enable group.share.assignors
-        group.share.delivery.count.limit group.share.dlq.manager.class.name group.share.heartbeat.interval.ms
-        group.share.initialize.retry.interval.ms group.share.max.assignment.interval.ms
-        group.share.max.delivery.count.limit group.share.max.groups group.share.max.heartbeat.interval.ms
-        group.share.max.partition.max.record.locks group.share.max.record.lock.duration.ms
-        group.share.max.session.timeout.ms group.share.max.share.sessions group.share.max.size
-        group.share.min.assignment.interval.ms group.share.min.delivery.count.limit
-        group.share.min.heartbeat.interval.ms group.share.min.partition.max.record.locks
-        group.share.min.record.lock.duration.ms group.share.min.session.timeout.ms
-        group.share.partition.max.record.locks group.share.persister.class.name group.share.record.lock.duration.ms
-        group.share.session.timeout.ms group.streams.acceptable.recovery.lag group.streams.assignment.interval.ms
-        group.streams.assignor.offload.enable group.streams.assignors group.streams.heartbeat.interval.ms
-        group.streams.initial.rebalance.delay.ms group.streams.max.assignment.interval.ms
-        group.streams.max.heartbeat.interval.ms group.streams.max.session.timeout.ms group.streams.max.size
-        group.streams.max.standby.replicas group.streams.max.warmup.replicas
-        group.streams.min.assignment.interval.ms group.streams.min.heartbeat.interval.ms
-        group.streams.min.session.timeout.ms group.streams.min.task.offset.interval.ms
-        group.streams.num.standby.replicas group.streams.num.warmup.replicas
-        group.streams.rack.aware.assignment.tags group.streams.session.timeout.ms
-        group.streams.task.offset.interval.ms group.streams.topology.description.plugin.class
-        share.coordinator.append.linger.ms share.coordinator.cached.buffer.max.bytes
-        share.coordinator.cold.partition.snapshot.interval.ms share.coordinator.load.buffer.size
-        share.coordinator.snapshot.update.records.per.snapshot share.coordinator.state.topic.compression.codec
-        share.coordinator.state.topic.min.isr share.coordinator.state.topic.num.partitions
-        share.coordinator.state.topic.prune.interval.ms share.coordinator.state.topic.replication.factor
-        share.coordinator.state.topic.segment.bytes share.coordinator.threads share.coordinator.write.timeout.ms
-        share.fetch.max.fetch.records share.fetch.purgatory.purge.interval.requests
+        group.share.assignor.offload.enable group.share.assignors group.share.dlq.manager.class.name
+        group.share.enable group.share.initialize.retry.interval.ms group.share.max.groups
+        group.share.persister.class.name group.streams.acceptable.recovery.lag
+        group.streams.assignment.interval.ms group.streams.assignor.offload.enable group.streams.assignors
+        group.streams.heartbeat.interval.ms group.streams.initial.rebalance.delay.ms
+        group.streams.max.assignment.interval.ms group.streams.max.heartbeat.interval.ms
+        group.streams.max.session.timeout.ms group.streams.max.size group.streams.max.standby.replicas
+        group.streams.max.warmup.replicas group.streams.min.assignment.interval.ms
+        group.streams.min.heartbeat.interval.ms group.streams.min.session.timeout.ms
+        group.streams.min.task.offset.interval.ms group.streams.num.standby.replicas
+        group.streams.num.warmup.replicas group.streams.rack.aware.assignment.tags
+        group.streams.session.timeout.ms group.streams.task.offset.interval.ms
+        group.streams.topology.description.plugin.class share.coordinator.append.linger.ms
+        share.coordinator.cached.buffer.max.bytes share.coordinator.cold.partition.snapshot.interval.ms
+        share.coordinator.load.buffer.size share.coordinator.snapshot.update.records.per.snapshot
+        share.coordinator.state.topic.compression.codec share.coordinator.state.topic.min.isr
+        share.coordinator.state.topic.prune.interval.ms share.coordinator.threads share.fetch.max.fetch.records
+        share.fetch.purgatory.purge.interval.requests
         ",
         NoEffect,
     ),

@@ -85,6 +85,8 @@ impl Key {
                 Check::Directories => "* or the data directory".to_string(),
                 Check::ClusterIds => "ids of clusters, separated by commas, or empty".to_string(),
                 Check::FormatVersion => "a version of Kafka from 0.11.0 on".to_string(),
+                Check::TopicName => "letters, digits, ., _ and -, or empty".to_string(),
+                Check::OffsetReset => "earliest, latest, or by_duration:DURATION".to_string(),
                 Check::WalProfileName => "the name of a WAL profile".to_string(),
             },
         }

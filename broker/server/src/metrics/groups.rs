@@ -60,7 +60,10 @@ impl GroupMetrics {
             ("Reconciling", sum(|c| c.consumer.reconciling)),
             ("Stable", sum(|c| c.consumer.stable)),
         ];
-        for (protocol, states) in [("classic", &classic[..]), ("consumer", &consumer[..])] {
+        let share = [("Empty", sum(|c| c.empty_share)), ("Stable", sum(|c| c.stable_share))];
+        for (protocol, states) in
+            [("classic", &classic[..]), ("consumer", &consumer[..]), ("share", &share[..])]
+        {
             for (state, count) in states {
                 let labels = vec![("protocol", protocol.to_string()), ("state", state.to_string())];
                 self.groups.get_or_create(&labels).set(*count);

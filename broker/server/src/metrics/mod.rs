@@ -15,6 +15,7 @@ mod process;
 mod profiles;
 mod quotas;
 mod series;
+mod share;
 mod tier;
 mod topics;
 mod txn;
@@ -42,6 +43,7 @@ use live_info::LiveInfo;
 pub use loading::LoadMetrics;
 pub use peers::{PeerMetrics, Sent};
 pub use quotas::QuotaMetrics;
+pub use share::ShareMetrics;
 pub use tier::{TierMetrics, TierReport};
 pub use topics::{DiskSpace, Space};
 pub use txn::TxnMetrics;
@@ -82,6 +84,7 @@ pub struct Metrics {
     pub active_controller: Gauge,
     pub storage: Arc<StorageMetrics>,
     pub groups: GroupMetrics,
+    pub shares: ShareMetrics,
     pub transactions: TxnMetrics,
     pub clients: ClientMetrics,
     definitions: profiles::Definitions,
@@ -195,6 +198,7 @@ impl Metrics {
             active_controller: Gauge::default(),
             storage: Arc::new(StorageMetrics::register(&mut registry)),
             groups: GroupMetrics::register(&mut registry),
+            shares: ShareMetrics::register(&mut registry),
             transactions: TxnMetrics::register(&mut registry),
             clients: ClientMetrics::register(&mut registry),
             definitions: profiles::Definitions::register(&mut registry),

@@ -12,7 +12,7 @@ use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::setting;
 use chronik_storage::handle::{Offsets, PartitionHandle};
 use futures::future::join_all;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::broker::Broker;
 use crate::metrics::Lags;
@@ -21,7 +21,9 @@ use crate::peer::{PeerRequest, PeerResponse};
 
 /// How long a leader is waited for.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// How long it reads batches for their timestamps. Those that are left come first in the next request.
+/// How long the share coordinator is waited for.
+const PROGRESS_LIMIT: Duration = Duration::from_millis(400);
+/// How long a leader reads batches for their timestamps. Those that are left come first in the next request.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 4096;
 /// How often it reads on in a partition behind markers and aborted records.
@@ -32,7 +34,7 @@ type Position = (TopicIdPartition, Offset);
 
 pub(super) async fn measure(broker: Arc<Broker>, last: Option<Arc<Lags>>) -> Lags {
     let image = broker.metadata.image();
-    let (mut groups, omitted) = committed(&broker, &image);
+    let (mut groups, omitted) = committed(&broker, &image).await;
     let mut known = HashMap::new();
     for topic in last.iter().flat_map(|last| &last.groups).flat_map(|group| &group.topics) {
         // The name may be that of a new topic now.
@@ -68,12 +70,45 @@ pub(super) async fn measure(broker: Arc<Broker>, last: Option<Arc<Lags>>) -> Lag
 }
 
 /// The groups of all partitions that have been loaded, and the number of those beyond the limit.
-fn committed(broker: &Broker, image: &MetadataImage) -> (Vec<GroupLag>, usize) {
+async fn committed(broker: &Broker, image: &MetadataImage) -> (Vec<GroupLag>, usize) {
     // The value was validated when it was set.
     let left = setting!("chronik.metrics.lag.series.max").value(image).parse().unwrap_or(0);
-    let budget = RefCell::new(SeriesBudget { left, omitted: 0 });
-    let groups = broker.groups.look(|shard| shard.lags(&mut budget.borrow_mut()));
-    (groups.into_iter().flatten().collect(), budget.into_inner().omitted)
+    let (mut groups, mut budget) = {
+        let budget = RefCell::new(SeriesBudget { left, omitted: 0 });
+        let groups = broker.groups.look(|shard| shard.lags(&mut budget.borrow_mut()));
+        (Vec::from_iter(groups.into_iter().flatten()), budget.into_inner())
+    };
+    let shared = groups.iter().filter(|group| group.is_share_group);
+    let progress = join_all(Vec::from_iter(
+        shared.map(|group| timeout(PROGRESS_LIMIT, broker.shares.store.list(&group.id))),
+    ))
+    .await;
+    for (group, progress) in groups.iter_mut().filter(|group| group.is_share_group).zip(progress) {
+        group.add_progress(image, progress.ok().and_then(Result::ok).unwrap_or_default(), &mut budget);
+    }
+    (groups, budget.omitted)
+}
+
+/// The high watermarks of those partitions whose leaders answer.
+pub async fn high_watermarks(
+    broker: &Broker,
+    partitions: Vec<TopicIdPartition>,
+) -> HashMap<TopicIdPartition, Offset> {
+    let (image, mut by_leader) = (broker.metadata.image(), BTreeMap::<BrokerId, Vec<UnreadRequest>>::new());
+    for id in partitions {
+        if let Some(partition) =
+            image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition))
+        {
+            // No record has to be read for this position.
+            by_leader
+                .entry(partition.leader)
+                .or_default()
+                .push(UnreadRequest { position: (id, Offset::MAX), last: None });
+        }
+    }
+    let answers = join_all(by_leader.iter().map(|(leader, requests)| ask(broker, *leader, requests))).await;
+    let all = by_leader.values().zip(answers).flat_map(|(requests, answers)| requests.iter().zip(answers));
+    all.filter_map(|(request, unread)| Some((request.position.0, unread?.high_watermark))).collect()
 }
 
 /// The position, and its partition's leader.

@@ -177,7 +177,7 @@ struct ConnectionGuard {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let mut open = self.connections.open();
-        open.activities.remove(&self.id);
+        let closed = open.activities.remove(&self.id);
         if let Some(count) = open.by_address.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -185,6 +185,7 @@ impl Drop for ConnectionGuard {
             }
         }
         drop(open);
+        closed.iter().for_each(|(_, conn)| self.connections.broker.shares.disconnected(conn.id));
         self.connections.broker.metrics.network.connections.dec();
     }
 }

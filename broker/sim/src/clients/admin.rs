@@ -126,6 +126,9 @@ pub async fn move_replicas(run: &Run) {
     if run.mix.has(Feature::ReplicatedAcks) {
         topics.push(Topic::Replicated.name());
     }
+    if run.mix.has(Feature::ShareGroup) {
+        topics.push("__share_group_state");
+    }
     while let Some(&topic) = pick(&topics).filter(|_| !run.is_ending.get()) {
         let mut replicas: Vec<BrokerId> = run.cluster.brokers().map(|id| BrokerId(id as i32)).collect();
         replicas.sort_by_cached_key(|_| number(0..=1000));

@@ -11,6 +11,7 @@ mod profiles;
 mod recreator;
 mod route;
 mod set_aside;
+mod share;
 mod tier;
 mod transactor;
 
@@ -56,6 +57,9 @@ pub async fn start(run: &Rc<Run>) {
         let request = FindCoordinatorRequest::default().with_key_type(kind).with_key(text("any"));
         route.retry(3, &request, |response| response.error_code).await;
     }
+    if run.mix.has(Feature::ShareGroup) {
+        share::create_group(run, &mut route).await;
+    }
     run.cluster.wait_until_well().await;
     member::create_groups(&mut route).await;
 
@@ -76,6 +80,12 @@ pub async fn start(run: &Rc<Run>) {
             Feature::RecreatedTopics => run.start_client(name(0), recreator::recreate),
             Feature::TierChanges => run.start_client(name(0), tier::change),
             Feature::Links => run.start_client(name(0), link::copy_and_promote),
+            Feature::ShareGroup => {
+                // Each stays with one broker, and so also uses leaders that have been replaced.
+                for (number, broker) in run.cluster.brokers().chain([1]).enumerate() {
+                    run.start_client(name(number), async move |run| share::take_part(run, broker).await);
+                }
+            }
             Feature::Drains => {
                 (0..2).for_each(|number| run.start_client(name(number), operator::restart_brokers))
             }
@@ -111,6 +121,9 @@ pub async fn check_all(run: &Run) {
         run.records.borrow_mut().abort_unseen();
     }
     offsets::check_committed(run).await;
+    if run.mix.has(Feature::ShareGroup) {
+        share::check_none_skipped(run).await;
+    }
 }
 
 /// Checks all partitions of a restored cluster, and writes to them.

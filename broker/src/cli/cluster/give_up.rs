@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::{Result, ensure};
 use chronik_client::{Client, Partition};
-use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use chronik_core::metadata::image::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_server::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
 use clap::{ArgGroup, Args};
 use reqwest::Method;
@@ -16,8 +16,9 @@ use crate::cli::{Table, find_topic};
 const PARTITIONS_MAX: usize = 200;
 
 /// What else is lost with a partition of an internal topic.
-const INTERNAL: [(&str, &str); 2] = [
+const INTERNAL: [(&str, &str); 3] = [
     (OFFSETS_TOPIC, "Some consumer groups lose their committed offsets."),
+    (SHARE_STATE_TOPIC, "Some share groups lose their progress, and begin as share.auto.offset.reset says."),
     (
         TRANSACTIONS_TOPIC,
         "Some open transactions will never end, and block read_committed. Use `kafka-transactions find-hanging` and `abort` afterwards.",

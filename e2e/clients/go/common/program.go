@@ -58,7 +58,7 @@ func Main(commands map[string]Command) {
 	args.Topics = flags.Args()
 
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	if slices.Contains([]string{"member", "produce", "transform"}, name) {
+	if slices.Contains([]string{"member", "produce", "transform", "work"}, name) {
 		ctx, cancel = signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	}
 	defer cancel()

@@ -18,7 +18,7 @@ import (
 func main() {
 	common.Main(map[string]common.Command{
 		"write": write, "produce": produce, "read": read, "group": group, "member": member, "transact": transact,
-		"transform": transform, "verify": verify,
+		"transform": transform, "verify": verify, "work": work,
 	})
 }
 

@@ -59,7 +59,7 @@ pub fn build(pair: &mut Pair<'_>) -> Result<()> {
     pair.wait_until("OffsetCommit", &offsets, |a| {
         a.pointer("/Topics/0/Partitions/0/ErrorCode") == Some(&json!(0))
     })?;
-    Ok(())
+    super::share_groups::prepare(pair)
 }
 
 /// Creates a topic, waits for it, and saves its id under its name.

@@ -12,6 +12,7 @@ mod group_members;
 mod groups;
 mod other_apis;
 mod quotas;
+mod share_groups;
 mod transactions;
 
 use anyhow::Result;
@@ -76,6 +77,7 @@ pub fn run(pair: &mut Pair<'_>, only: Option<&str>) -> Result<()> {
         groups::SCENARIOS,
         group_members::SCENARIOS,
         consumer_members::SCENARIOS,
+        share_groups::SCENARIOS,
         transactions::SCENARIOS,
         quotas::SCENARIOS,
     ];
@@ -101,6 +103,7 @@ fn all_cases() -> impl Iterator<Item = Case> {
         admin::cases(),
         configs::cases(),
         groups::cases(),
+        share_groups::cases(),
         transactions::cases(),
         other_apis::cases(),
         quotas::cases(),

@@ -89,6 +89,46 @@ impl Tools<'_> {
         Ok("kafka-reassign-partitions, -leader-election, -metadata-quorum".into())
     }
 
+    /// Those for share groups, on a topic of three partitions with at least ten records.
+    pub fn run_for_share_groups(&self) -> Result<String> {
+        let (group, topic) = (["--group", "of-tools"], ["--topic", self.topic]);
+        let groups = |args: &[&str]| {
+            self.tool("org.apache.kafka.tools.consumer.group.ShareGroupCommand", &[&group, args].concat())
+        };
+        groups(&[&topic[..], &["--reset-offsets", "--to-earliest", "--execute"]].concat())?;
+        let consume = [
+            &group[..],
+            &topic,
+            &["--max-messages", "10", "--timeout-ms", "30000", "--formatter-property", "print.offset=true"],
+        ]
+        .concat();
+        let consumed = self.tool("org.apache.kafka.tools.consumer.ConsoleShareConsumer", &consume)?;
+        ensure!(
+            consumed.matches("Offset:").count() == 10,
+            "kafka-console-share-consumer printed:\n{consumed}"
+        );
+        // GROUP TOPIC PARTITION START-OFFSET LAG
+        let described = groups(&["--describe"])?;
+        let rows = described.lines().filter(|line| line.starts_with(group[1]));
+        let starts: Vec<u32> = rows.filter_map(|line| line.split_whitespace().nth(3)?.parse().ok()).collect();
+        ensure!(
+            starts.len() == 3 && starts.iter().sum::<u32>() == 10,
+            "kafka-share-groups --describe: {described}"
+        );
+        contains(
+            "kafka-groups",
+            &self.tool("org.apache.kafka.tools.GroupsCommand", &["--list", "--share"])?,
+            group[1],
+        )?;
+        contains(
+            "kafka-share-groups --delete-offsets",
+            &groups(&[&topic[..], &["--delete-offsets"]].concat())?,
+            "Successful",
+        )?;
+        contains("kafka-share-groups --delete", &groups(&["--delete"])?, "was successful")?;
+        Ok("kafka-share-groups, -console-share-consumer, -groups".into())
+    }
+
     fn creates_and_describes(&self) -> Result<()> {
         let topic = self.topic;
         let create =

@@ -34,10 +34,13 @@ pub struct Args {
 /// For both: members join at once and get their partitions at once, few partitions of coordinators are waited
 /// for, and topics are created when asked for. The last four have other defaults, or are in the file that Kafka is started
 /// with.
-const BOTH: [&str; 9] = [
+const BOTH: [&str; 12] = [
     "auto.create.topics.enable=false",
     "group.initial.rebalance.delay.ms=0",
     "group.consumer.assignment.interval.ms=0",
+    "group.share.assignment.interval.ms=0",
+    "share.coordinator.state.topic.num.partitions=2",
+    "share.coordinator.state.topic.replication.factor=1",
     "offsets.topic.num.partitions=2",
     "transaction.state.log.num.partitions=2",
     "offsets.topic.replication.factor=1",

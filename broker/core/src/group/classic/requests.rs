@@ -53,6 +53,9 @@ pub(in super::super) fn join_group(
         }
         // The group becomes a classic one.
         Some(Group::Consumer(group)) => ctx.step.records.extend(group.tombstones()),
+        Some(Group::Share(_)) => {
+            return waiting.reject(ctx, Default::default(), ResponseError::InconsistentGroupProtocol);
+        }
         None => {}
     }
     let id = own(&request.group_id);
@@ -85,7 +88,7 @@ pub(in super::super) fn sync_group(
                 Ok(response) => return ctx.answer(ticket, Answer::SyncGroup(response)),
                 Err(error) => error,
             },
-            None => ResponseError::UnknownMemberId,
+            Some(Group::Share(_)) | None => ResponseError::UnknownMemberId,
         }
     };
     ctx.answer(ticket, Answer::SyncGroup(sync_error(error)));
@@ -100,7 +103,7 @@ pub(in super::super) fn heartbeat(
         _ if request.group_id.is_empty() => Err(ResponseError::InvalidGroupId),
         Some(Group::Classic(group)) => group.heartbeat(ctx, request),
         Some(Group::Consumer(group)) => group.classic_heartbeat(ctx, request),
-        None => Err(ResponseError::UnknownMemberId),
+        Some(Group::Share(_)) | None => Err(ResponseError::UnknownMemberId),
     };
     HeartbeatResponse::default().with_error_code(result.err().map_or(0, |error| error.code()))
 }
@@ -120,7 +123,9 @@ pub(in super::super) fn leave_group(
     let response = match groups.get_mut(&request.group_id.0) {
         Some(Group::Classic(group)) => group.leave(ctx, leaving),
         Some(Group::Consumer(_)) => consumer::leave_group(ctx, groups, &request.group_id, leaving),
-        None => LeaveGroupResponse::default().with_members(leaving.iter().map(unknown).collect()),
+        Some(Group::Share(_)) | None => {
+            LeaveGroupResponse::default().with_members(leaving.iter().map(unknown).collect())
+        }
     };
     match response.members.first() {
         Some(member) if version < 3 => LeaveGroupResponse::default().with_error_code(member.error_code),

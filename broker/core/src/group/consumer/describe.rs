@@ -35,7 +35,7 @@ pub(in super::super) fn describe(
     let group = match groups.get(&id.0) {
         _ if id.is_empty() => failed(ResponseError::InvalidGroupId, None),
         Some(Group::Consumer(group)) => group.described(ctx, version),
-        Some(Group::Classic(_)) => {
+        Some(_) => {
             let Refusal { error, message } = heartbeat::not_consumer(&id);
             failed(error, Some(message))
         }

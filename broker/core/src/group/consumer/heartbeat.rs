@@ -87,7 +87,7 @@ fn create_if_joining(
             return migrate::upgrade(ctx, classic).map(Some);
         }
         Some(Group::Classic(_)) if joins => vec![GroupRecord { key: record::group_key(id), value: None }],
-        Some(Group::Classic(_)) => return Err(not_consumer(id)),
+        Some(_) => return Err(not_consumer(id)),
         None if joins => Vec::new(),
         None => return Err(not_found(id)),
     };

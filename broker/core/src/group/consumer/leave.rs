@@ -24,7 +24,7 @@ pub(super) fn leave(
     let id = &request.group_id.0;
     let group = match groups.get_mut(id) {
         Some(Group::Consumer(group)) => group,
-        Some(Group::Classic(_)) => return Err(not_consumer(id)),
+        Some(_) => return Err(not_consumer(id)),
         None => {
             return Err(Refusal::new(ResponseError::GroupIdNotFound, format!("Group {id} not found.")));
         }

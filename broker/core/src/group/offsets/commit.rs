@@ -71,6 +71,7 @@ fn check_commit(
             let check = group.offset_commit(&request.member_id, instance_id, generation, Some(version))?;
             check_all(ctx, &check, &request.topics)
         }
+        Some(Group::Share(_)) => Err(ResponseError::GroupIdNotFound),
         None if !record::writable(&request.group_id) => Err(ResponseError::InvalidGroupId),
         None if generation < 0 => Ok(()),
         None if version >= 9 => Err(ResponseError::GroupIdNotFound),
@@ -134,7 +135,7 @@ fn check_transactional_commit(
             check_all(ctx, &check, topics)
         }
         None if generation < 0 => Ok(()),
-        None => Err(ResponseError::GroupIdNotFound),
+        Some(Group::Share(_)) | None => Err(ResponseError::GroupIdNotFound),
     }
 }
 

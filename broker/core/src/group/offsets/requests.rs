@@ -90,7 +90,7 @@ pub(in super::super) fn delete(
     let id = &request.group_id.0;
     let group = match groups.get(id) {
         _ if id.is_empty() => Err(ResponseError::InvalidGroupId),
-        None => Err(ResponseError::GroupIdNotFound),
+        Some(Group::Share(_)) | None => Err(ResponseError::GroupIdNotFound),
         // Members that are not consumers may use any topic.
         Some(Group::Classic(group)) if !group.is_empty() && !group.has_consumer_type() => {
             Err(ResponseError::NonEmptyGroup)

@@ -5,6 +5,7 @@
 mod consumer;
 mod group;
 mod offset;
+mod share;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ pub(super) use consumer::{
 };
 pub(super) use group::{GroupValue, MemberValue};
 pub(super) use offset::OffsetValue;
+pub(super) use share::{ShareGroupValue, ShareMemberValue, share_key};
 
 use super::RecordError;
 use crate::coordinator::Writer;
@@ -38,6 +40,8 @@ pub(super) enum Key {
     Group(StrBytes),
     /// A key of a group of the consumer protocol.
     Consumer(StrBytes, ConsumerKey),
+    /// A share group, or one of its members.
+    Share(StrBytes, Option<StrBytes>),
 }
 
 impl Key {
@@ -48,6 +52,8 @@ impl Key {
                 Ok(Key::Offset { group: reader.string()?, topic: reader.string()?, partition: reader.i32()? })
             }
             GROUP_KEY => Ok(Key::Group(reader.string()?)),
+            share::MEMBER_KEY => Ok(Key::Share(reader.string()?, Some(reader.string()?))),
+            share::GROUP_KEY => Ok(Key::Share(reader.string()?, None)),
             kind => {
                 let (group, key) = ConsumerKey::decode(kind, &mut reader)?;
                 Ok(Key::Consumer(group, key))

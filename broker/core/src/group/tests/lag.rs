@@ -11,7 +11,7 @@ fn lags(fixture: &Fixture, left: usize) -> (Vec<GroupLag>, SeriesBudget) {
 
 fn partition(committed: i64, unread: Option<(i64, Oldest)>) -> PartitionLag {
     let unread = unread.map(|(high_watermark, oldest)| Unread { high_watermark, oldest });
-    PartitionLag { index: 0, committed, unread }
+    PartitionLag { index: 0, committed, done: 0, unread }
 }
 
 #[test]
@@ -21,7 +21,10 @@ fn only_committed_positions_have_a_lag() {
     fixture.commit_without_member("u", &[(0, -1)]);
     fixture.txn_commit_without_member(7, "t", &[(0, 9), (2, 9)]);
     let topics = vec![TopicLag { name: "t".into(), partitions: vec![partition(5, None)] }];
-    assert_eq!(lags(&fixture, 100).0, [GroupLag { id: GROUP.into(), state: "Empty", members: 0, topics }]);
+    assert_eq!(
+        lags(&fixture, 100).0,
+        [GroupLag { id: GROUP.into(), state: "Empty", members: 0, is_share_group: false, topics }]
+    );
 }
 
 #[test]

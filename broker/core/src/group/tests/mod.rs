@@ -10,6 +10,7 @@ mod liveness;
 mod loading;
 mod model;
 mod offsets;
+mod share;
 mod static_members;
 mod sync;
 mod transactions;

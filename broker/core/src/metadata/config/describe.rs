@@ -1,7 +1,7 @@
 //! Every setting with its value and the source of that value, for DescribeConfigs.
 
 use super::client_metrics::SUBSCRIPTION_SETTINGS;
-use super::groups::GROUP_SETTINGS;
+use super::groups::{GROUP_SETTINGS, GroupDefault};
 use super::resolve::{MIN_IN_SYNC, min_in_sync};
 use super::table::{BROKER_SETTINGS, Fallback, TOPIC_SETTINGS, Update, broker_setting};
 use super::tls::TlsKey;
@@ -98,10 +98,17 @@ fn describe_min_in_sync(image: &MetadataImage, topic: &str, described: &mut Conf
 pub fn describe_group(image: &MetadataImage, group: &str) -> Vec<ConfigEntry> {
     let own = image.config(&ConfigResource::Group(group.to_string()));
     let described = GROUP_SETTINGS.iter().filter_map(|s| {
-        let broker = broker_setting(s.broker_name)?;
         let set = own.and_then(|c| c.get(s.name)).map(|v| synonym(s.name, v, ConfigSource::Group));
-        let fallbacks = broker_values(image, broker).map(|(v, source)| synonym(broker.name, v, source));
-        entry(s.name, broker.kind, false, set.into_iter().chain(fallbacks).collect(), s.doc)
+        let mut synonyms = Vec::from_iter(set);
+        match s.default {
+            GroupDefault::Broker { name, .. } => {
+                synonyms.extend(
+                    broker_values(image, broker_setting(name)?).map(|(v, source)| synonym(name, v, source)),
+                );
+            }
+            GroupDefault::Value(value) => synonyms.push(synonym(s.name, value, ConfigSource::Default)),
+        }
+        entry(s.name, s.kind, false, synonyms, s.doc)
     });
     described.collect()
 }

@@ -1,42 +1,170 @@
-//! Settings of single consumer groups of the new protocol (KIP-848), and the bounds that broker settings put on them.
+//! Settings of single groups (KIP-848, KIP-932), and the bounds that broker settings put on them.
 
-use super::table::{self, broker_setting};
-use super::{ConfigError, ConfigSource, broker_value_of, broker_values, unsupported};
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use super::table::{self, Check, NOT_NEGATIVE_INT, POSITIVE_INT, broker_setting};
+use super::{ConfigError, ConfigKind, ConfigSource, broker_value_of, broker_values, unsupported};
 use crate::metadata::image::{ConfigMap, MetadataImage};
 use crate::metadata::record::ConfigResource;
 
-/// A group setting, in milliseconds like the broker setting that applies to groups without a value of their own.
+/// A setting of groups.
 #[derive(Debug)]
 pub struct GroupSetting {
     pub name: &'static str,
-    pub broker_name: &'static str,
-    /// The broker settings that limit it.
-    pub min_name: &'static str,
-    pub max_name: &'static str,
+    pub kind: ConfigKind,
+    pub check: Check,
+    pub default: GroupDefault,
     pub doc: &'static str,
 }
 
+/// What applies to groups without a value of their own.
+#[derive(Clone, Copy, Debug)]
+pub enum GroupDefault {
+    /// The number in a broker setting. Two others limit it.
+    Broker {
+        name: &'static str,
+        min: &'static str,
+        max: &'static str,
+    },
+    Value(&'static str),
+}
+
 /// Every supported group setting, by name.
-pub const GROUP_SETTINGS: [GroupSetting; 3] = [
+pub const GROUP_SETTINGS: [GroupSetting; 14] = [
     GroupSetting {
-        name: ASSIGNMENT_INTERVAL,
-        broker_name: "group.consumer.assignment.interval.ms",
-        min_name: "group.consumer.min.assignment.interval.ms",
-        max_name: "group.consumer.max.assignment.interval.ms",
+        name: "consumer.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        check: NOT_NEGATIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.consumer.assignment.interval.ms",
+            min: "group.consumer.min.assignment.interval.ms",
+            max: "group.consumer.max.assignment.interval.ms",
+        },
         doc: "The minimum time between two assignments of partitions in this group, in milliseconds.",
     },
     GroupSetting {
-        name: HEARTBEAT_INTERVAL,
-        broker_name: "group.consumer.heartbeat.interval.ms",
-        min_name: "group.consumer.min.heartbeat.interval.ms",
-        max_name: "group.consumer.max.heartbeat.interval.ms",
+        name: "consumer.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.consumer.heartbeat.interval.ms",
+            min: "group.consumer.min.heartbeat.interval.ms",
+            max: "group.consumer.max.heartbeat.interval.ms",
+        },
         doc: "The interval at which members of this group are asked to send heartbeats, in milliseconds.",
     },
     GroupSetting {
-        name: SESSION_TIMEOUT,
-        broker_name: "group.consumer.session.timeout.ms",
-        min_name: "group.consumer.min.session.timeout.ms",
-        max_name: "group.consumer.max.session.timeout.ms",
+        name: "consumer.session.timeout.ms",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.consumer.session.timeout.ms",
+            min: "group.consumer.min.session.timeout.ms",
+            max: "group.consumer.max.session.timeout.ms",
+        },
+        doc: "How long a member of this group may go without a heartbeat before it is removed from the group, in milliseconds.",
+    },
+    GroupSetting {
+        name: "errors.deadletterqueue.copy.record.enable",
+        kind: ConfigKind::Boolean,
+        check: Check::Bool,
+        default: GroupDefault::Value("false"),
+        doc: "Whether dead letters have the key and the value of their record.",
+    },
+    GroupSetting {
+        name: "errors.deadletterqueue.topic.name",
+        kind: ConfigKind::String,
+        check: Check::TopicName,
+        default: GroupDefault::Value(""),
+        doc: "The topic for records that this share group has rejected or got too often. Empty: none.",
+    },
+    GroupSetting {
+        name: "share.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        check: NOT_NEGATIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.share.assignment.interval.ms",
+            min: "group.share.min.assignment.interval.ms",
+            max: "group.share.max.assignment.interval.ms",
+        },
+        doc: "The minimum time between two assignments of partitions in this group, in milliseconds.",
+    },
+    GroupSetting {
+        name: "share.auto.offset.reset",
+        kind: ConfigKind::String,
+        check: Check::OffsetReset,
+        default: GroupDefault::Value("latest"),
+        doc: "Where this share group begins in a topic: earliest, latest, or by_duration: and a duration such as PT1H.",
+    },
+    GroupSetting {
+        name: "share.delivery.count.limit",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.share.delivery.count.limit",
+            min: "group.share.min.delivery.count.limit",
+            max: "group.share.max.delivery.count.limit",
+        },
+        doc: "How often this share group gets a record before it is archived.",
+    },
+    GroupSetting {
+        name: "share.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.share.heartbeat.interval.ms",
+            min: "group.share.min.heartbeat.interval.ms",
+            max: "group.share.max.heartbeat.interval.ms",
+        },
+        doc: "The interval at which members of this group are asked to send heartbeats, in milliseconds.",
+    },
+    GroupSetting {
+        name: "share.isolation.level",
+        kind: ConfigKind::String,
+        check: Check::OneOf(&["read_committed", "read_uncommitted"]),
+        default: GroupDefault::Value("read_uncommitted"),
+        doc: "With read_committed, this share group gets the records of a transaction only if it is committed.",
+    },
+    GroupSetting {
+        name: "share.partition.max.record.locks",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.share.partition.max.record.locks",
+            min: "group.share.min.partition.max.record.locks",
+            max: "group.share.max.partition.max.record.locks",
+        },
+        doc: "How many offsets of a partition this share group may have in flight, from the oldest one that is not done.",
+    },
+    GroupSetting {
+        name: "share.record.lock.duration.ms",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.share.record.lock.duration.ms",
+            min: "group.share.min.record.lock.duration.ms",
+            max: "group.share.max.record.lock.duration.ms",
+        },
+        doc: "How long a member of this share group may hold a record before it is released, in milliseconds.",
+    },
+    GroupSetting {
+        name: "share.renew.acknowledge.enable",
+        kind: ConfigKind::Boolean,
+        check: Check::Bool,
+        default: GroupDefault::Value("true"),
+        doc: "Whether members of this share group may renew their locks.",
+    },
+    GroupSetting {
+        name: "share.session.timeout.ms",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.share.session.timeout.ms",
+            min: "group.share.min.session.timeout.ms",
+            max: "group.share.max.session.timeout.ms",
+        },
         doc: "How long a member of this group may go without a heartbeat before it is removed from the group, in milliseconds.",
     },
 ];
@@ -59,74 +187,123 @@ pub fn group_setting(name: &str) -> Option<&'static GroupSetting> {
 
 /// Whether this broker setting is the default of a group setting.
 pub fn is_broker_level(name: &str) -> bool {
-    GROUP_SETTINGS.iter().any(|s| s.broker_name == name)
+    GROUP_SETTINGS
+        .iter()
+        .any(|s| matches!(s.default, GroupDefault::Broker { name: of_broker, .. } if of_broker == name))
 }
 
 /// Checks the value of one group setting on its own; returns the form in which it is stored.
 pub fn check(name: &str, value: &str) -> Result<String, ConfigError> {
     let unknown = || table::unknown("group", name, &unsupported::GROUP_SETTINGS);
-    let setting = group_setting(name).and_then(|s| broker_setting(s.broker_name)).ok_or_else(unknown)?;
-    setting.check.check(name, value)
+    group_setting(name).ok_or_else(unknown)?.check.check(name, value)
 }
 
 /// Checks a group's settings against each other and against the broker's bounds. Those not in `own` have the broker's
 /// value.
 pub fn check_together(image: &MetadataImage, own: &ConfigMap) -> Result<(), ConfigError> {
-    let broker = |name: &str| number(broker_value_of(image, name));
-    let value = |s: &GroupSetting| match own.get(s.name) {
-        Some(value) => number(value),
-        None => broker(s.broker_name),
-    };
-    check_bounds(|s| s.name, value, broker)
+    let broker = |name: &str| parse(broker_value_of(image, name));
+    check_bounds(
+        |name, of_broker| (name, own.get(name).map_or_else(|| broker(of_broker), |it| parse(it))),
+        broker,
+    )
 }
 
 /// The same check for the broker settings that are the defaults of groups; `broker` returns a setting's value by name.
 pub fn check_brokers(broker: impl Fn(&str) -> i64) -> Result<(), ConfigError> {
-    check_bounds(|s| s.broker_name, |s| broker(s.broker_name), &broker)
+    check_bounds(|_, of_broker| (of_broker, broker(of_broker)), &broker)
 }
 
+/// `chosen` gets the names of a group's setting and of the broker's, and returns the name and the value to check.
 fn check_bounds(
-    name: impl Fn(&GroupSetting) -> &'static str,
-    value: impl Fn(&GroupSetting) -> i64,
+    chosen: impl Fn(&'static str, &'static str) -> (&'static str, i64),
     broker: impl Fn(&str) -> i64,
 ) -> Result<(), ConfigError> {
     let out_of_bounds = |name, relation, other| Err(ConfigError::OutOfBounds { name, relation, other });
+    // In the table, it comes before the session timeout of the same kind of group.
+    let mut heartbeat = ("", 0);
     for setting in &GROUP_SETTINGS {
-        if value(setting) < broker(setting.min_name) {
-            return out_of_bounds(name(setting), "greater than or equal to", setting.min_name);
+        let GroupDefault::Broker { name, min, max } = setting.default else { continue };
+        let (name, value) = chosen(setting.name, name);
+        if value < broker(min) {
+            return out_of_bounds(name, "greater than or equal to", min);
+        } else if value > broker(max) {
+            return out_of_bounds(name, "less than or equal to", max);
+        } else if name.ends_with(".heartbeat.interval.ms") {
+            heartbeat = (name, value);
+        } else if name.ends_with(".session.timeout.ms") && value <= heartbeat.1 {
+            return out_of_bounds(name, "greater than", heartbeat.0);
         }
-        if value(setting) > broker(setting.max_name) {
-            return out_of_bounds(name(setting), "less than or equal to", setting.max_name);
-        }
-    }
-    let [_, heartbeat, session] = &GROUP_SETTINGS;
-    if value(session) <= value(heartbeat) {
-        return out_of_bounds(name(session), "greater than", name(heartbeat));
     }
     Ok(())
+}
+
+fn own<'a>(image: &'a MetadataImage, group: &str, name: &str) -> Option<&'a str> {
+    image.config(&ConfigResource::Group(group.to_string()))?.get(name).map(String::as_str)
 }
 
 /// The dynamic value of a group's setting: the group's own, or else the broker's; limited to the bounds currently in
 /// effect. `None` if neither was set dynamically.
 pub fn dynamic_value_ms(image: &MetadataImage, group: &str, name: &str) -> Option<i32> {
-    let setting = group_setting(name)?;
-    let own = image.config(&ConfigResource::Group(group.to_string())).and_then(|own| own.get(name));
-    let value = match own {
-        Some(own) => own,
-        None => {
-            let dynamic = [ConfigSource::DynamicBroker, ConfigSource::DynamicDefaultBroker];
-            let mut values = broker_values(image, broker_setting(setting.broker_name)?);
-            values.find(|(_, source)| dynamic.contains(source))?.0
-        }
-    };
-    let bound = |name: &str| number(broker_value_of(image, name));
-    let value = number(value).min(bound(setting.max_name)).max(bound(setting.min_name));
-    i32::try_from(value).ok()
+    let GroupDefault::Broker { name: of_broker, .. } = group_setting(name)?.default else { return None };
+    let dynamic = [ConfigSource::DynamicBroker, ConfigSource::DynamicDefaultBroker];
+    let is_set = own(image, group, name).is_some()
+        || broker_values(image, broker_setting(of_broker)?).any(|(_, source)| dynamic.contains(&source));
+    is_set.then(|| number(image, group, name))
+}
+
+/// The value of a group's setting, which must be in the table.
+pub fn value<'a>(image: &'a MetadataImage, group: &str, name: &str) -> &'a str {
+    own(image, group, name).unwrap_or_else(|| match group_setting(name).map(|setting| setting.default) {
+        Some(GroupDefault::Broker { name, .. }) => broker_value_of(image, name),
+        Some(GroupDefault::Value(value)) => value,
+        None => "",
+    })
+}
+
+/// The same for a number, limited to the bounds currently in effect.
+pub fn number(image: &MetadataImage, group: &str, name: &str) -> i32 {
+    let mut number = parse(value(image, group, name));
+    if let Some(GroupDefault::Broker { min, max, .. }) = group_setting(name).map(|setting| setting.default) {
+        number = number.min(parse(broker_value_of(image, max))).max(parse(broker_value_of(image, min)));
+    }
+    i32::try_from(number).unwrap_or(i32::MAX)
 }
 
 /// Parses a value that the table has already checked.
-fn number(value: &str) -> i64 {
+fn parse(value: &str) -> i64 {
     value.parse().unwrap_or_default()
+}
+
+/// Where a share group begins (`share.auto.offset.reset`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OffsetReset {
+    Earliest,
+    Latest,
+    /// At the first record that is at most so old.
+    ByDuration {
+        ms: i64,
+    },
+}
+
+impl OffsetReset {
+    /// A duration is one of ISO 8601, in days at most.
+    pub fn parse(text: &str) -> Option<OffsetReset> {
+        static DURATION: LazyLock<Option<Regex>> = LazyLock::new(|| {
+            Regex::new(r"^by_duration:(?i:P(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d*)?)S)?)?)$")
+                .ok()
+        });
+        match text {
+            "earliest" => Some(OffsetReset::Earliest),
+            "latest" => Some(OffsetReset::Latest),
+            _ => {
+                let numbers = DURATION.as_ref()?.captures(text)?;
+                let parts = numbers.iter().skip(1).zip([86_400_000.0, 3_600_000.0, 60_000.0, 1_000.0]);
+                let parts = parts
+                    .filter_map(|(number, unit_ms)| Some(number?.as_str().parse::<f64>().ok()? * unit_ms));
+                parts.reduce(|sum, ms| sum + ms).map(|ms| OffsetReset::ByDuration { ms: ms as i64 })
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -135,7 +312,7 @@ mod tests {
 
     use super::*;
     use crate::ids::BrokerId;
-    use crate::metadata::config::{ConfigKind, LocalConfig, describe_group};
+    use crate::metadata::config::{LocalConfig, describe_group};
     use crate::metadata::record::MetadataRecord;
 
     fn image(local: &[(&str, &str)], group: &[(&str, &str)]) -> MetadataImage {
@@ -161,12 +338,13 @@ mod tests {
         assert!(GROUP_SETTINGS.is_sorted_by(|a, b| a.name < b.name));
         assert!(unsupported::GROUP_SETTINGS.iter().all(|name| group_setting(name).is_none()));
         for s in &GROUP_SETTINGS {
-            assert_eq!(s.broker_name, format!("group.{}", s.name));
-            for name in [s.broker_name, s.min_name, s.max_name] {
+            let GroupDefault::Broker { name, min, max } = s.default else { continue };
+            assert_eq!(name, format!("group.{}", s.name));
+            for name in [name, min, max] {
                 assert_eq!(broker_setting(name).unwrap().kind, ConfigKind::Int, "{name}");
             }
         }
-        let defaults = |name: &str| number(broker_setting(name).unwrap().default);
+        let defaults = |name: &str| parse(broker_setting(name).unwrap().default);
         assert_eq!(check_brokers(defaults), Ok(()));
     }
 
@@ -191,7 +369,7 @@ mod tests {
         assert!(known("0").unwrap_err().contains("at least 1"));
         let unknown = |name| check(name, "1").unwrap_err().to_string();
         assert_eq!(unknown("foo"), "Unknown group config name: foo");
-        assert!(unknown("share.session.timeout.ms").contains("no effect here yet"));
+        assert!(unknown("streams.session.timeout.ms").contains("no effect here yet"));
     }
 
     #[test]
@@ -234,6 +412,15 @@ mod tests {
         assert_eq!(synonyms, expected);
         assert!(!entry.read_only && entry.kind == ConfigKind::Int && entry.source == ConfigSource::Group);
         assert_eq!(describe_group(&image, "h").len(), GROUP_SETTINGS.len());
+    }
+
+    #[test]
+    fn share_groups_may_begin_at_an_age() {
+        let parsed = |duration| OffsetReset::parse(&format!("by_duration:{duration}"));
+        for (duration, ms) in [("P1D", 86_400_000), ("PT1H30M", 5_400_000), ("pt0.5s", 500)] {
+            assert_eq!(parsed(duration), Some(OffsetReset::ByDuration { ms }));
+        }
+        assert_eq!(["", "P", "PT", "1h", "P1M", "PT-1H"].map(parsed), [None; 6]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::{ConfigSource, LocalConfig};
 use crate::ids::BrokerId;
 use crate::log::retention::Retention;
 use crate::metadata::image::{
-    ConfigMap, MetadataImage, OFFSETS_TOPIC, TRANSACTIONS_TOPIC, default_min_in_sync,
+    ConfigMap, MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC, default_min_in_sync,
 };
 use crate::metadata::record::{ConfigResource, TIER_LEVEL};
 use crate::record_batch::Compression;
@@ -247,7 +247,7 @@ impl<'a> Resolver<'a> {
                 Arc::new(config)
             }
             // A restore needs the offsets of groups, whichever topics have the tier.
-            own if name == OFFSETS_TOPIC && tier::has_store(self.image) => {
+            own if [OFFSETS_TOPIC, SHARE_STATE_TOPIC].contains(&name) && tier::has_store(self.image) => {
                 let mut own = own.cloned().unwrap_or_default();
                 own.entry(tier::ENABLE.to_string()).or_insert_with(|| "true".to_string());
                 own.entry("remote.copy.lag.ms".to_string()).or_insert_with(|| "0".to_string());

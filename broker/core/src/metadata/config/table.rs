@@ -1,6 +1,7 @@
 //! The table of all settings; any other name is rejected. Some have no effect, because Chronik always behaves as any
 //! of their values asks for, or better. They are accepted so that topics and configurations of Kafka can be used.
 
+use super::groups::OffsetReset;
 use super::{ConfigError, ConfigKind};
 
 /// The rule that a value must satisfy.
@@ -45,6 +46,10 @@ pub enum Check {
     FormatVersion,
     /// The name of a WAL profile: letters, digits, `-` and `_`. Whether it exists is checked against an image.
     WalProfileName,
+    /// The name of a topic, or its beginning. May be empty.
+    TopicName,
+    /// See [`OffsetReset`].
+    OffsetReset,
 }
 
 impl Check {
@@ -126,6 +131,19 @@ impl Check {
                     _ => Err(bad("records are stored in the format of Kafka 0.11.0 and later".to_string())),
                 }
             }
+            Check::TopicName => {
+                let is_legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+                match value.len() <= 249 && value.chars().all(is_legal) && !value.starts_with("__") {
+                    true => Ok(value.to_string()),
+                    false => Err(bad(
+                        "must have at most 249 letters, digits, '.', '_' and '-', and not begin with '__'"
+                            .to_string(),
+                    )),
+                }
+            }
+            Check::OffsetReset => OffsetReset::parse(value).map(|_| value.to_string()).ok_or_else(|| {
+                bad("must be earliest, latest, or by_duration: and a duration such as PT1H30M".to_string())
+            }),
             Check::WalProfileName => {
                 crate::wal::profile::check_name(value).map_err(|e| bad(e.to_string()))?;
                 Ok(value.to_string())
@@ -197,7 +215,7 @@ pub struct BrokerSetting {
 const SEGMENT_BYTES_MIN: i64 = 1 << 20;
 
 const INT_MAX: i64 = i32::MAX as i64;
-const NOT_NEGATIVE_INT: Check = Check::Number { min: 0, max: INT_MAX };
+pub(super) const NOT_NEGATIVE_INT: Check = Check::Number { min: 0, max: INT_MAX };
 const NOT_NEGATIVE_LONG: Check = Check::Number { min: 0, max: i64::MAX };
 const REPLICAS: Check = Check::Number { min: 1, max: INT_MAX };
 const SEGMENT_BYTES: Check = Check::Number { min: SEGMENT_BYTES_MIN, max: INT_MAX };
@@ -215,7 +233,7 @@ const LOCAL_RETENTION: Check = Check::Number { min: -2, max: i64::MAX };
 pub(super) const RECORD_BYTES_MAX: i32 = i32::MAX - 8;
 const RECORD_BYTES: Check = Check::Number { min: 1, max: RECORD_BYTES_MAX as i64 };
 const INDEX_BYTES: Check = Check::Number { min: 4, max: INT_MAX };
-const POSITIVE_INT: Check = Check::Number { min: 1, max: INT_MAX };
+pub(super) const POSITIVE_INT: Check = Check::Number { min: 1, max: INT_MAX };
 const POSITIVE_LONG: Check = Check::Number { min: 1, max: i64::MAX };
 const ASSIGNORS: Check = Check::InOrder { words: &["uniform", "range"], must: None };
 const MIGRATION_POLICY: Check = Check::OneOf(&["bidirectional", "upgrade", "downgrade", "disabled"]);
@@ -287,7 +305,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
         kind: ConfigKind::Boolean,
         fallback: Fallback::Default("false"),
         check: Check::Bool,
-        doc: "Whether share groups may write undeliverable records to this topic. Without effect: there are no share groups.",
+        doc: "Whether share groups may use this topic for their dead letters.",
     },
     TopicSetting {
         name: "file.delete.delay.ms",
@@ -516,7 +534,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 94] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 120] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -670,6 +688,22 @@ pub const BROKER_SETTINGS: [BrokerSetting; 94] = [
         doc: "The replication factor of topics that are created without one. If it is not set: 3, or as many as there are brokers; 1 in clusters founded below feature level 6.",
     },
     BrokerSetting {
+        name: "errors.deadletterqueue.auto.create.topics.enable",
+        kind: ConfigKind::Boolean,
+        default: "false",
+        update: Update::Dynamic,
+        check: Check::Bool,
+        doc: "Whether the dead-letter topic of a share group is created if it does not exist.",
+    },
+    BrokerSetting {
+        name: "errors.deadletterqueue.topic.name.prefix",
+        kind: ConfigKind::String,
+        default: "dlq.",
+        update: Update::Dynamic,
+        check: Check::TopicName,
+        doc: "How the names of dead-letter topics must begin.",
+    },
+    BrokerSetting {
         name: "follower.replication.throttled.rate",
         kind: ConfigKind::Long,
         default: "9223372036854775807",
@@ -820,6 +854,166 @@ pub const BROKER_SETTINGS: [BrokerSetting; 94] = [
         update: Update::ReadOnly,
         check: POSITIVE_INT,
         doc: "The shortest session timeout that a member of a classic group may request, in milliseconds.",
+    },
+    BrokerSetting {
+        name: "group.share.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        default: "1000",
+        update: Update::Dynamic,
+        check: NOT_NEGATIVE_INT,
+        doc: "The minimum time between two assignments of partitions in a share group, in milliseconds. A group can override it with share.assignment.interval.ms.",
+    },
+    BrokerSetting {
+        name: "group.share.delivery.count.limit",
+        kind: ConfigKind::Int,
+        default: "5",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 2, max: 10 },
+        doc: "How often a share group gets a record before it is archived. A group can override it with share.delivery.count.limit.",
+    },
+    BrokerSetting {
+        name: "group.share.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        default: "5000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The interval at which members of share groups are asked to send heartbeats, in milliseconds. A group can override it with share.heartbeat.interval.ms.",
+    },
+    BrokerSetting {
+        name: "group.share.max.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        default: "15000",
+        update: Update::ReadOnly,
+        check: NOT_NEGATIVE_INT,
+        doc: "The highest share.assignment.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.max.delivery.count.limit",
+        kind: ConfigKind::Int,
+        default: "10",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 5, max: 25 },
+        doc: "The highest share.delivery.count.limit that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.max.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        default: "15000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The highest share.heartbeat.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.max.partition.max.record.locks",
+        kind: ConfigKind::Int,
+        default: "4000",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 2_000, max: 10_000 },
+        doc: "The highest share.partition.max.record.locks that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.max.record.lock.duration.ms",
+        kind: ConfigKind::Int,
+        default: "60000",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 30_000, max: 3_600_000 },
+        doc: "The highest share.record.lock.duration.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.max.session.timeout.ms",
+        kind: ConfigKind::Int,
+        default: "60000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The highest share.session.timeout.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.max.share.sessions",
+        kind: ConfigKind::Int,
+        default: "2000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The maximum number of members of share groups that fetch from one broker.",
+    },
+    BrokerSetting {
+        name: "group.share.max.size",
+        kind: ConfigKind::Int,
+        default: "200",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 1, max: 1_000 },
+        doc: "The maximum number of members in a share group.",
+    },
+    BrokerSetting {
+        name: "group.share.min.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        default: "0",
+        update: Update::ReadOnly,
+        check: NOT_NEGATIVE_INT,
+        doc: "The lowest share.assignment.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.min.delivery.count.limit",
+        kind: ConfigKind::Int,
+        default: "2",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 2, max: 5 },
+        doc: "The lowest share.delivery.count.limit that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.min.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        default: "5000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The lowest share.heartbeat.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.min.partition.max.record.locks",
+        kind: ConfigKind::Int,
+        default: "100",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 100, max: 2_000 },
+        doc: "The lowest share.partition.max.record.locks that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.min.record.lock.duration.ms",
+        kind: ConfigKind::Int,
+        default: "15000",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 1_000, max: 30_000 },
+        doc: "The lowest share.record.lock.duration.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.min.session.timeout.ms",
+        kind: ConfigKind::Int,
+        default: "45000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The lowest share.session.timeout.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.share.partition.max.record.locks",
+        kind: ConfigKind::Int,
+        default: "2000",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 100, max: 10_000 },
+        doc: "How many offsets of a partition a share group may have in flight, from the oldest one that is not done. A group can override it with share.partition.max.record.locks.",
+    },
+    BrokerSetting {
+        name: "group.share.record.lock.duration.ms",
+        kind: ConfigKind::Int,
+        default: "30000",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 1_000, max: 3_600_000 },
+        doc: "How long a member of a share group may hold a record before it is released, in milliseconds. A group can override it with share.record.lock.duration.ms.",
+    },
+    BrokerSetting {
+        name: "group.share.session.timeout.ms",
+        kind: ConfigKind::Int,
+        default: "45000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "How long a member of a share group may go without a heartbeat before it is removed, in milliseconds. A group can override it with share.session.timeout.ms.",
     },
     BrokerSetting {
         name: "leader.replication.throttled.rate",
@@ -1196,6 +1390,38 @@ pub const BROKER_SETTINGS: [BrokerSetting; 94] = [
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
         doc: "The limit of the rate at which replicas move between log directories, in bytes per second. Without effect: there is one log directory.",
+    },
+    BrokerSetting {
+        name: "share.coordinator.state.topic.num.partitions",
+        kind: ConfigKind::Int,
+        default: "50",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The number of partitions of the internal topic __share_group_state. Used only when the topic is created.",
+    },
+    BrokerSetting {
+        name: "share.coordinator.state.topic.replication.factor",
+        kind: ConfigKind::Short,
+        default: "3",
+        update: Update::ReadOnly,
+        check: Check::Number { min: 1, max: i16::MAX as i64 },
+        doc: "The replication factor of the internal topic __share_group_state. Used only when the topic is created. If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
+    },
+    BrokerSetting {
+        name: "share.coordinator.state.topic.segment.bytes",
+        kind: ConfigKind::Int,
+        default: "104857600",
+        update: Update::ReadOnly,
+        check: SEGMENT_BYTES,
+        doc: "The segment.bytes of the internal topic __share_group_state, in bytes. Used only when the topic is created.",
+    },
+    BrokerSetting {
+        name: "share.coordinator.write.timeout.ms",
+        kind: ConfigKind::Int,
+        default: "5000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "How long an acknowledgement in a share group waits until it is stored, in milliseconds.",
     },
     BrokerSetting {
         name: "telemetry.max.bytes",

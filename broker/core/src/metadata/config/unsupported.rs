@@ -19,20 +19,9 @@ pub const BROKER_SETTINGS: [&str; 13] = [
 ];
 
 /// Consumer group settings.
-pub const GROUP_SETTINGS: [&str; 24] = [
+pub const GROUP_SETTINGS: [&str; 13] = [
     "consumer.assignor.offload.enable",
-    "errors.deadletterqueue.copy.record.enable",
-    "errors.deadletterqueue.topic.name",
-    "share.assignment.interval.ms",
     "share.assignor.offload.enable",
-    "share.auto.offset.reset",
-    "share.delivery.count.limit",
-    "share.heartbeat.interval.ms",
-    "share.isolation.level",
-    "share.partition.max.record.locks",
-    "share.record.lock.duration.ms",
-    "share.renew.acknowledge.enable",
-    "share.session.timeout.ms",
     "streams.acceptable.recovery.lag",
     "streams.assignment.interval.ms",
     "streams.assignor.name",

@@ -161,7 +161,7 @@ mod tests {
             ("transaction.version", 1, 2, "runs at level 2 only"),
             ("metadata.version", 34, 1, "Local controller 1 only supports versions 7-33"),
             ("metadata.version", 29, 2, "runs at level 33 only"),
-            ("share.version", 1, 1, "Local controller 1 does not support this feature."),
+            ("streams.version", 1, 1, "Local controller 1 does not support this feature."),
             ("chronik.version", 2, 2, "a level cannot be lowered"),
             ("chronik.version", 99, 1, "only supports versions 1-"),
             ("foo", 0, 3, "not found"),

@@ -32,6 +32,8 @@ pub(super) fn of(api: ApiKey) -> Option<Describe> {
         ApiKey::AlterUserScramCredentials => |both| both.read(alter_users),
         ApiKey::DeleteGroups => |both| both.read(delete_groups),
         ApiKey::OffsetDelete => |both| both.read(delete_offsets),
+        ApiKey::AlterShareGroupOffsets => |both| both.read(alter_share_offsets),
+        ApiKey::DeleteShareGroupOffsets => |both| both.read(delete_share_offsets),
         ApiKey::WriteTxnMarkers => |both| both.read(write_markers),
         ApiKey::ElectLeaders => |both| both.read(elect_leaders),
         ApiKey::AlterPartitionReassignments => |both| both.read(reassign),
@@ -276,6 +278,35 @@ fn delete_offsets(request: OffsetDeleteRequest, response: OffsetDeleteResponse) 
         .map(|(topic, p)| {
             change(json!({ "topic": short(topic), "partition": p.partition_index }), p.error_code)
         })
+        .collect()
+}
+
+fn alter_share_offsets(
+    request: AlterShareGroupOffsetsRequest,
+    response: AlterShareGroupOffsetsResponse,
+) -> Changes {
+    let results = response
+        .responses
+        .iter()
+        .flat_map(|t| t.partitions.iter().map(|p| ((&t.topic_name, p.partition_index), p.error_code)));
+    let code = codes(results, response.error_code);
+    let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.topic_name, p)));
+    let changes = partitions.map(|(topic, p)| {
+        let details =
+            json!({ "topic": short(topic), "partition": p.partition_index, "offset": p.start_offset });
+        Change::new("Group", &request.group_id, details, code((topic, p.partition_index)))
+    });
+    changes.collect()
+}
+
+fn delete_share_offsets(
+    request: DeleteShareGroupOffsetsRequest,
+    response: DeleteShareGroupOffsetsResponse,
+) -> Changes {
+    let code = codes(response.responses.iter().map(|t| (&t.topic_name, t.error_code)), response.error_code);
+    let topics = request.topics.iter().map(|topic| &topic.topic_name);
+    topics
+        .map(|topic| Change::new("Group", &request.group_id, json!({ "topic": short(topic) }), code(topic)))
         .collect()
 }
 

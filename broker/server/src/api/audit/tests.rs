@@ -8,7 +8,8 @@ use crate::api::{TABLE, text};
 /// APIs that only read, or that producers and consumers need for their work.
 const NOT_AUDITED: &str = "Produce Fetch OffsetForLeaderEpoch Metadata ApiVersions InitProducerId OffsetCommit OffsetFetch
     FindCoordinator JoinGroup Heartbeat LeaveGroup SyncGroup ConsumerGroupHeartbeat AddPartitionsToTxn AddOffsetsToTxn EndTxn
-    TxnOffsetCommit AlterReplicaLogDirs GetTelemetrySubscriptions PushTelemetry SaslHandshake SaslAuthenticate";
+    TxnOffsetCommit AlterReplicaLogDirs GetTelemetrySubscriptions PushTelemetry SaslHandshake SaslAuthenticate
+    ShareGroupHeartbeat ShareFetch ShareAcknowledge";
 
 #[test]
 fn every_api_is_audited_or_known_to_need_no_audit() {

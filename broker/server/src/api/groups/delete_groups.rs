@@ -3,44 +3,28 @@
 use std::collections::BTreeSet;
 
 use chronik_core::group::{Answer, Call};
+use futures::future::join_all;
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
-use kafka_protocol::messages::{ApiKey, DeleteGroupsRequest, DeleteGroupsResponse};
+use kafka_protocol::messages::{ApiKey, DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::newest::{DeletedGroups, Unchanged};
 use crate::api::{Api, Close, Reply, Request};
+use crate::broker::Broker;
 use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 3, serve: crate::api::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (Unchanged(body), access) = request.open::<Unchanged<DeleteGroupsRequest>>()?;
-    let coordinator = &request.broker.groups;
-    let mut seen = BTreeSet::new();
-    let pending: Vec<_> = body
-        .groups_names
-        .into_iter()
-        .filter(|id| seen.insert(id.clone()))
-        .map(|id| {
-            (
-                id.clone(),
-                access
-                    .check(Operation::Delete, Resource::Group(&id))
-                    .map_or_else(coordinator::refused, |()| {
-                        coordinator.call(&id.clone(), Call::DeleteGroup(id))
-                    }),
-            )
-        })
-        .collect();
-    let broker = request.broker.clone();
+    let (broker, mut seen) = (request.broker.clone(), BTreeSet::new());
+    let ids = Vec::from_iter(body.groups_names.into_iter().filter(|id| seen.insert(id.clone())));
     request.later(async move {
-        let mut results = Vec::with_capacity(pending.len());
-        for (id, pending) in pending {
-            let answered = coordinator::answer(pending, |answer| match answer {
-                Answer::DeleteGroup(result) => Some(result),
-                _ => None,
-            });
-            let result = answered.await.unwrap_or_else(|e| {
+        let deleted = join_all(Vec::from_iter(ids.iter().map(|id| delete(&broker, &access, id)))).await;
+        let mut results = Vec::with_capacity(ids.len());
+        for (id, result) in ids.into_iter().zip(deleted) {
+            let result = result.unwrap_or_else(|e| {
                 DeletableGroupResult::default().with_group_id(id).with_error_code(e.code())
             });
             broker.metrics.error(API.key as i16, result.error_code);
@@ -48,4 +32,19 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         }
         DeletedGroups(DeleteGroupsResponse::default().with_results(results))
     })
+}
+
+async fn delete(
+    broker: &Broker,
+    access: &Access,
+    id: &GroupId,
+) -> Result<DeletableGroupResult, ResponseError> {
+    access.check(Operation::Delete, Resource::Group(id))?;
+    crate::api::share::delete_state(broker, id).await?;
+    let answered =
+        coordinator::answer(broker.groups.call(id, Call::DeleteGroup(id.clone())), |answer| match answer {
+            Answer::DeleteGroup(result) => Some(result),
+            _ => None,
+        });
+    answered.await
 }

@@ -40,7 +40,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             GROUP | TRANSACTION if all_denied => Err(ResponseError::CoordinatorNotAvailable),
             GROUP => broker.groups.ensure_topic().await,
             TRANSACTION => broker.txn.coordinator().ensure_topic().await,
-            // Share groups, which Kafka can also disable, and unknown types.
+            // Unknown types, and the share coordinator, which only Kafka's brokers look for.
             _ => Err(ResponseError::InvalidRequest),
         };
         let image = broker.metadata.image();

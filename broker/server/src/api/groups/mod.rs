@@ -22,7 +22,7 @@ use super::{Access, Request};
 use crate::group::host_of;
 
 /// The sender of a request, for the description of a group member.
-fn caller_of(request: &Request, access: &Access) -> Caller {
+pub(super) fn caller_of(request: &Request, access: &Access) -> Caller {
     Caller {
         client_id: request.head.client_id.as_deref().unwrap_or_default().to_string(),
         client_host: host_of(request.conn.peer.ip()),

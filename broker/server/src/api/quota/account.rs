@@ -106,7 +106,7 @@ impl Account {
     fn finish(&self, head: &RequestHead, frame: Frame, for_request: Duration) -> Result<Frame, Close> {
         let Ok(api) = ApiKey::try_from(head.api_key) else { return Ok(frame) };
         let pause = match api {
-            ApiKey::Fetch => self.throttle(Kind::ConsumerByteRate, frame.len()),
+            ApiKey::Fetch | ApiKey::ShareFetch => self.throttle(Kind::ConsumerByteRate, frame.len()),
             // The controller has decided this, which may be another broker.
             ApiKey::CreateTopics | ApiKey::CreatePartitions | ApiKey::DeleteTopics => {
                 let decided = throttle_time::read(api, head.version, &frame);

@@ -5,6 +5,7 @@ pub mod monitoring;
 pub mod quorum;
 pub mod raft;
 pub mod replication;
+pub mod share;
 pub mod transactions;
 
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use chronik_core::controller::{
 use chronik_core::group::lag::Unread;
 use chronik_core::ids::{LeaderEpoch, TopicIdPartition};
 use chronik_core::security::acl::Standing;
+use chronik_core::share::state::StateResponse;
 use chronik_storage::Blob;
 use chronik_storage::repair::{RepairAnswer, RepairRequest};
 use serde::{Deserialize, Serialize};
@@ -24,6 +26,7 @@ use self::monitoring::{BrokerReport, UnreadRequest, UploadLag};
 use self::quorum::{QuorumRequest, QuorumResponse};
 use self::raft::NodeId;
 use self::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
+use self::share::ShareRequest;
 use self::transactions::{TransactionAnswers, TransactionBatch};
 use super::{Part, Purpose};
 
@@ -64,6 +67,8 @@ pub enum PeerRequest {
     UploadLag { offset: u64 },
     /// From feature level 9 on.
     Link(LinkRequest),
+    /// From feature level 10 on.
+    Share(ShareRequest),
     /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent at any feature level, on a connection of its
     /// own, which an older version closes: the broker that asks could not start otherwise.
     Snapshot { index: u64, offset: usize },
@@ -92,6 +97,8 @@ pub enum PeerResponse {
     /// `None` if it is unknown.
     UploadLag(Option<UploadLag>),
     Link(LinkResponse),
+    /// In the order of the requests for the state; empty for dead letters.
+    Share(Result<Vec<StateResponse>, ControllerError>),
     Snapshot(Blob),
     /// The response for the client, and the offset of the metadata at which it is true.
     Relayed {
@@ -109,9 +116,14 @@ impl PeerRequest {
             Quorum { .. } | Controller(_) | Join(_) | Snapshot { .. } | Voters => Some(Part::Metadata),
             Heartbeat(_) => Some(Part::Controller),
             Replicate(_) | CatchUp(_) | Repair(_) | LogReports(_) => Some(Part::Replication),
-            Transactions(_) | Sizes(_) | Unread(_) | Report | UploadLag { .. } | Link(_) | Relay(_) => {
-                Some(Part::Broker)
-            }
+            Transactions(_)
+            | Sizes(_)
+            | Unread(_)
+            | Report
+            | UploadLag { .. }
+            | Link(_)
+            | Share(_)
+            | Relay(_) => Some(Part::Broker),
         }
     }
 
@@ -129,7 +141,7 @@ impl PeerRequest {
             PeerRequest::CatchUp(_) | PeerRequest::Repair(_) => Purpose::CatchUp,
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
             PeerRequest::Unread(_) | PeerRequest::Report | PeerRequest::LogReports(_) => Purpose::Clients,
-            PeerRequest::UploadLag { .. } | PeerRequest::Link(_) => Purpose::Clients,
+            PeerRequest::UploadLag { .. } | PeerRequest::Link(_) | PeerRequest::Share(_) => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

@@ -100,8 +100,8 @@ fn keys_are_kafkas() {
     assert_eq!(&*keys[7], b"\0\x08\0\x01g\0\x01m");
     assert_eq!(&*keys[8], b"\0\x10\0\x01g\0\x03r.*");
     assert_eq!(&*keys[10], b"\0\x04\0\x01g");
-    let unknown = RecordError::Version { what: "a key", version: 11 };
-    assert_eq!(Key::decode(b"\0\x0b\0\x01g"), Err(unknown), "of a share group");
+    let unknown = RecordError::Version { what: "a key", version: 17 };
+    assert_eq!(Key::decode(b"\0\x11\0\x01g"), Err(unknown), "of a streams group");
 }
 
 #[test]

@@ -46,6 +46,8 @@ public final class Main {
                 case "admin" -> AdminApi.run(args);
                 case "group" -> Groups.run(args);
                 case "member" -> Members.run(args);
+                case "work" -> Worker.run(args);
+                case "share-bench" -> new ShareBench().run(args);
                 case "consumer-group" -> ConsumerProtocol.run(args);
                 case "transact" -> Transactions.run(args);
                 case "transform" -> Transform.run(args);

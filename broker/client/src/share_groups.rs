@@ -1,0 +1,178 @@
+//! Administration of share groups (KIP-932).
+
+use bytes::{Buf, Bytes};
+use kafka_protocol::messages::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest,
+    ShareGroupDescribeRequest, ShareGroupDescribeResponse,
+};
+use tokio::time::Instant;
+
+use super::admin::first;
+use super::cluster::{Client, topic_name};
+use super::connection::encode;
+use super::coordinators::Kind;
+use super::error::{ClientError, check};
+use super::groups::{CommittedOffset, Group, GroupEpochs, GroupMember, OF_ANOTHER_TYPE, group_id};
+
+/// How far a share group is in a partition.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ShareOffset {
+    /// All records before this offset are done.
+    pub start: CommittedOffset,
+    /// How many later ones are not; `None` if the partition's leader has not answered.
+    pub lag: Option<i64>,
+}
+
+impl Client {
+    /// `None` if it is not a share group.
+    pub(super) async fn describe_share_group(&mut self, id: &str) -> Result<Option<Group>, ClientError> {
+        let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group_id(id)]);
+        let code = |r: &ShareGroupDescribeResponse| r.groups.first().map_or(0, |group| group.error_code);
+        let what = || format!("describe group {id}");
+        let group = first(self.call_coordinator(Kind::Group, id, &request, code).await?.groups, what)?;
+        if OF_ANOTHER_TYPE.contains(&group.error_code) {
+            return Ok(None);
+        }
+        check(group.error_code, group.error_message.as_deref(), what)?;
+        let members = group.members.into_iter().map(|member| {
+            let topics = member.assignment.topic_partitions.iter();
+            let mut assigned = Vec::from_iter(
+                topics.flat_map(|it| it.partitions.iter().map(|index| (it.topic_name.to_string(), *index))),
+            );
+            assigned.sort();
+            GroupMember {
+                id: member.member_id.to_string(),
+                instance_id: None,
+                client_id: member.client_id.to_string(),
+                host: member.client_host.trim_start_matches('/').to_owned(),
+                assigned,
+                progress: None,
+            }
+        });
+        Ok(Some(Group {
+            epochs: Some(GroupEpochs { group: group.group_epoch, assignment: group.assignment_epoch }),
+            members: members.collect(),
+            id: group.group_id.to_string(),
+            state: group.group_state.to_string(),
+            protocol_type: "share".to_owned(),
+            protocol: group.assignor_name.to_string(),
+        }))
+    }
+
+    /// The offsets of a share group in the partitions that it has read, ordered by topic and partition.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn share_offsets(&mut self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
+        let group =
+            DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group_id(id)).with_topics(None);
+        let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![group]);
+        let coordinator = self.coordinator(Kind::Group, id, Instant::now() + self.timeout()).await?;
+        let (mut offsets, code) = self
+            .broker(coordinator)
+            .await?
+            .call_newer::<DescribeShareGroupOffsetsRequest, _>(
+                1,
+                |frame| encode(&request, frame, 0),
+                decode_offsets,
+            )
+            .await?;
+        check(code, None, || format!("fetch the offsets of group {id}"))?;
+        offsets.retain(|it| it.start.offset >= 0);
+        offsets.sort();
+        Ok(offsets)
+    }
+
+    /// Sets the start offsets of a share group without members. Creates the group if there is none.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `NON_EMPTY_GROUP`.
+    pub async fn set_share_offsets(
+        &mut self,
+        id: &str,
+        offsets: &[CommittedOffset],
+    ) -> Result<(), ClientError> {
+        let mut offsets = Vec::from_iter(offsets);
+        offsets.sort();
+        let topics = offsets.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
+            let partition = |at: &&CommittedOffset| {
+                AlterShareGroupOffsetsRequestPartition::default()
+                    .with_partition_index(at.partition)
+                    .with_start_offset(at.offset)
+            };
+            let topic =
+                AlterShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(&of_topic[0].topic));
+            topic.with_partitions(of_topic.iter().map(partition).collect())
+        });
+        let request = AlterShareGroupOffsetsRequest::default()
+            .with_group_id(group_id(id))
+            .with_topics(topics.collect());
+        let response = self
+            .call_coordinator(Kind::Group, id, &request, |r: &AlterShareGroupOffsetsResponse| r.error_code)
+            .await?;
+        check(response.error_code, response.error_message.as_deref(), || {
+            format!("set the offsets of group {id}")
+        })?;
+        for topic in &response.responses {
+            for p in &topic.partitions {
+                check(p.error_code, None, || {
+                    format!("set the offset of {}-{} for group {id}", *topic.topic_name, p.partition_index)
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The first group of a DescribeShareGroupOffsets response in version 1, which the codec lacks, and its first error code.
+fn decode_offsets(body: &mut Bytes) -> Option<(Vec<ShareOffset>, i16)> {
+    let (mut offsets, mut code) = (Vec::new(), 0);
+    let mut error = |body: &mut Bytes| {
+        let (own, _message) = (body.try_get_i16().ok()?, string(body)?);
+        code = if code == 0 { own } else { code };
+        skip_tags(body)
+    };
+    let _before = (body.try_get_i32().ok()?, varint(body)?, string(body)?);
+    for _ in 1..varint(body)? {
+        let (topic, _id) = (string(body)?, body.try_get_u128().ok()?);
+        for _ in 1..varint(body)? {
+            let (partition, offset) = (body.try_get_i32().ok()?, body.try_get_i64().ok()?);
+            let (_epoch, lag) = (body.try_get_i32().ok()?, body.try_get_i64().ok()?);
+            offsets.push(ShareOffset {
+                start: CommittedOffset { topic: topic.clone(), partition, offset },
+                lag: (lag >= 0).then_some(lag),
+            });
+            error(body)?;
+        }
+        skip_tags(body)?;
+    }
+    error(body)?;
+    Some((offsets, code))
+}
+
+fn varint(body: &mut Bytes) -> Option<usize> {
+    let last = body.iter().take(5).position(|byte| *byte < 0x80)?;
+    let bytes = body.split_to(last + 1);
+    Some(bytes.iter().rev().fold(0, |value, byte| value << 7 | usize::from(byte & 0x7f)))
+}
+
+/// Null is empty.
+fn string(body: &mut Bytes) -> Option<String> {
+    let length = varint(body)?.saturating_sub(1);
+    String::from_utf8(take(body, length)?.into()).ok()
+}
+
+fn skip_tags(body: &mut Bytes) -> Option<()> {
+    (0..varint(body)?).try_for_each(|_| {
+        let (_tag, size) = (varint(body)?, varint(body)?);
+        take(body, size).map(drop)
+    })
+}
+
+fn take(body: &mut Bytes, length: usize) -> Option<Bytes> {
+    (length <= body.len()).then(|| body.split_to(length))
+}

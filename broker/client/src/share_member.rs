@@ -1,0 +1,297 @@
+//! A member of a share group. It has no background task: it sends its heartbeats when it fetches.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::share_acknowledge_request::{
+    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
+};
+use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{
+    ShareAcknowledgeRequest, ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+};
+use kafka_protocol::protocol::{Decodable, StrBytes};
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use super::batch::{BatchError, Record, batches};
+use super::cluster::{Client, topic_name};
+use super::connection::encode;
+use super::coordinators::Kind;
+use super::error::{ClientError, check};
+use super::groups::group_id;
+
+const FETCH_BYTES: i32 = 4 << 20;
+/// The epoch with which a member leaves its group, or closes a session.
+const END: i32 = -1;
+
+/// What becomes of a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// It is done.
+    Accept = 1,
+    /// It is delivered again.
+    Release = 2,
+    /// It cannot be processed.
+    Reject = 3,
+}
+
+/// Records of a partition that a member holds.
+#[derive(Debug, Clone)]
+pub struct Acquired {
+    /// The partition's index.
+    pub partition: i32,
+    /// The offsets, in ascending order, and how often they were delivered.
+    pub ranges: Vec<(RangeInclusive<i64>, i16)>,
+    batches: Bytes,
+    leader: i32,
+}
+
+impl Acquired {
+    /// The records, in the order of their offsets.
+    ///
+    /// # Errors
+    /// If a batch is damaged.
+    pub fn records(&self) -> Result<Vec<Record>, BatchError> {
+        let mut records = Vec::new();
+        for batch in batches(self.batches.clone()) {
+            let batch = batch?;
+            if !batch.is_control() {
+                let is_acquired =
+                    |record: &Record| self.ranges.iter().any(|(offsets, _)| offsets.contains(&record.offset));
+                records.extend(batch.records()?.into_iter().filter(is_acquired));
+            }
+        }
+        Ok(records)
+    }
+}
+
+/// A member that reads one topic. It must always be used with the same [`Client`], since its sessions end with their connections.
+#[derive(Debug)]
+pub struct ShareMember {
+    group: String,
+    topic: String,
+    id: StrBytes,
+    epoch: i32,
+    heartbeat_due: Instant,
+    topic_id: Uuid,
+    /// The assigned partitions, by their leaders.
+    partitions: BTreeMap<i32, Vec<i32>>,
+    /// The next epoch of each session, by broker.
+    sessions: BTreeMap<i32, i32>,
+    turn: usize,
+}
+
+impl ShareMember {
+    /// It joins with its first fetch.
+    pub fn new(group: &str, topic: &str) -> ShareMember {
+        ShareMember {
+            group: group.to_owned(),
+            topic: topic.to_owned(),
+            id: StrBytes::from_string(Uuid::new_v4().to_string()),
+            epoch: 0,
+            heartbeat_due: Instant::now(),
+            topic_id: Uuid::nil(),
+            partitions: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            turn: 0,
+        }
+    }
+
+    /// Whether it has partitions to read. A new member may have to wait for them.
+    pub fn is_assigned(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
+    /// Asks the next of its leaders for at most `max_records`. Asking all of them takes at most `wait`.
+    ///
+    /// # Errors
+    /// [`ClientError`]. The member can be used again afterwards.
+    pub async fn fetch(
+        &mut self,
+        client: &mut Client,
+        max_records: i32,
+        wait: Duration,
+    ) -> Result<Vec<Acquired>, ClientError> {
+        if Instant::now() >= self.heartbeat_due {
+            self.heartbeat(client).await?;
+        }
+        self.turn += 1;
+        let Some((&leader, partitions)) =
+            self.partitions.iter().cycle().nth(self.turn % self.partitions.len().max(1))
+        else {
+            sleep(wait).await;
+            return Ok(Vec::new());
+        };
+        let partitions =
+            partitions.iter().map(|index| FetchPartition::default().with_partition_index(*index));
+        let epoch = self.sessions.remove(&leader).unwrap_or(0);
+        let request = ShareFetchRequest::default()
+            .with_group_id(Some(group_id(&self.group)))
+            .with_member_id(Some(self.id.clone()))
+            .with_share_session_epoch(epoch)
+            .with_max_wait_ms(
+                i32::try_from(wait.as_millis() / self.partitions.len() as u128).unwrap_or(i32::MAX),
+            )
+            .with_min_bytes(1)
+            .with_max_bytes(FETCH_BYTES)
+            .with_max_records(max_records)
+            .with_batch_size(max_records)
+            .with_topics(vec![
+                FetchTopic::default().with_topic_id(self.topic_id).with_partitions(partitions.collect()),
+            ]);
+        // Unless all goes well, the leaders are looked up again, and the session begins anew.
+        let due = std::mem::replace(&mut self.heartbeat_due, Instant::now());
+        let read = |body: &mut Bytes| ShareFetchResponse::decode(body, 1).ok();
+        let response = client
+            .broker(leader)
+            .await?
+            .call_newer::<ShareFetchRequest, _>(2, |frame| encode_strict(&request, frame), read)
+            .await?;
+        let what = || format!("read {} in share group {}", self.topic, self.group);
+        let is_retriable = |code| ResponseError::try_from_code(code).is_some_and(|e| e.is_retriable());
+        if is_retriable(response.error_code) {
+            return Ok(Vec::new());
+        }
+        check(response.error_code, response.error_message.as_deref(), what)?;
+        let (mut acquired, mut is_complete) = (Vec::new(), true);
+        for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
+            is_complete &= data.error_code == 0;
+            if !is_retriable(data.error_code) {
+                check(data.error_code, data.error_message.as_deref(), what)?;
+            }
+            let ranges = Vec::from_iter(
+                data.acquired_records.iter().map(|it| (it.first_offset..=it.last_offset, it.delivery_count)),
+            );
+            if !ranges.is_empty() {
+                acquired.push(Acquired {
+                    partition: data.partition_index,
+                    ranges,
+                    batches: data.records.unwrap_or_default(),
+                    leader,
+                });
+            }
+        }
+        if is_complete || !acquired.is_empty() {
+            self.sessions.insert(leader, epoch.checked_add(1).unwrap_or(1));
+            self.heartbeat_due = due;
+        }
+        Ok(acquired)
+    }
+
+    /// Acknowledges all offsets of `acquired`, and waits until that is stored.
+    ///
+    /// # Errors
+    /// [`ClientError`], e.g. `INVALID_RECORD_STATE` if the locks have expired. The records may be delivered again then.
+    pub async fn acknowledge(
+        &mut self,
+        client: &mut Client,
+        acquired: &Acquired,
+        verdict: impl Fn(i64) -> Verdict,
+    ) -> Result<(), ClientError> {
+        let batches = acquired.ranges.iter().map(|(offsets, _)| {
+            let types = offsets.clone().map(|offset| verdict(offset) as i8).collect();
+            AcknowledgementBatch::default()
+                .with_first_offset(*offsets.start())
+                .with_last_offset(*offsets.end())
+                .with_acknowledge_types(types)
+        });
+        let partition = AcknowledgePartition::default()
+            .with_partition_index(acquired.partition)
+            .with_acknowledgement_batches(batches.collect());
+        let topic = AcknowledgeTopic::default().with_topic_id(self.topic_id).with_partitions(vec![partition]);
+        let epoch = self.sessions.remove(&acquired.leader).unwrap_or(0);
+        let response = client
+            .broker(acquired.leader)
+            .await?
+            .call(&self.acknowledgement(epoch).with_topics(vec![topic]))
+            .await?;
+        let what = || format!("acknowledge records of {}-{}", self.topic, acquired.partition);
+        check(response.error_code, response.error_message.as_deref(), what)?;
+        self.sessions.insert(acquired.leader, epoch.checked_add(1).unwrap_or(1));
+        let mut results = response.responses.iter().flat_map(|topic| &topic.partitions);
+        Ok(results.try_for_each(|it| check(it.error_code, it.error_message.as_deref(), what))?)
+    }
+
+    /// Releases the records that it holds, and leaves the group.
+    ///
+    /// # Errors
+    /// [`ClientError`]. The group removes the member after its session timeout then.
+    pub async fn leave(self, client: &mut Client) -> Result<(), ClientError> {
+        for leader in self.sessions.keys() {
+            client.broker(*leader).await?.call(&self.acknowledgement(END)).await?;
+        }
+        self.call_coordinator(client, END).await.map(drop)
+    }
+
+    fn acknowledgement(&self, epoch: i32) -> ShareAcknowledgeRequest {
+        let request = ShareAcknowledgeRequest::default().with_group_id(Some(group_id(&self.group)));
+        request.with_member_id(Some(self.id.clone())).with_share_session_epoch(epoch)
+    }
+
+    async fn heartbeat(&mut self, client: &mut Client) -> Result<(), ClientError> {
+        let mut response = self.call_coordinator(client, self.epoch).await?;
+        if [ResponseError::UnknownMemberId, ResponseError::FencedMemberEpoch]
+            .iter()
+            .any(|e| e.code() == response.error_code)
+        {
+            response = self.call_coordinator(client, 0).await?;
+        }
+        check(response.error_code, response.error_message.as_deref(), || {
+            format!("join share group {}", self.group)
+        })?;
+        self.epoch = response.member_epoch;
+        let assigned = Vec::from_iter(
+            response.assignment.into_iter().flat_map(|it| it.topic_partitions).flat_map(|it| it.partitions),
+        );
+        let (topic, mut partitions) = (client.topic(&self.topic).await?, BTreeMap::<i32, Vec<i32>>::new());
+        let led = topic
+            .partitions
+            .iter()
+            .filter(|p| assigned.contains(&p.index))
+            .filter_map(|p| Some((p.leader?, p.index)));
+        led.for_each(|(leader, index)| partitions.entry(leader).or_default().push(index));
+        // A new session is the simplest way to forget partitions.
+        self.sessions.retain(|leader, _| partitions.get(leader) == self.partitions.get(leader));
+        if !assigned.is_empty() && partitions.values().map(Vec::len).sum::<usize>() == assigned.len() {
+            self.heartbeat_due =
+                Instant::now() + Duration::from_millis(response.heartbeat_interval_ms.unsigned_abs().into());
+        }
+        (self.topic_id, self.partitions) = (topic.id, partitions);
+        Ok(())
+    }
+
+    /// With the subscription, so that each response has the assignment.
+    async fn call_coordinator(
+        &self,
+        client: &mut Client,
+        epoch: i32,
+    ) -> Result<ShareGroupHeartbeatResponse, ClientError> {
+        let request = ShareGroupHeartbeatRequest::default()
+            .with_group_id(group_id(&self.group))
+            .with_member_id(self.id.clone())
+            .with_member_epoch(epoch)
+            .with_subscribed_topic_names(Some(vec![topic_name(&self.topic)]));
+        client.call_coordinator(Kind::Group, &self.group, &request, |response| response.error_code).await
+    }
+}
+
+/// Encodes version 2, which the codec lacks, with the acquire mode `record_limit`. Records beyond the limit would have to be released,
+/// which counts against their deliveries.
+fn encode_strict(request: &ShareFetchRequest, frame: &mut BytesMut) -> Result<(), String> {
+    /// Two empty arrays, and no tags. The new fields come before them.
+    const END_BYTES: usize = 3;
+    let mut head = BytesMut::new();
+    encode(&request.clone().with_topics(Vec::new()), &mut head, 1)?;
+    let at = frame.len() + head.len() - END_BYTES;
+    encode(request, frame, 1)?;
+    let rest = frame.split_off(at);
+    let (acquire_mode, renews) = (1, 0);
+    frame.extend_from_slice(&[acquire_mode, renews]);
+    frame.extend_from_slice(&rest);
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! The acknowledgements in ShareFetch and ShareAcknowledge. They take effect when they arrive, and are confirmed when they are stored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::controller::ControllerError;
+use chronik_core::ids::{Offset, TopicIdPartition};
+use chronik_core::setting;
+use chronik_core::share::acknowledgement::parse;
+use chronik_core::share::config::ShareConfig;
+use chronik_core::share::session::SessionKey;
+use chronik_storage::clock::steady_ms;
+use kafka_protocol::error::ResponseError;
+use tokio::time::{Instant, timeout_at};
+
+use super::{failed, readable};
+use crate::api::Access;
+use crate::broker::Broker;
+use crate::share::SharePartition;
+
+/// The first and last offset of a batch of acknowledgements, and their types.
+pub type Batch<'a> = (Offset, Offset, &'a [i8]);
+/// A share-partition, and the version of its window that has to be stored.
+type Change = Option<(Arc<SharePartition>, u64)>;
+pub type Confirmed = BTreeMap<TopicIdPartition, Result<(), ControllerError>>;
+
+/// The acknowledgements of a request, after they have taken effect.
+pub struct Applied {
+    changes: BTreeMap<TopicIdPartition, Result<Change, ControllerError>>,
+    until: Instant,
+}
+
+impl Applied {
+    /// Of a partition that is listed twice, the last entry counts. One without batches is left out.
+    pub fn new<'a>(
+        broker: &Broker,
+        access: &Access,
+        (key, config): (&SessionKey, &ShareConfig),
+        may_renew: bool,
+        partitions: impl Iterator<Item = (TopicIdPartition, Vec<Batch<'a>>)>,
+    ) -> Applied {
+        let image = broker.metadata.image();
+        let apply = |id: TopicIdPartition, batches: Vec<Batch<'_>>| {
+            let all = parse(batches.into_iter(), may_renew).map_err(failed)?;
+            let led = readable(broker, &image, access, id).map_err(failed)?;
+            if all.is_empty() {
+                return Ok(None);
+            }
+            let not_loaded = || {
+                ControllerError::new(
+                    ResponseError::InvalidRecordState,
+                    "No records are acquired from this leader.",
+                )
+            };
+            let partition = broker.shares.find(&key.group, &led).ok_or_else(not_loaded)?;
+            // Even one that changes nothing may rely on an earlier change.
+            let version = partition.change(config, |window| {
+                window.acknowledge(&key.member, &all, config, steady_ms()).map(|()| window.version())
+            });
+            let version =
+                version.ok_or_else(not_loaded)?.map_err(|(error, why)| ControllerError::new(error, why))?;
+            Ok(Some((partition, version)))
+        };
+        let changes = BTreeMap::from_iter(partitions.filter(|(_, batches)| !batches.is_empty()))
+            .into_iter()
+            .map(|(id, batches)| (id, apply(id, batches)))
+            .collect();
+        let limit_ms =
+            setting!("share.coordinator.write.timeout.ms").value(&image).parse().unwrap_or_default();
+        Applied { changes, until: Instant::now() + Duration::from_millis(limit_ms) }
+    }
+
+    /// Waits until they are stored.
+    pub async fn confirmed(self) -> Confirmed {
+        let mut results = BTreeMap::new();
+        for (id, change) in self.changes {
+            let result = match change {
+                Ok(Some((partition, version))) => {
+                    let stored = timeout_at(self.until, partition.until_stored(version)).await;
+                    stored.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)).map_err(failed)
+                }
+                other => other.map(drop),
+            };
+            results.insert(id, result);
+        }
+        results
+    }
+}

@@ -1,0 +1,56 @@
+//! DeleteShareGroupOffsets (92): makes a share group without members forget topics.
+
+use chronik_core::controller::ControllerError;
+use chronik_core::group::ShareChange;
+use chronik_core::share::state::{StateRequest, StateResponse};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as Topic;
+use kafka_protocol::messages::{ApiKey, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
+
+use super::{admit, check_empty, failed};
+use crate::api::access::{Access, Operation, Resource};
+use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::broker::Broker;
+
+pub const API: Api = Api { key: ApiKey::DeleteShareGroupOffsets, min: 0, max: 0, serve: Serve::Call(serve) };
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<DeleteShareGroupOffsetsRequest>()?;
+    let broker = request.broker.clone();
+    request.later(async move {
+        let mut response = DeleteShareGroupOffsetsResponse::default();
+        let deleted = delete(&broker, &access, body).await.map(|topics| response.responses = topics);
+        (response.error_code, response.error_message) = broker.error_fields(API.key, deleted);
+        response
+    })
+}
+
+async fn delete(
+    broker: &Broker,
+    access: &Access,
+    body: DeleteShareGroupOffsetsRequest,
+) -> Result<Vec<Topic>, ControllerError> {
+    admit(broker, access, Operation::Delete, &body.group_id)?;
+    check_empty(broker, &body.group_id, ShareChange::DeleteOffsets).await?;
+    let (image, unknown) = (broker.metadata.image(), ResponseError::UnknownTopicOrPartition);
+    let ids = Vec::from_iter(body.topics.iter().map(|topic| {
+        access.require(Operation::Read, Resource::Topic(&topic.topic_name))?;
+        image.topic(&topic.topic_name).map(|topic| topic.id).ok_or_else(|| failed(unknown))
+    }));
+    let request = StateRequest::Delete {
+        group: body.group_id.to_string(),
+        topics: Some(ids.iter().flatten().copied().collect()),
+    };
+    let StateResponse::Deleted(deleted) = broker.shares.store.replace(request).await.map_err(failed)? else {
+        return Err(failed(ResponseError::UnknownServerError));
+    };
+    let topics = body.topics.into_iter().zip(ids).map(|(requested, id)| {
+        let mut topic = Topic::default().with_topic_name(requested.topic_name);
+        let nothing = || ControllerError::new(unknown, "There is no offset information to delete.");
+        let result = id
+            .and_then(|id| deleted.binary_search(&id).map(|_| topic.topic_id = id.0).map_err(|_| nothing()));
+        (topic.error_code, topic.error_message) = broker.error_fields(API.key, result);
+        topic
+    });
+    Ok(topics.collect())
+}

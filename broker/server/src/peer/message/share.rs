@@ -1,0 +1,14 @@
+//! What brokers ask each other for share groups.
+
+use chronik_core::ids::TopicIdPartition;
+use chronik_core::share::state::StateRequest;
+use chronik_storage::Blob;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ShareRequest {
+    /// For the leader of this partition of `__share_group_state`.
+    State(i32, Vec<StateRequest>),
+    /// A batch for the leader of a dead-letter topic's partition.
+    DeadLetters(TopicIdPartition, Blob),
+}

@@ -1,0 +1,196 @@
+//! The task of a share-partition: loads its state, stores its changes, and ends its locks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::ids::{LeaderEpoch, Offset, Uuid};
+use chronik_core::metadata::config::groups::OffsetReset;
+use chronik_core::share::config::ShareConfig;
+use chronik_core::share::state::{NO_WRITER, StateRequest, StateResponse, Stored};
+use chronik_core::share::window::Window;
+use chronik_storage::clock::{now_ms, steady_ms};
+use chronik_storage::handle::PartitionHandle;
+use kafka_protocol::error::ResponseError;
+use tokio::time::{Instant, sleep};
+
+use super::partition::LEASE;
+use super::{SharePartition, Shares, dead_letters};
+use crate::logging::LineLimit;
+
+/// Between two attempts to load or to write.
+const RETRY: Duration = Duration::from_millis(100);
+/// No lock is shorter.
+const CHECK_MS: i64 = 1_000;
+const UNLOAD_AFTER: Duration = Duration::from_secs(30);
+/// Shorter failures, such as the election of a coordinator, are not logged.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+
+static WARNINGS: LineLimit = LineLimit::new();
+
+/// Ends when the share-partition is unused, or another leader has it. The next fetch opens a new one.
+pub(super) async fn run(shares: Arc<Shares>, partition: Arc<SharePartition>) {
+    let work = async {
+        let Some(stored) = load(&shares, &partition).await else { return sleep(RETRY).await };
+        partition.state().window = Some(Window::new(&stored.snapshot));
+        tokio::select! {
+            () = write(&shares, &partition, stored) => {}
+            () = dead_letters::run(&shares, &partition) => {}
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = end_locks(&shares, &partition) => {}
+    }
+    shares.remove(&partition);
+    partition.state().window = None;
+    partition.stored.send_replace(None);
+    partition.listeners.wake();
+}
+
+/// Repeats a request while its coordinator is not available.
+async fn insist<T>(
+    shares: &Shares,
+    partition: &SharePartition,
+    mut next: impl FnMut() -> Option<(StateRequest, T)>,
+) -> Option<(Result<StateResponse, ResponseError>, T)> {
+    let began = Instant::now();
+    loop {
+        let (request, context) = next()?;
+        match shares.store.call(request).await {
+            Err(ResponseError::CoordinatorNotAvailable) => sleep(RETRY).await,
+            result => return Some((result, context)),
+        }
+        let line = || {
+            format!(
+                "share group {:?} gets no records while its partition of __share_group_state cannot be written",
+                partition.key.group
+            )
+        };
+        if let Some(line) = (began.elapsed() >= WARN_AFTER).then(|| WARNINGS.admit(line)).flatten() {
+            tracing::warn!("{line}");
+        }
+    }
+}
+
+async fn load(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
+    let log = &*partition.log;
+    // The log gets its role a moment after the metadata has changed. Until then it does not know its epochs.
+    while log.offsets().leader_epoch != partition.epoch {
+        sleep(RETRY / 10).await;
+    }
+    // Random, so that no epoch repeats after the state was deleted.
+    let state_epoch = Uuid::new_v4().as_fields().0.cast_signed() & i32::MAX | 1;
+    let request =
+        StateRequest::Load { key: partition.key.clone(), leader_epoch: partition.epoch, state_epoch };
+    let mut stored = match insist(shares, partition, || Some((request.clone(), ()))).await?.0 {
+        Ok(StateResponse::Loaded(stored)) => stored,
+        failed => {
+            partition.state().is_unknown = failed == Err(ResponseError::UnknownTopicOrPartition);
+            partition.listeners.wake();
+            return None;
+        }
+    };
+    if stored.snapshot.start < 0 {
+        let reset = ShareConfig::of(&shares.metadata.image(), &partition.key.group).reset;
+        stored.snapshot.start = first_offset(log, reset).await?;
+    } else if stored.leader_epoch != NO_WRITER && stored.leader_epoch != partition.epoch {
+        stored.snapshot.truncate(stored.agreed_end(log.end_offset_for_epoch(stored.leader_epoch)?));
+        sleep(LEASE).await;
+    }
+    stored.snapshot.truncate(log.offsets().log_end);
+    let epoch_start = log.end_offset_for_epoch(LeaderEpoch(partition.epoch.0 - 1)).map_or(0, |(_, end)| end);
+    // What the log has said holds only while it leads.
+    (log.offsets().leader_epoch == partition.epoch).then_some(Stored {
+        leader_epoch: partition.epoch,
+        epoch_start,
+        ..stored
+    })
+}
+
+async fn first_offset(log: &dyn PartitionHandle, reset: OffsetReset) -> Option<Offset> {
+    let end = log.offsets().high_watermark;
+    Some(match reset {
+        OffsetReset::Earliest => log.committed_start(),
+        OffsetReset::Latest => end,
+        OffsetReset::ByDuration { ms } => log
+            .offset_for_timestamp(now_ms().saturating_sub(ms).max(0), end)
+            .await
+            .ok()?
+            .map_or(end, |found| found.offset),
+    })
+}
+
+/// Has one write under way; what changes meanwhile goes into the next. Ends when a write is refused.
+async fn write(
+    shares: &Shares,
+    partition: &SharePartition,
+    Stored { state_epoch, mut sequence, leader_epoch, epoch_start, .. }: Stored,
+) {
+    let mut slow_since: Option<Instant> = None;
+    loop {
+        let next = || {
+            let (snapshot, version) =
+                partition.state().window.as_ref().map(|window| (window.snapshot(), window.version()))?;
+            sequence = sequence.wrapping_add(1);
+            let state = Stored { state_epoch, sequence, leader_epoch, epoch_start, snapshot };
+            Some((StateRequest::Write { key: partition.key.clone(), state }, (version, Instant::now())))
+        };
+        let Some((Ok(_), (version, sent))) = insist(shares, partition, next).await else { return };
+        if sent.elapsed() >= LEASE {
+            let line = || {
+                format!(
+                    "share group {:?} gets no records while writes to __share_group_state take over {LEASE:?}",
+                    partition.key.group
+                )
+            };
+            let is_long = slow_since.get_or_insert(sent).elapsed() >= WARN_AFTER;
+            is_long.then(|| WARNINGS.admit(line)).flatten().iter().for_each(|line| tracing::warn!("{line}"));
+        } else {
+            slow_since = None;
+        }
+        let was_needed = {
+            let mut state = partition.state();
+            state.lease_until = sent + LEASE;
+            std::mem::take(&mut state.needs_lease)
+        };
+        partition.stored.send_replace(Some(version));
+        if was_needed {
+            partition.listeners.wake();
+        }
+        let is_current = || {
+            let state = partition.state();
+            !state.needs_lease && state.window.as_ref().is_some_and(|window| window.version() == version)
+        };
+        while is_current() {
+            partition.write_needed.notified().await;
+        }
+    }
+}
+
+/// Releases records whose locks have expired. Ends when the share-partition is not needed any more.
+async fn end_locks(shares: &Shares, partition: &SharePartition) {
+    while shares.led(partition.key.partition).is_ok_and(|led| led.leader_epoch == partition.epoch) {
+        let (now_ms, stored) = (steady_ms(), *partition.stored.borrow());
+        let (expiry_ms, is_idle) = {
+            let state = partition.state();
+            let is_settled =
+                |window: &Window| stored == Some(window.version()) && window.archiving().next().is_none();
+            let is_idle =
+                state.used.elapsed() >= UNLOAD_AFTER && state.window.as_ref().is_none_or(is_settled);
+            (state.window.as_ref().and_then(Window::next_expiry_ms), is_idle)
+        };
+        match expiry_ms {
+            None if is_idle => return,
+            Some(at_ms) if at_ms <= now_ms => {
+                let config = ShareConfig::of(&shares.metadata.image(), &partition.key.group);
+                partition.change(&config, |window| window.release(&config, |_, until_ms| until_ms <= now_ms));
+            }
+            _ => {
+                sleep(Duration::from_millis(
+                    expiry_ms.map_or(CHECK_MS, |at_ms| CHECK_MS.min(at_ms - now_ms)).unsigned_abs(),
+                ))
+                .await
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! `chronik consume --share-group`
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use chronik_client::{Client, ClientError, ShareMember, Verdict};
+
+use super::{ConsumeArgs, Format, show};
+use crate::cli::{find_topic, note};
+
+const RECORDS_PER_FETCH: u64 = 500;
+const WAIT: Duration = Duration::from_millis(300);
+
+/// Returns the number of printed records.
+pub(super) async fn consume(
+    client: &mut Client,
+    args: &ConsumeArgs,
+    group: &str,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<u64> {
+    find_topic(client, &args.topic).await?;
+    let (mut member, mut shown) = (ShareMember::new(group, &args.topic), 0);
+    let result = tokio::select! {
+        result = work(client, &mut member, args, (format, out), &mut shown) => result,
+        _ = tokio::signal::ctrl_c() => Ok(()),
+    };
+    // Otherwise its partitions would get no other member until its session ends.
+    let left = member.leave(client).await;
+    result?;
+    left?;
+    Ok(shown)
+}
+
+async fn work(
+    client: &mut Client,
+    member: &mut ShareMember,
+    args: &ConsumeArgs,
+    (format, out): (Format, &mut impl Write),
+    shown: &mut u64,
+) -> Result<()> {
+    let (max, timeout) =
+        (args.max.unwrap_or(u64::MAX), args.timeout_ms.map_or(Duration::MAX, Duration::from_millis));
+    let (mut last_record, mut was_assigned) = (Instant::now(), false);
+    while *shown < max && !(was_assigned && last_record.elapsed() > timeout) {
+        if !was_assigned {
+            (last_record, was_assigned) = (Instant::now(), member.is_assigned());
+        }
+        for acquired in member.fetch(client, RECORDS_PER_FETCH.min(max - *shown) as i32, WAIT).await? {
+            let records = acquired.records()?;
+            records.iter().try_for_each(|record| show(out, format, acquired.partition, record))?;
+            out.flush()?;
+            (*shown, last_record) = (*shown + records.len() as u64, Instant::now());
+            match member.acknowledge(client, &acquired, |_| Verdict::Accept).await {
+                Err(ClientError::Refused(refusal)) => {
+                    note(format_args!("These records may be delivered again: {refusal}"))
+                }
+                result => result?,
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! Share groups on real brokers. `cargo xtask share` has real clients, and the simulator most faults.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use chronik_client::{Acquired, Client, ShareMember, Verdict};
+
+use crate::common::cluster::{Cluster, eventually};
+use crate::logs::{now_ms, produce, read, topic};
+
+const SMALL: &str = "offsets.topic.num.partitions: 2\nshare.coordinator.state.topic.num.partitions: 2\n\
+    group.share.min.record.lock.duration.ms: 1000\ngroup.share.assignment.interval.ms: 0\n";
+
+/// A cluster with the topic `t`, which has one batch with these values, and the settings of the group `g`.
+async fn start(brokers: u16, more: &str, values: &str, of_group: &str) -> Result<Cluster> {
+    let cluster = Cluster::new(brokers, &format!("{SMALL}{more}"))?;
+    cluster.expect(&format!("topics create t --partitions 1 --replication-factor {brokers}"), "").await?;
+    write(&cluster, values).await?;
+    cluster
+        .expect(&format!("configs alter --group g -c share.auto.offset.reset=earliest {of_group}"), "")
+        .await?;
+    Ok(cluster)
+}
+
+async fn write(cluster: &Cluster, values: &str) -> Result<()> {
+    let records =
+        Vec::from_iter(values.split(' ').map(|value| (now_ms(), &b"k"[..], Some(value.as_bytes()))));
+    eventually(async || produce(&mut cluster.client().await?, "t", &records).await).await.map(drop)
+}
+
+struct Worker(Client, ShareMember);
+
+impl Worker {
+    async fn new(cluster: &Cluster) -> Result<Worker> {
+        Ok(Worker(cluster.client().await?, ShareMember::new("g", "t")))
+    }
+
+    /// Waits for records, which must be these, each with its delivery count.
+    async fn take(&mut self, expected: &str) -> Result<Acquired> {
+        let Worker(client, member) = self;
+        let acquired = eventually(async || {
+            member.fetch(client, 100, Duration::from_millis(200)).await?.pop().context("no records")
+        })
+        .await?;
+        let records = acquired.records()?.into_iter().map(|record| {
+            let count =
+                acquired.ranges.iter().find(|(offsets, _)| offsets.contains(&record.offset)).unwrap().1;
+            format!("{}{count}", String::from_utf8_lossy(&record.value.unwrap()))
+        });
+        assert_eq!(Vec::from_iter(records).join(" "), expected);
+        Ok(acquired)
+    }
+
+    async fn say(&mut self, acquired: &Acquired, verdict: impl Fn(i64) -> Verdict) -> Result<()> {
+        Ok(self.1.acknowledge(&mut self.0, acquired, verdict).await?)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn confirmed_records_stay_done_when_all_brokers_are_killed() -> Result<()> {
+    let mut cluster = start(3, "", "a b c d", "").await?;
+    cluster.voters(&[1, 2, 3]).await?;
+    let mut worker = Worker::new(&cluster).await?;
+    let all = worker.take("a1 b1 c1 d1").await?;
+    worker.say(&all, |offset| if offset % 2 == 0 { Verdict::Release } else { Verdict::Accept }).await?;
+    (1..=3).for_each(|id| cluster.kill(id));
+    for id in 1..=3 {
+        let broker = cluster.spawn(id)?;
+        cluster.running.insert(id, broker);
+    }
+    write(&cluster, "e").await?;
+    cluster.expect("groups describe g --json", "\"lag\": 3").await?;
+
+    // A disconnect releases the records long before their locks end.
+    Worker::new(&cluster).await?.take("a2 c2 e1").await?;
+    let mut worker = Worker::new(&cluster).await?;
+    worker.take("a3 c3 e2").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_wait_until_their_topic_can_take_them() -> Result<()> {
+    let of_group = "-c errors.deadletterqueue.topic.name=dlq.t -c errors.deadletterqueue.copy.record.enable=true \
+                    -c share.delivery.count.limit=2 -c share.record.lock.duration.ms=1000";
+    let mut cluster = start(1, "", "a", of_group).await?;
+    let mut worker = Worker::new(&cluster).await?;
+    let expired = worker.take("a1").await?;
+    worker.take("a2").await?;
+    let failures = "chronik_share_dead_letter_failures_total";
+    eventually(async || {
+        (cluster.running[&1].metrics()?.sum(failures, &[]) > 0.0).then_some(()).context("not in the metrics")
+    })
+    .await?;
+    let late = worker.say(&expired, |_| Verdict::Accept).await.unwrap_err();
+    ensure!(format!("{late:#}").contains("INVALID_RECORD_STATE"), "{late:#}");
+    cluster.kill(1);
+    cluster.start(1)?;
+
+    let mut client = cluster.client().await?;
+    topic(&mut client, "dlq.t", &[("errors.deadletterqueue.group.enable", "true")]).await?;
+    write(&cluster, "b").await?;
+    Worker::new(&cluster).await?.take("b1").await?;
+    let letter =
+        eventually(async || read(&mut client, "dlq.t", 0).await?.into_iter().next().context("no letter"))
+            .await?;
+    assert_eq!(letter.value.as_deref(), Some(&b"a"[..]));
+    let headers =
+        letter.headers.iter().map(|(_, value)| String::from_utf8_lossy(value.as_ref().unwrap()).into_owned());
+    assert_eq!(
+        Vec::from_iter(headers),
+        ["t", "0", "0", "g", "2", "Offset delivery count exceeded the threshold."]
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_and_metrics_know_share_groups() -> Result<()> {
+    let cluster = start(1, "", "a b c", "").await?;
+    let run = |line: &str| cluster.shell.output(line, b"");
+    let consume = |count: u32| run(&format!("consume --topic t --share-group g --max {count}"));
+    assert_eq!(consume(2)?, "a\nb\n");
+    ensure!(run("groups list")?.contains("share"));
+    eventually(async || {
+        (cluster.running[&1].metrics()?.sum("kafka_consumergroup_lag", &[]) == 1.0)
+            .then_some(())
+            .context("not in the metrics")
+    })
+    .await?;
+    assert_eq!(consume(1)?, "c\n");
+
+    // A partition that is added later is read from its start, whatever the group's setting.
+    run("configs alter --group g --reset share.auto.offset.reset")?;
+    run("topics alter t --partitions 2")?;
+    cluster.shell.output("produce --topic t --partition 1", b"d\n")?;
+    assert_eq!(consume(1)?, "d\n");
+
+    run("groups reset-offsets g --topic t:0 --to-earliest")?;
+    cluster.client().await?.delete_records("t", 0, 1).await?;
+    assert_eq!(consume(2)?, "b\nc\n");
+
+    // The leader has nothing to deliver, and still learns of a reset.
+    run("groups reset-offsets g --topic t:0 --to-offset 2")?;
+    assert_eq!(consume(1)?, "c\n");
+    ensure!(run("topics alter __share_group_state --partitions 9").is_err());
+    run("groups delete g")?;
+    assert_eq!(cluster.client().await?.share_offsets("g").await?, []);
+    Ok(())
+}
