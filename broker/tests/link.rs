@@ -115,6 +115,7 @@ async fn after_a_forced_promotion_a_producer_with_a_copied_id_loses_nothing() ->
     let copied = old.init_producer_id().await?;
     ensure!(target.client().await?.init_producer_id().await? == copied);
     old.produce("t", 0, Acks::All, batch(copied, "old")).await?;
+    let other = batch(copied, "other");
     let mut open = Producer::connect(&source.running[&1], "app")?;
     open.init(600_000)?;
     open.produce("undecided")?;
@@ -131,7 +132,12 @@ async fn after_a_forced_promotion_a_producer_with_a_copied_id_loses_nothing() ->
     target.start(1)?;
 
     let mut new = target.client().await?;
-    eventually(async || Ok(new.produce("t", 0, Acks::All, batch(copied, "new")).await?)).await?;
+    let own = batch(copied, "new");
+    eventually(async || Ok(new.produce("t", 0, Acks::All, own.clone()).await?)).await?;
+    // The id was given out by both clusters. A retry is accepted, and the other producer's batch is not taken for one.
+    new.produce("t", 0, Acks::All, own).await?;
+    let refused = new.produce("t", 0, Acks::All, other).await.unwrap_err().to_string();
+    ensure!(refused.contains("OUT_OF_ORDER_SEQUENCE_NUMBER"), "{refused}");
     has(&target, "t", "0:old 1:undecided 3:new").await?;
     assert_eq!(Producer::connect(&target.running[&1], "app")?.committed()?, ["old", "new"]);
     Ok(())
@@ -172,8 +178,8 @@ async fn what_cannot_be_copied_is_named_and_not_skipped() -> Result<()> {
     eventually(async || {
         let metrics = target.running[&1].metrics()?;
         ensure!(metrics.sum("chronik_link_problems", &[]) > 0.0, "no problem in the metrics");
-        let is_exported = |name: &str| metrics.text.contains(&format!("chronik_link_{name}{{"));
-        ensure!(is_exported("lag_seconds") && is_exported("warnings"), "{}", metrics.text);
+        let names = ["chronik_link_lag_seconds", "chronik_link_warnings"];
+        ensure!(names.iter().all(|name| metrics.has(name, &[])), "{}", metrics.text);
         Ok(())
     })
     .await?;

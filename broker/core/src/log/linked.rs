@@ -7,9 +7,11 @@ use bytes::Bytes;
 
 use super::following::{Replicated, ReplicationError};
 use super::partition_log::{AppendError, PartitionLog};
+use super::producer_state::{Checked, ProducerError};
+use crate::controller::LINKED_PRODUCER_IDS;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::planted::Bug;
-use crate::record_batch::EndMarker;
+use crate::record_batch::{BatchSummary, EndMarker, NO_TIMESTAMP};
 
 /// The coordinator epoch of markers that end copied transactions here. No coordinator has it.
 pub(super) const NO_COORDINATOR: i32 = -1;
@@ -43,6 +45,26 @@ impl PartitionLog {
         let Writers::ClientsSince(first) = self.writers else { return 0 };
         let epochs = self.leader_epochs.entries();
         epochs.get(epochs.partition_point(|it| it.epoch < first)).map_or(self.log_end, |it| it.start_offset)
+    }
+
+    /// A producer that has moved here may have the id of one that this cluster has had since before its first link. Their batches are
+    /// told from retries by their timestamps, and get an error instead of the other's offsets.
+    pub(super) fn check_same_producer(
+        &self,
+        batch: &BatchSummary,
+        checked: Checked,
+    ) -> Result<Checked, ProducerError> {
+        let id = batch.header.producer_id;
+        let may_be_shared = matches!(self.writers, Writers::ClientsSince(_)) && id < LINKED_PRODUCER_IDS;
+        let has_own_time = batch.log_append_time_ms() == NO_TIMESTAMP;
+        match checked {
+            Checked::Duplicate { append_time_ms, .. }
+                if may_be_shared && has_own_time && append_time_ms != batch.max_timestamp =>
+            {
+                Err(ProducerError::SharedId { id })
+            }
+            _ => Ok(checked),
+        }
     }
 
     /// Whether a link appends to this log on this broker, in this epoch.

@@ -46,6 +46,11 @@ pub enum ProducerError {
     /// A batch before this one is missing, or this one is older than the batches that are kept.
     #[error("producer {id} sent sequence {sequence}, expected {expected}")]
     OutOfOrder { id: ProducerId, sequence: i32, expected: i32 },
+    /// The batch has the sequence of an earlier one, but is no retry of it.
+    #[error(
+        "producer id {id} is in use by two producers; restart the one that has moved from another cluster"
+    )]
+    SharedId { id: ProducerId },
     /// The transaction was not verified with its coordinator, or has ended since.
     #[error("the batch of producer {id} belongs to no ongoing transaction")]
     NotInTransaction { id: ProducerId },
@@ -61,7 +66,9 @@ impl ProducerError {
     pub fn response_error(&self) -> ResponseError {
         match self {
             ProducerError::StaleEpoch { .. } => ResponseError::InvalidProducerEpoch,
-            ProducerError::OutOfOrder { .. } => ResponseError::OutOfOrderSequenceNumber,
+            ProducerError::OutOfOrder { .. } | ProducerError::SharedId { .. } => {
+                ResponseError::OutOfOrderSequenceNumber
+            }
             ProducerError::NotInTransaction { .. } | ProducerError::InTransaction { .. } => {
                 ResponseError::InvalidTxnState
             }
