@@ -65,7 +65,7 @@ enum Command {
     Segment(SegmentArgs),
     /// List, create, describe, alter and delete topics
     Topics(TopicsArgs),
-    /// List, describe and delete consumer groups, and reset their offsets
+    /// List, describe and delete consumer groups and share groups, and reset their offsets
     Groups(GroupsArgs),
     /// List, add and remove access rules
     Acls(AclsArgs),
@@ -79,7 +79,7 @@ enum Command {
     Tier(TierArgs),
     /// Copy topics from another cluster with the same offsets, to move from Kafka or to keep a standby
     Link(Box<LinkArgs>),
-    /// Show and alter settings of brokers and topics, and log levels
+    /// Show and alter settings of brokers, topics and groups, and log levels
     Configs(ConfigsArgs),
     /// Show the disk space used by each partition
     LogDirs(LogDirsArgs),

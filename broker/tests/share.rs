@@ -1,12 +1,16 @@
 //! Share groups on real brokers. `cargo xtask share` has real clients, and the simulator most faults.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acquired, Client, ShareMember, Verdict};
+use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{GroupId, ShareFetchRequest};
 
 use crate::common::cluster::{Cluster, eventually};
 use crate::logs::{now_ms, produce, read, topic};
+use crate::transactions::Producer;
 
 const SMALL: &str = "offsets.topic.num.partitions: 2\nshare.coordinator.state.topic.num.partitions: 2\n\
     group.share.min.record.lock.duration.ms: 1000\ngroup.share.assignment.interval.ms: 0\n";
@@ -16,9 +20,8 @@ async fn start(brokers: u16, more: &str, values: &str, of_group: &str) -> Result
     let cluster = Cluster::new(brokers, &format!("{SMALL}{more}"))?;
     cluster.expect(&format!("topics create t --partitions 1 --replication-factor {brokers}"), "").await?;
     write(&cluster, values).await?;
-    cluster
-        .expect(&format!("configs alter --group g -c share.auto.offset.reset=earliest {of_group}"), "")
-        .await?;
+    let alter = format!("configs alter --group g -c share.auto.offset.reset=earliest {of_group}");
+    cluster.expect(alter.trim_end(), "").await?;
     Ok(cluster)
 }
 
@@ -141,7 +144,69 @@ async fn the_commands_and_metrics_know_share_groups() -> Result<()> {
     run("groups reset-offsets g --topic t:0 --to-offset 2")?;
     assert_eq!(consume(1)?, "c\n");
     ensure!(run("topics alter __share_group_state --partitions 9").is_err());
+    for change in ["-c cleanup.policy=compact,delete", "--reset cleanup.policy"] {
+        let refused = run(&format!("configs alter --topic __share_group_state {change}")).unwrap_err();
+        ensure!(format!("{refused:#}").contains("would skip records"), "{refused:#}");
+    }
+    let refused = run("configs alter --group g -c errors.deadletterqueue.topic.name=letters").unwrap_err();
+    ensure!(format!("{refused:#}").contains("must begin with \"dlq.\""), "{refused:#}");
     run("groups delete g")?;
     assert_eq!(cluster.client().await?.share_offsets("g").await?, []);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_take_turns_also_for_a_slow_member() -> Result<()> {
+    let cluster = start(1, "", "a a a a a a", "").await?;
+    cluster.expect("topics alter t --partitions 2", "").await?;
+    cluster.shell.output("produce --topic t --partition 1", "b\n".repeat(6).as_bytes())?;
+    // Loads both partitions.
+    let Worker(mut client, mut member) = Worker::new(&cluster).await?;
+    let mut seen = BTreeSet::new();
+    eventually(async || {
+        for acquired in member.fetch(&mut client, 1, Duration::from_millis(200)).await? {
+            seen.insert(acquired.partition);
+            member.acknowledge(&mut client, &acquired, |_| Verdict::Accept).await?;
+        }
+        (seen.len() == 2).then_some(()).context("a partition has delivered nothing")
+    })
+    .await?;
+    write(&cluster, "a a a a").await?;
+    cluster.shell.output("produce --topic t --partition 1", "b\n".repeat(4).as_bytes())?;
+
+    let mut order = Vec::new();
+    for work_ms in [0, 600, 600, 0] {
+        let acquired = member.fetch(&mut client, 1, Duration::ZERO).await?.pop().context("no records")?;
+        // Longer than a lease.
+        tokio::time::sleep(Duration::from_millis(work_ms)).await;
+        member.acknowledge(&mut client, &acquired, |_| Verdict::Accept).await?;
+        order.push(acquired.partition);
+    }
+    ensure!(order == [0, 1, 0, 1] || order == [1, 0, 1, 0], "{order:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_on_a_new_connection_releases_the_records_of_the_old_one() -> Result<()> {
+    let cluster = start(1, "", "a", "-c share.record.lock.duration.ms=60000").await?;
+    let mut worker = Worker::new(&cluster).await?;
+    let all = worker.take("a1").await?;
+    worker.say(&all, |_| Verdict::Release).await?;
+    let topic = FetchTopic::default()
+        .with_topic_id(worker.0.topic("t").await?.id)
+        .with_partitions(vec![FetchPartition::default()]);
+    let open = ShareFetchRequest::default()
+        .with_group_id(Some(GroupId("g".into())))
+        .with_member_id(Some("member".into()))
+        .with_max_wait_ms(5_000)
+        .with_max_records(1)
+        .with_topics(vec![topic]);
+    let mut connections =
+        [Producer::connect(&cluster.running[&1], "")?, Producer::connect(&cluster.running[&1], "")?];
+    for (connection, deliveries) in connections.iter_mut().zip([2, 3]) {
+        let data = connection.call(1, &open)?.responses.remove(0).partitions.remove(0);
+        assert_eq!(data.acquired_records.first().map(|it| it.delivery_count), Some(deliveries));
+        assert_eq!(data.current_leader.leader_id, -1, "franz-go would take 0 for a hint");
+    }
     Ok(())
 }

@@ -249,6 +249,12 @@ pub const RULES: &[Rule] = &[
         ["0", "4"],
         "the same lag: Kafka stores a new start offset only later",
     ),
+    allowed(
+        "Share*",
+        "*.CurrentLeader.Leader*",
+        ["0", "-1"],
+        "no hint: with an error, franz-go takes Kafka's 0 for the id of a new leader",
+    ),
     in_case(
         "members: *",
         allowed(

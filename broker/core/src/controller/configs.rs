@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 
-use super::{ControllerError, after, require_level, tier};
+use super::{ControllerError, after, internal, require_level, tier};
 use crate::ids::BrokerId;
 use crate::metadata::config::client_metrics::{self, SubscriptionError};
 use crate::metadata::config::tls::TlsKey;
@@ -15,9 +15,10 @@ use crate::metadata::config::{
 };
 use crate::metadata::link::LinkedTopic;
 use crate::metadata::record::{
-    CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL,
+    CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL, SHARE_GROUPS_LEVEL,
 };
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord};
+use crate::share::dead_letter;
 
 /// The operations of IncrementalAlterConfigs, with Kafka's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -398,6 +399,9 @@ fn alter(
     let next = after(image, &records)?;
     check_group_bounds(&next, resource, &records)?;
     tier::check_altered(image, &next, resource, &records)?;
+    if let ConfigResource::Topic(name) = resource {
+        internal::check_cleanup(&next, name)?;
+    }
     let changes = |lags: [&str; 2]| {
         records
             .iter()
@@ -453,11 +457,13 @@ fn check(
         ConfigResource::Group(_) => {
             let value = groups::check(name, value)?;
             if !name.starts_with("consumer.") {
-                require_level(
-                    image,
-                    crate::metadata::record::SHARE_GROUPS_LEVEL,
-                    "A setting of share groups",
-                )?;
+                require_level(image, SHARE_GROUPS_LEVEL, "A setting of share groups")?;
+            }
+            if name == "errors.deadletterqueue.topic.name"
+                && !value.is_empty()
+                && let Err(why) = dead_letter::check_name(image, &value)
+            {
+                return Err(ConfigError::BadValue { name: name.to_owned(), value, why }.into());
             }
             return Ok(value);
         }

@@ -45,6 +45,15 @@ pub fn internal_topic(image: &MetadataImage, name: &str) -> Option<NewTopic> {
     })
 }
 
+/// Checks a topic that was created or altered. Retention would delete the state of idle share groups.
+pub(super) fn check_cleanup(image: &MetadataImage, name: &str) -> Result<(), ControllerError> {
+    if name == SHARE_STATE_TOPIC && image.topic(name).is_some_and(|topic| topic.config.cleanup.delete) {
+        let why = format!("{name} needs cleanup.policy=compact, or share groups would skip records.");
+        return Err(ControllerError::new(ResponseError::InvalidConfig, why));
+    }
+    Ok(())
+}
+
 /// The default is for as many brokers as there are, so that one alone can have the topic.
 fn replication_factor(image: &MetadataImage, setting: &str) -> i16 {
     let Some((value, source)) = broker_setting(setting).map(|setting| broker_value(image, setting)) else {

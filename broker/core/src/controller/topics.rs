@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::capacity::Capacity;
 use super::growth::wanted_at_creation;
-use super::internal::internal_topic;
+use super::internal::{check_cleanup, internal_topic};
 use super::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
 use super::{ControllerError, after, configs};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
@@ -153,8 +153,10 @@ pub fn create_topics_within(
                 let rest = capacity.with(&new).or_else(|e| {
                     INTERNAL_TOPICS.contains(&topic.name.as_str()).then_some(capacity).ok_or(e)
                 })?;
+                let next = after(&image, &new)?;
+                check_cleanup(&next, &topic.name)?;
                 admit(created.num_partitions.unsigned_abs() as usize)?;
-                (image, capacity) = (after(&image, &new)?, rest);
+                (image, capacity) = (next, rest);
                 created.configs = describe_topic(&image, &topic.name);
                 records.extend(new);
                 Ok(created)

@@ -12,17 +12,24 @@ const ENABLE: &str = "errors.deadletterqueue.group.enable";
 /// No fewer than a batch has beside its records, and a record beside its key, its value and the values of its headers.
 const OVERHEAD_BYTES: usize = 256;
 
+/// # Errors
+/// Why no dead-letter topic may have this name.
+pub fn check_name(image: &MetadataImage, name: &str) -> Result<(), String> {
+    let prefix = setting!("errors.deadletterqueue.topic.name.prefix").value(image);
+    match name.starts_with(prefix) {
+        true => Ok(()),
+        false => {
+            Err(format!("its name must begin with {prefix:?} (errors.deadletterqueue.topic.name.prefix)"))
+        }
+    }
+}
+
 /// The dead-letter topic of this name; `None` if it is to be created.
 ///
 /// # Errors
 /// Why it cannot be used.
 pub fn topic<'a>(image: &'a MetadataImage, name: &str) -> Result<Option<&'a TopicImage>, String> {
-    let prefix = setting!("errors.deadletterqueue.topic.name.prefix").value(image);
-    if !name.starts_with(prefix) {
-        return Err(format!(
-            "its name must begin with {prefix:?} (errors.deadletterqueue.topic.name.prefix)"
-        ));
-    }
+    check_name(image, name)?;
     let Some(topic) = image.topic(name) else {
         let may_create = setting!("errors.deadletterqueue.auto.create.topics.enable").value(image) == "true";
         return if may_create {

@@ -24,6 +24,17 @@ pub struct Session {
     /// Of the next request.
     epoch: i32,
     pub partitions: BTreeSet<TopicIdPartition>,
+    /// The index of the partition that the next fetch tries first, modulo their number.
+    turn: usize,
+}
+
+impl Session {
+    /// The partitions in the order in which the next fetch tries them, so that none with a backlog starves the others.
+    pub fn in_turn(&self) -> Vec<TopicIdPartition> {
+        let mut all = Vec::from_iter(self.partitions.iter().copied());
+        all.rotate_left(self.turn.checked_rem(self.partitions.len()).unwrap_or(0));
+        all
+    }
 }
 
 /// All sessions of a broker.
@@ -37,6 +48,17 @@ impl Sessions {
 
     pub fn is_open(&self, key: &SessionKey) -> bool {
         self.0.contains_key(key)
+    }
+
+    pub fn has_other_connection(&self, key: &SessionKey, connection: u64) -> bool {
+        self.0.get(key).is_some_and(|session| session.connection != connection)
+    }
+
+    /// The next fetch begins behind this partition, which was the first to deliver.
+    pub fn delivered(&mut self, key: &SessionKey, first: TopicIdPartition) {
+        if let Some(session) = self.0.get_mut(key) {
+            session.turn = session.partitions.range(..=first).count();
+        }
     }
 
     /// Opens a session without partitions, which replaces the member's last one.
@@ -53,7 +75,14 @@ impl Sessions {
         if self.0.len() >= max {
             return Err(ResponseError::ShareSessionLimitReached);
         }
-        Ok(self.0.entry(key.clone()).or_insert(Session { connection, epoch: 1, partitions: BTreeSet::new() }))
+        // Members that fetch only once must not all begin with the same partition.
+        let turn = crc32c::crc32c(key.member.as_bytes()) as usize;
+        Ok(self.0.entry(key.clone()).or_insert(Session {
+            connection,
+            epoch: 1,
+            partitions: BTreeSet::new(),
+            turn,
+        }))
     }
 
     /// The session for a later request than the first.

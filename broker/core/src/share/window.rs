@@ -345,7 +345,7 @@ impl Window {
         ends.min()
     }
 
-    /// The records below `log_start` were deleted. Those that wait for the dead-letter topic still get their letters.
+    /// The records below `log_start` were deleted. Those that members hold, or that wait for the dead-letter topic, may still get letters.
     pub fn advance(&mut self, log_start: Offset) {
         if log_start <= self.start {
             return;
@@ -353,7 +353,7 @@ impl Window {
         let mut is_changed = log_start > self.end();
         for index in self.indexes(&(self.start..log_start)) {
             let span = &mut self.spans[index];
-            if !matches!(span.state, State::Archiving | State::Done) {
+            if span.state == State::Available {
                 (span.state, is_changed) = (State::Done, true);
             }
         }

@@ -57,6 +57,8 @@ pub(super) async fn run(shares: &Shares, partition: &SharePartition) {
         if partition.until_stored(version).await.is_err() {
             return;
         }
+        // The letters may have waited since before a reset of the group.
+        partition.until_leased().await;
         let config = ShareConfig::of(&shares.metadata.image(), &partition.key.group);
         // A group that reads its own dead letters would multiply them.
         let is_source = |name: &&String| {

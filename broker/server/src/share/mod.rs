@@ -20,7 +20,7 @@ use chronik_storage::lock;
 use kafka_protocol::error::ResponseError;
 use tokio::time::Instant;
 
-pub use self::partition::{Fetched, SharePartition};
+pub use self::partition::{Fetched, LEASE, SharePartition};
 pub use self::store::StateStore;
 use crate::metrics::ShareMetrics;
 use crate::peer::message::share::ShareRequest;

@@ -22,7 +22,7 @@ use crate::metrics::ShareMetrics;
 
 /// A leader delivers only for this long after it has sent a write that succeeded, and the next one waits as long. So one that was
 /// replaced without knowing it delivers nothing that the next has confirmed.
-pub(super) const LEASE: Duration = Duration::from_millis(500);
+pub const LEASE: Duration = Duration::from_millis(500);
 /// While there is nothing to deliver, the lease is renewed this often, to learn whether the state was reset.
 const IDLE_RENEWAL: Duration = Duration::from_secs(60);
 /// A fetch that takes longer may belong to a connection that is blocked. The others do not wait for it.
@@ -232,6 +232,15 @@ impl SharePartition {
             self.renew_lease();
         }
         has_lease
+    }
+
+    /// Resolves when this broker has the lease. Never does if the state was reset or deleted.
+    pub(super) async fn until_leased(&self) {
+        let mut stored = self.stored.subscribe();
+        while !self.has_lease(true) {
+            // This partition has the sender.
+            let _ = stored.changed().await;
+        }
     }
 
     /// Has the state written, and the listeners woken then. If it was reset or deleted meanwhile, it is loaded again.

@@ -19,6 +19,8 @@ use crate::logging::LineLimit;
 
 /// Between two attempts to load or to write.
 const RETRY: Duration = Duration::from_millis(100);
+/// For a state that does not exist. Each end of a task makes the waiting fetches try all their partitions again.
+const LOAD_ATTEMPTS: u32 = 7;
 /// No lock is shorter.
 const CHECK_MS: i64 = 1_000;
 const UNLOAD_AFTER: Duration = Duration::from_secs(30);
@@ -78,18 +80,7 @@ async fn load(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
     while log.offsets().leader_epoch != partition.epoch {
         sleep(RETRY / 10).await;
     }
-    // Random, so that no epoch repeats after the state was deleted.
-    let state_epoch = Uuid::new_v4().as_fields().0.cast_signed() & i32::MAX | 1;
-    let request =
-        StateRequest::Load { key: partition.key.clone(), leader_epoch: partition.epoch, state_epoch };
-    let mut stored = match insist(shares, partition, || Some((request.clone(), ()))).await?.0 {
-        Ok(StateResponse::Loaded(stored)) => stored,
-        failed => {
-            partition.state().is_unknown = failed == Err(ResponseError::UnknownTopicOrPartition);
-            partition.listeners.wake();
-            return None;
-        }
-    };
+    let mut stored = take_over(shares, partition).await?;
     if stored.snapshot.start < 0 {
         let reset = ShareConfig::of(&shares.metadata.image(), &partition.key.group).reset;
         stored.snapshot.start = first_offset(log, reset).await?;
@@ -105,6 +96,24 @@ async fn load(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
         epoch_start,
         ..stored
     })
+}
+
+/// Asks for the stored state. If the group has none, it may be created in a moment.
+async fn take_over(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
+    // Random, so that no epoch repeats after the state was deleted.
+    let state_epoch = Uuid::new_v4().as_fields().0.cast_signed() & i32::MAX | 1;
+    let request =
+        StateRequest::Load { key: partition.key.clone(), leader_epoch: partition.epoch, state_epoch };
+    for attempt in 0..LOAD_ATTEMPTS {
+        let (result, ()) = insist(shares, partition, || Some((request.clone(), ()))).await?;
+        partition.state().is_unknown = result == Err(ResponseError::UnknownTopicOrPartition);
+        match result {
+            Ok(StateResponse::Loaded(stored)) => return Some(stored),
+            Err(ResponseError::UnknownTopicOrPartition) => sleep(RETRY * (1 << attempt.min(3))).await,
+            _ => break,
+        }
+    }
+    None
 }
 
 async fn first_offset(log: &dyn PartitionHandle, reset: OffsetReset) -> Option<Offset> {

@@ -69,8 +69,11 @@ fn deleted_records_keep_waiting_for_their_letters() {
     fetch(&mut window, &log, "a", 9, false, 0);
     ack(&mut window, "a", 2, 3, Verdict::Reject).unwrap();
     window.advance(100);
-    assert_eq!(Vec::from_iter(window.archiving()), [Delivery { offsets: 2..4, deliveries: 1 }]);
-    window.archived(&(2..4));
+    ack(&mut window, "a", 4, 4, Verdict::Reject).unwrap();
+    assert_eq!(Vec::from_iter(window.archiving()), [Delivery { offsets: 2..5, deliveries: 1 }]);
+    window.archived(&(2..5));
+    window.release(&config(), |_, _| true);
+    window.advance(100);
     assert_eq!(window.snapshot(), Snapshot::at(100));
 }
 
@@ -178,7 +181,7 @@ proptest! {
                 Step::Delete(count) => {
                     let start = window.start + count;
                     window.advance(start);
-                    model.retain(|at, _| *at >= start);
+                    model.retain(|at, (_, lock)| *at >= start || lock.is_some());
                 }
                 Step::Compact(index) if index + 1 < log.len() && model.range(log[index].offsets.clone()).all(|(_, it)| it.1.is_none()) => {
                     let removed = log.remove(index).offsets;

@@ -26,6 +26,8 @@ use super::access::{Access, Operation, Resource};
 use crate::broker::Broker;
 use crate::coordinator;
 
+/// The leader's id and epoch without a hint. The schema's default is 0, which franz-go takes for a move to broker 0.
+const NO_HINT: (i32, i32) = (-1, -1);
 /// That of a UUID. Clients choose their ids.
 const MEMBER_ID_MAX: usize = 36;
 

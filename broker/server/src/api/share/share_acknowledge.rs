@@ -10,7 +10,7 @@ use kafka_protocol::messages::{ApiKey, ShareAcknowledgeRequest, ShareAcknowledge
 
 use super::acknowledgements::Applied;
 use super::wire::{Acknowledged, WithModes};
-use super::{admit_member, failed, leader_hint};
+use super::{NO_HINT, admit_member, failed, leader_hint};
 use crate::api::by_topic::group_by_topic;
 use crate::api::data::leader_hint::endpoints;
 use crate::api::{Api, Close, Reply, Request, Serve};
@@ -57,10 +57,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let partitions = results.into_iter().map(|(id, result)| {
             let mut data = PartitionData::default().with_partition_index(id.partition);
             (data.error_code, data.error_message) = broker.error_fields(API.key, result);
-            if let Some(leader) = leader_hint(&image, id, data.error_code) {
-                (data.current_leader.leader_id, data.current_leader.leader_epoch) = leader;
-                leaders.push(leader);
-            }
+            let leader = leader_hint(&image, id, data.error_code);
+            (data.current_leader.leader_id, data.current_leader.leader_epoch) = leader.unwrap_or(NO_HINT);
+            leaders.extend(leader);
             (id.topic_id.0, id.partition, data)
         });
         let topics = group_by_topic(partitions).into_iter().map(|(id, partitions)| {

@@ -21,7 +21,7 @@ use kafka_protocol::messages::{ApiKey, ShareFetchRequest, ShareFetchResponse};
 use self::acquire::{Fetch, Results};
 use super::acknowledgements::{Applied, Confirmed};
 use super::wire::WithModes;
-use super::{admit_member, failed, leader_hint};
+use super::{NO_HINT, admit_member, failed, leader_hint};
 use crate::api::by_topic::group_by_topic;
 use crate::api::data::leader_hint::endpoints;
 use crate::api::quota::Account;
@@ -80,9 +80,6 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     if epoch == CLOSE || renews {
         partitions.clear();
     }
-    // Each partition is the first in turn.
-    let turn = (epoch.unsigned_abs() as usize).checked_rem(partitions.len()).unwrap_or(0);
-    partitions.rotate_left(turn);
     let account = Account::of(&request);
     let quota_bytes = account.as_ref().and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX);
     let max_bytes = usize::try_from(quota_bytes.min(body.max_bytes.into()))
@@ -138,7 +135,12 @@ fn update_session(
     key: &SessionKey,
     body: &ShareFetchRequest,
 ) -> Result<(Vec<TopicIdPartition>, Vec<TopicIdPartition>), ResponseError> {
-    let (image, mut sessions) = (request.broker.metadata.image(), request.broker.shares.sessions());
+    let shares = &request.broker.shares;
+    // The end of the old connection may not have arrived yet, and would find no session later.
+    if body.share_session_epoch == OPEN && shares.sessions().has_other_connection(key, request.conn.id) {
+        shares.close(key);
+    }
+    let (image, mut sessions) = (request.broker.metadata.image(), shares.sessions());
     let session = match body.share_session_epoch {
         OPEN => sessions.open(
             key,
@@ -161,7 +163,7 @@ fn update_session(
         session.partitions.remove(&id);
         added.remove(&id);
     }
-    let all = Vec::from_iter(session.partitions.iter().copied());
+    let all = session.in_turn();
     forget_unknown(&image, &mut session.partitions);
     Ok((all, added.into_iter().collect()))
 }
@@ -204,10 +206,9 @@ fn compose(
             }
             Err(e) => (data.error_code, data.error_message) = broker.error_fields(API.key, Err(failed(e))),
         }
-        if let Some(leader) = leader_hint(&image, id, data.error_code) {
-            (data.current_leader.leader_id, data.current_leader.leader_epoch) = leader;
-            leaders.push(leader);
-        }
+        let leader = leader_hint(&image, id, data.error_code);
+        (data.current_leader.leader_id, data.current_leader.leader_epoch) = leader.unwrap_or(NO_HINT);
+        leaders.extend(leader);
         (id.topic_id.0, id.partition, data)
     });
     let topics = group_by_topic(partitions).into_iter().map(|(id, partitions)| {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use super::super::readable;
 use crate::api::Access;
 use crate::broker::Broker;
-use crate::share::{Fetched, SharePartition};
+use crate::share::{Fetched, LEASE, SharePartition};
 
 /// How often a waiting request checks the metadata. Changes of its partitions wake it at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,6 +69,8 @@ impl Drop for Waiting {
 impl Fetch {
     /// Also returns what holds the memory of the records.
     pub async fn run(mut self, broker: &Broker) -> (Results, Option<Bytes>) {
+        // Even a request that does not want to wait has to wait for a lease, or a slow member would never get a record.
+        let lease_deadline = self.deadline.max(Instant::now() + LEASE);
         loop {
             if !broker.shares.sessions().is_open(&self.key) {
                 self.partitions.clear();
@@ -78,6 +80,8 @@ impl Fetch {
             let (memory, mut waiting) = (broker.fetch_memory.reserve(self.max_bytes), Waiting::default());
             let min_bytes = if is_last { 0 } else { self.min_bytes.min(memory.bytes() / 2) };
             let mut results = self.pass(broker, (min_bytes, memory.bytes()), &mut waiting).await;
+            let awaits_lease =
+                results.values().flatten().any(|it| it.awaits_lease) && Instant::now() < lease_deadline;
             let all = results.values_mut().flatten();
             let mut pending: FuturesUnordered<_> = all.filter_map(|fetched| fetched.pending.take()).collect();
             results.retain(|_, result| !result.as_ref().is_ok_and(|fetched| fetched.acquired.is_empty()));
@@ -85,16 +89,22 @@ impl Fetch {
             let is_urgent = |result: &Result<Fetched, ResponseError>| {
                 !matches!(result, Err(ResponseError::UnknownTopicOrPartition))
             };
-            if is_last || results.values().any(is_urgent) {
+            if is_last && !awaits_lease || results.values().any(is_urgent) {
+                if let Some(first) =
+                    self.partitions.iter().find(|id| results.get(id).is_some_and(Result::is_ok))
+                {
+                    broker.shares.sessions().delivered(&self.key, *first);
+                }
                 let bytes = results.values().flatten().map(Fetched::bytes).sum();
                 broker.metrics.fetched_bytes.inc_by(bytes as u64);
                 return (results, memory.into_trailer(bytes));
             }
             drop(memory);
+            let deadline = if awaits_lease { lease_deadline } else { self.deadline };
             tokio::select! {
                 Some(()) = pending.next() => {}
                 () = waiting.notify.notified() => {}
-                () = sleep_until(self.deadline.min(Instant::now() + CHECK_INTERVAL)) => {}
+                () = sleep_until(deadline.min(Instant::now() + CHECK_INTERVAL)) => {}
             }
         }
     }
@@ -120,7 +130,10 @@ impl Fetch {
                     continue;
                 }
             };
-            if self.demand.records < records && max_bytes == 0 {
+            // Later partitions wait for the lease of the one whose turn it is. Otherwise a slow member would read only the partition
+            // whose lease its acknowledgements renew.
+            let is_done = if self.demand.records < records { max_bytes == 0 } else { renewals > 0 };
+            if is_done {
                 continue;
             }
             // Before the attempt, so that no change is missed.
