@@ -125,7 +125,9 @@ impl PartitionHandle for Partition {
 
     fn committed_start(&self) -> Offset {
         let state = self.state();
-        state.committed_start().min(state.log.first_offset())
+        // The tier's start is committed metadata, and may be ahead of the local one.
+        let tier_start = state.log.tier().map_or(0, |tier| tier.start);
+        state.committed_start().min(state.log.first_offset()).max(tier_start)
     }
 
     fn size_bytes(&self) -> u64 {
