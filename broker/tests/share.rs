@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::{Acquired, Client, ShareMember, Verdict};
+use chronik_client::{Acquired, Client, Move, ShareMember, Verdict};
 use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{GroupId, ShareFetchRequest};
 
 use crate::common::cluster::{Cluster, eventually};
 use crate::logs::{now_ms, produce, read, topic};
+use crate::tier;
 use crate::transactions::Producer;
 
 const SMALL: &str = "offsets.topic.num.partitions: 2\nshare.coordinator.state.topic.num.partitions: 2\n\
@@ -145,11 +146,13 @@ async fn the_commands_and_metrics_know_share_groups() -> Result<()> {
     assert_eq!(consume(1)?, "c\n");
     ensure!(run("topics alter __share_group_state --partitions 9").is_err());
     for change in ["-c cleanup.policy=compact,delete", "--reset cleanup.policy"] {
-        let refused = run(&format!("configs alter --topic __share_group_state {change}")).unwrap_err();
-        ensure!(format!("{refused:#}").contains("would skip records"), "{refused:#}");
+        let refused =
+            cluster.shell.refusal(&format!("configs alter --topic __share_group_state {change}"), b"")?;
+        ensure!(refused.contains("would skip records"), "{refused}");
     }
-    let refused = run("configs alter --group g -c errors.deadletterqueue.topic.name=letters").unwrap_err();
-    ensure!(format!("{refused:#}").contains("must begin with \"dlq.\""), "{refused:#}");
+    let refused =
+        cluster.shell.refusal("configs alter --group g -c errors.deadletterqueue.topic.name=letters", b"")?;
+    ensure!(refused.contains("must begin with \"dlq.\""), "{refused}");
     run("groups delete g")?;
     assert_eq!(cluster.client().await?.share_offsets("g").await?, []);
     Ok(())
@@ -209,4 +212,53 @@ async fn a_session_on_a_new_connection_releases_the_records_of_the_old_one() -> 
         assert_eq!(data.current_leader.leader_id, -1, "franz-go would take 0 for a hint");
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_come_from_the_tier_and_a_restore_keeps_what_is_done() -> Result<()> {
+    let store = tempfile::tempdir()?;
+    let settings = tier::settings(store.path(), "").replace("offsets.topic.num.partitions: 2\n", "");
+    let old = start(1, &settings, "a b c d", "").await?;
+    old.expect("topics alter t --config remote.storage.enable=true --config local.retention.ms=0", "")
+        .await?;
+    let mut worker = Worker::new(&old).await?;
+    eventually(async || (worker.0.local_start("t", 0).await? == 4).then_some(()).context("not uploaded"))
+        .await?;
+    let all = worker.take("a1 b1 c1 d1").await?;
+    worker.say(&all, |offset| if offset % 2 == 0 { Verdict::Accept } else { Verdict::Release }).await?;
+    let id = tier::await_recovery_point(&store).await?;
+    drop(old);
+
+    let new = Cluster::new(1, &format!("{SMALL}{settings}chronik.restore.from: \"{id}\""))?;
+    let mut worker = Worker::new(&new).await?;
+    worker.take("b2 d2").await?;
+    write(&new, "e").await?;
+    worker.take("e1").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_that_get_accepted_offsets_by_an_unclean_election_are_delivered() -> Result<()> {
+    let mut cluster = start(3, "", "a", "").await?;
+    cluster.voters(&[1, 2, 3]).await?;
+    let unclean = "--config min.insync.replicas=1 --config unclean.leader.election.enable=true";
+    cluster.expect(&format!("topics alter t {unclean}"), "").await?;
+    let mut worker = Worker::new(&cluster).await?;
+    let first = worker.take("a1").await?;
+    worker.say(&first, |_| Verdict::Accept).await?;
+    let to_two = [Move { topic: "t".into(), partition: 0, replicas: Some(vec![1, 2]) }];
+    eventually(async || {
+        worker.0.reassign(&to_two).await?;
+        (worker.0.topic("t").await?.partitions[0].replicas == [1, 2]).then_some(()).context("not moved")
+    })
+    .await?;
+
+    cluster.kill(2);
+    write(&cluster, "b c").await?;
+    let mut worker = Worker::new(&cluster).await?;
+    let lost = worker.take("b1 c1").await?;
+    worker.say(&lost, |_| Verdict::Accept).await?;
+    cluster.kill(1);
+    cluster.start(2)?;
+    write(&cluster, "x y z").await?;
+    Worker::new(&cluster).await?.take("x1 y1 z1").await.map(drop)
 }

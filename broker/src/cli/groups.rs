@@ -372,11 +372,6 @@ async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Re
     if args.dry_run && !args.json {
         writeln!(out, "\nNo offsets were changed (--dry-run).")?;
     }
-    if described.state == "Dead" && !(args.share || args.dry_run || args.json) {
-        note(format_args!(
-            "{group} is a new consumer group. If you meant a share group, delete it and add --share."
-        ));
-    }
     if args.dry_run && members > 0 {
         note(format_args!("Without --dry-run, this fails: {active}."));
     }

@@ -8,7 +8,7 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 57] = [
+pub const LIVE_SETTINGS: [&str; 60] = [
     "chronik.compaction.replica.wait.ms",
     "chronik.metrics.lag.series.max",
     "chronik.partitions.per.broker.max",
@@ -25,8 +25,11 @@ pub const LIVE_SETTINGS: [&str; 57] = [
     "compression.type",
     "compression.zstd.level",
     "cordoned.log.dirs",
+    "errors.deadletterqueue.auto.create.topics.enable",
+    "errors.deadletterqueue.topic.name.prefix",
     "follower.replication.throttled.rate",
     "group.consumer.assignment.interval.ms",
+    "group.share.assignment.interval.ms",
     "leader.replication.throttled.rate",
     "log.cleaner.backoff.ms",
     "log.cleaner.dedupe.buffer.size",

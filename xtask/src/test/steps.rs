@@ -68,14 +68,14 @@ pub static STEPS: [Step; 21] = [
         "tier",
         "real clients read from a real S3 server, over failovers",
         Load::Computes,
-        &["clients"],
+        &["broker", "clients"],
         tier,
     ),
     step(
         "share",
         "real share consumers work through a queue, over failovers",
         Load::Computes,
-        &["clients"],
+        &["broker", "clients"],
         share,
     ),
 ];

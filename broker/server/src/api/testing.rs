@@ -766,13 +766,16 @@ impl PartitionHandle for FakePartition {
 fn the_table_is_what_can_be_decoded() {
     /// Versions that the codec crate lacks, added by [`super::newest`]. Of OffsetCommit and OffsetFetch it
     /// has the responses.
-    const ADDED: [(ApiKey, i16); 6] = [
+    const ADDED: [(ApiKey, i16); 9] = [
         (ApiKey::ListOffsets, 11),
         (ApiKey::WriteTxnMarkers, 2),
         (ApiKey::DescribeLogDirs, 5),
         (ApiKey::ApiVersions, 5),
         (ApiKey::TxnOffsetCommit, 6),
         (ApiKey::DeleteGroups, 3),
+        (ApiKey::ShareFetch, 2),
+        (ApiKey::ShareAcknowledge, 2),
+        (ApiKey::DescribeShareGroupOffsets, 1),
     ];
     for api in super::TABLE {
         let decodable = ApiKey::valid_versions(&api.key);

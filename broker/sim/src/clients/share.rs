@@ -159,6 +159,9 @@ impl<'a> Member<'a> {
             has_moved |= data.error_code != 0 && self.partitions.remove(&partition);
             let offsets =
                 Vec::from_iter(data.acquired_records.iter().flat_map(|it| it.first_offset..=it.last_offset));
+            if !offsets.is_empty() {
+                tracing::debug!("broker {} delivers {offsets:?} of {partition}", self.route.broker);
+            }
             offsets.iter().for_each(|offset| {
                 self.run.queue.borrow().delivered((partition, *offset), self.route.broker, asked)
             });
@@ -215,6 +218,9 @@ impl<'a> Member<'a> {
                 _ => Some((*offset, ACCEPT)),
             });
         let verdicts = Vec::from_iter(verdicts);
+        if verdicts.is_empty() {
+            return Some(());
+        }
         for (offset, _) in
             verdicts.iter().filter(|(offset, verdict)| *verdict == ACCEPT && records.contains(offset))
         {

@@ -51,8 +51,8 @@ fn an_unknown_record_changes_nothing() {
     assert_eq!(fixture.shard.replay(None, &key, Some(cut)), Err(RecordError::Malformed));
     let newer = RecordError::Version { what: "GroupMetadataValue", version: 5 };
     assert_eq!(fixture.shard.replay(None, &key, Some(&[0, 5])), Err(newer));
-    let newer = RecordError::Version { what: "a key", version: 11 };
-    assert_eq!(fixture.shard.replay(None, &[0, 11, 0, 1, b'g'], None), Err(newer));
+    let newer = RecordError::Version { what: "a key", version: 99 };
+    assert_eq!(fixture.shard.replay(None, &[0, 99, 0, 1, b'g'], None), Err(newer));
     assert_eq!(fixture.state(), "Stable");
 }
 
