@@ -267,7 +267,9 @@ pub async fn check_none_skipped(run: &Run) {
     let mut open = BTreeSet::new();
     for partition in partitions() {
         let all = committed(run, &mut route, partition).await;
-        open.extend(all.into_iter().map(|offset| (partition, offset)));
+        // An earlier leader may have compacted more than this one.
+        let is_kept = |offset: &i64| !run.records.borrow().may_be_compacted_at(partition, *offset);
+        open.extend(all.into_iter().filter(is_kept).map(|offset| (partition, offset)));
     }
     let letters_id = create_topic(&mut route, dead_letter_topic()).await;
     while let Some(first) = open.first() {

@@ -269,6 +269,11 @@ impl Records {
             || now() + Duration::from_millis(2) >= self.records[id].sent + age
     }
 
+    /// Whether some replica may lack the record at this offset, although another one has it.
+    pub fn may_be_compacted_at(&self, partition: Partition, offset: i64) -> bool {
+        self.logs[&partition].by_offset.get(&offset).is_some_and(|id| self.may_be_compacted(partition, *id))
+    }
+
     fn may_be_compacted(&self, partition: Partition, id: RecordId) -> bool {
         let record = &self.records[id];
         let is_newer = |other: &RecordId| {
