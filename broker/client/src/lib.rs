@@ -35,12 +35,13 @@ pub use admin::{
 pub use batch::{
     Batch, BatchBuilder, BatchError, NewRecord, Producer, Record, batches, header as batch_header,
 };
-pub use chronik_core::compression;
+pub use chronik_protocol::compression;
 pub use cluster::{Broker, Client, Cluster, Partition, Topic, address};
 pub use configs::{ConfigDetails, ConfigSynonym};
 pub use connection::{Connection, RequestVersion};
 pub use error::{ClientError, Refusal, error_name};
 pub use groups::{CommittedOffset, Group, GroupEpochs, GroupMember, ListedGroup, MemberProgress};
+pub use kafka_protocol::error::ResponseError;
 pub use plan::{Placed, Placement, Plan};
 pub use quorum::{Members, Quorum, QuorumReplica};
 pub use reassignments::{Move, Reassignment};
@@ -52,5 +53,3 @@ pub use sizes::{Sizes, readable};
 pub use transactions::{ListedTransaction, Transaction};
 pub use transport::{Beginning, Login, Opening, Plaintext, Stream, Transport};
 pub use users::SaltedPassword;
-
-pub use kafka_protocol::error::ResponseError;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use chronik_core::controller::{Host, Layout};
-use chronik_core::ids::BrokerId;
 use chronik_core::metadata::config::CORDONED;
+use chronik_protocol::ids::BrokerId;
 
 use super::cluster::Client;
 use super::error::ClientError;

@@ -28,7 +28,7 @@ impl Expired {
     }
 
     /// Adds to the entry of this kind in a list.
-    pub(crate) fn add_to(list: &mut Vec<Expired>, what: &'static str, name: impl fmt::Display) {
+    pub fn add_to(list: &mut Vec<Expired>, what: &'static str, name: impl fmt::Display) {
         match list.iter_mut().find(|expired| expired.what == what) {
             Some(expired) => expired.add(name),
             None => {

@@ -11,7 +11,7 @@ const NEST_LIMIT: u32 = 100;
 ///
 /// # Errors
 /// A description of what is wrong with the expression, for users.
-pub(crate) fn compile(expression: &str) -> Result<Regex, String> {
+pub fn compile(expression: &str) -> Result<Regex, String> {
     let expression = without_quotes(expression);
     // Compiled on its own first, since the added parentheses could make an invalid expression valid.
     build(&expression)?;

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use crate::ids::Offset;
+use chronik_protocol::ids::Offset;
 
 /// The broker's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,10 @@
 #![no_main]
 
 use bytes::BytesMut;
-use chronik_core::wire::frame::{FrameSplitter, READ_BUFFER_MIN};
-use chronik_core::wire::guard;
 use chronik_fuzz::every_request::Row;
 use chronik_fuzz::seeds;
+use chronik_protocol::wire::frame::{FrameSplitter, READ_BUFFER_MIN};
+use chronik_protocol::wire::guard;
 use kafka_protocol::messages::RequestHeader;
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use libfuzzer_sys::fuzz_target;

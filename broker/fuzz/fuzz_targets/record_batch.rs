@@ -4,13 +4,13 @@
 #![no_main]
 
 use bytes::Bytes;
-use chronik_core::compression;
-use chronik_core::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
 use chronik_core::log::{find_timestamp, trim_run};
-use chronik_core::record_batch::{
+use chronik_fuzz::seeds;
+use chronik_protocol::compression;
+use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{
     BatchBuilder, BatchLimits, Batches, Compression, Crc, Origin, RecordIter, TimestampType, check_produced,
 };
-use chronik_fuzz::seeds;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(init: seeds::write_all(seeds()), |data| run(data));

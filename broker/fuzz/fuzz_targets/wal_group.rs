@@ -3,8 +3,6 @@
 #![no_main]
 
 use bytes::Bytes;
-use chronik_core::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
-use chronik_core::record_batch::BatchBuilder;
 use chronik_core::store::checkpoint::Checkpoint;
 use chronik_core::store::replay::Replay;
 use chronik_core::wal::format::{
@@ -12,6 +10,8 @@ use chronik_core::wal::format::{
 };
 use chronik_core::wal::recovery::{Event, Media, PlantedBugs, Unreadable, recover};
 use chronik_fuzz::seeds;
+use chronik_protocol::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
+use chronik_protocol::record_batch::BatchBuilder;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(init: seeds::write_all(seeds()), |data| run(data));

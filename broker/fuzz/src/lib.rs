@@ -1,5 +1,5 @@
 //! Code that the fuzz targets share.
 
-#[path = "../../core/tests/every_request/mod.rs"]
+#[path = "../../protocol/tests/every_request/mod.rs"]
 pub mod every_request;
 pub mod seeds;

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use chronik_core::wire::guard;
+use chronik_protocol::wire::guard;
 
 use crate::every_request::wire::{self, Random};
 use crate::every_request::{Row, rows};

@@ -9,16 +9,15 @@ mod repeats;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
-use chronik_core::controller::{AlterOp, ConfigOp};
+use chronik_controller::{AlterOp, ConfigOp};
+pub use limit::LineLimit;
+use repeats::Repeats;
 use thiserror::Error;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
-
-pub use limit::LineLimit;
-use repeats::Repeats;
 
 /// Kafka's name for the logger whose level applies to all loggers without one of their own.
 pub const ROOT: &str = "root";

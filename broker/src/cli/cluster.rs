@@ -13,16 +13,16 @@ mod verify;
 
 use std::io::Write;
 
+use admin::AdminOptions;
 use anyhow::Result;
 use chronik_client::Client;
-use chronik_core::controller::Operation;
+use chronik_controller::Operation;
 use clap::{Args, Subcommand};
-
-use super::{Server, Steady, runtime};
-use admin::AdminOptions;
 use maintenance::MaintenanceArgs;
 use members::MemberArgs;
 use plan::MoveOptions;
+
+use super::{Server, Steady, runtime};
 
 /// Show the state of a cluster, move replicas, and take brokers out of service
 #[derive(Debug, Args)]

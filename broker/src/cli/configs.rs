@@ -88,7 +88,7 @@ impl Of {
 }
 
 fn has_log_levels(resource: &dyn Configurable) -> bool {
-    resource.wire().0 == chronik_core::controller::resource_type::BROKER_LOGGER
+    resource.wire().0 == chronik_controller::resource_type::BROKER_LOGGER
 }
 
 /// Runs `chronik configs`. Must not be called inside an async runtime, since it creates its own.
@@ -230,8 +230,9 @@ async fn alter(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use chronik_client::{ConfigEntry, ConfigSynonym};
+
+    use super::*;
 
     fn setting(name: &str, value: Option<&str>, source: ConfigSource, read_only: bool) -> ConfigDetails {
         ConfigDetails {

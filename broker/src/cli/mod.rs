@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_client::{Client, ClientError, Topic};
-use chronik_core::controller::check_topic_name;
+use chronik_controller::check_topic_name;
 pub use chronik_server::config::ClientConfig;
 use clap::Args;
 

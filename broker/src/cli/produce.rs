@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord};
-use chronik_core::compression::Codec;
+use chronik_protocol::compression::Codec;
 use chronik_storage::clock::now_ms;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};

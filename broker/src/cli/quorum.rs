@@ -4,8 +4,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use chronik_core::controller::{Recovery, Survival};
-use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_controller::{Recovery, Survival};
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_server::quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk};
 use clap::{Args, Subcommand};
 use serde_json::json;

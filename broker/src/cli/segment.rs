@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use chronik_core::compression::Codec;
-use chronik_core::ids::Offset;
-use chronik_core::record_batch::{BatchHeader, EndMarker, RecordIter};
+use chronik_protocol::compression::Codec;
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchHeader, EndMarker, RecordIter};
 use chronik_storage::segments::{self, Extent, index};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -299,8 +299,8 @@ fn records_of(header: &BatchHeader, batch: &Bytes) -> Result<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
-    use chronik_core::record_batch::{BatchBuilder, patch_base};
+    use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
+    use chronik_protocol::record_batch::{BatchBuilder, patch_base};
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use chronik_core::ids::{DiskUuid, WalPosition};
 use chronik_core::wal::format::{BLOCK, FileHeader, Item};
 use chronik_core::wal::recovery::{Event, PlantedBugs, Recovered, recover};
+use chronik_protocol::ids::{DiskUuid, WalPosition};
 use chronik_storage::checkpoints::{self, CHECKPOINT_FILE};
 use chronik_storage::wal::engine::{self, EngineChoice};
 use chronik_storage::wal::{files, probe};

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chronik_core::ids::TopicIdPartition;
+use chronik_protocol::ids::TopicIdPartition;
 use tokio::sync::Notify;
 
 /// The pause after a partition has failed.

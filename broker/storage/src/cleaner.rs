@@ -16,12 +16,12 @@ use bytes::Bytes;
 use chronik_core::compaction::{
     Cleaned, ClosedSegment, Hold, KeyOffsets, Pass, Plan, Policy, Transactions, groups, plan,
 };
-use chronik_core::compression::Codec;
-use chronik_core::ids::{Offset, ProducerId, TopicIdPartition, WalPosition};
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{BatchHeader, NO_TIMESTAMP};
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::compression::Codec;
+use chronik_protocol::ids::{Offset, ProducerId, TopicIdPartition, WalPosition};
+use chronik_protocol::record_batch::{BatchHeader, NO_TIMESTAMP};
 
 use crate::disk::Disk;
 use crate::logs::PartitionMap;

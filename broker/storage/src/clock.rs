@@ -7,9 +7,9 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chronik_core::clock::{Clock, Now, STORE_EVERY_MS, Span};
-use chronik_core::coordinator::Terms;
-use chronik_core::ids::{TopicId, TopicIdPartition};
 use chronik_core::metadata::TopicImage;
+use chronik_core::terms::Terms;
+use chronik_protocol::ids::{TopicId, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::durable;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use chronik_core::clock::Now;
-use chronik_core::ids::Offset;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::scrub;
 use chronik_core::setting;
+use chronik_protocol::ids::Offset;
 use tokio::sync::watch;
 
 use crate::admission::Admission;

@@ -5,7 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chronik_core::ids::{BrokerId, DiskUuid, Uuid, kafka_text};
+use chronik_protocol::ids::{BrokerId, DiskUuid, Uuid, kafka_text};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;

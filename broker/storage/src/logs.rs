@@ -11,15 +11,15 @@ use bytes::Bytes;
 use chronik_core::clock::Now;
 use chronik_core::controller::LogEnd;
 use chronik_core::expired::Expired;
-use chronik_core::ids::{
-    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, TopicId, TopicIdPartition, WalPosition,
-};
 use chronik_core::log::{Closed, LogError, PartitionLog, ProducerBudget, ProducerStateMap};
 use chronik_core::metadata::image::INTERNAL_TOPICS;
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_core::store::replay::{Replay, Replayed};
 use chronik_core::wal::format::EntryKind;
 use chronik_core::wal::recovery::{Event, Recovered};
+use chronik_protocol::ids::{
+    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, TopicId, TopicIdPartition, WalPosition,
+};
 use thiserror::Error;
 
 use crate::checkpoints::{self, CHECKPOINT_FILE, ReadCheckpointError};

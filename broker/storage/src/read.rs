@@ -4,13 +4,13 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use chronik_core::compression;
-use chronik_core::ids::Offset;
 use chronik_core::log::{
     Closed, ReadPlan, ReadRequest, ReadUpTo, TimestampAndOffset, TimestampPlan, WalSpan, find_timestamp,
     trim_run,
 };
-use chronik_core::record_batch::{
+use chronik_protocol::compression;
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{
     BatchError, BatchHeader, Batches, Compression, Crc, NO_TIMESTAMP, RecordIter,
 };
 

@@ -20,17 +20,19 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use chronik_core::compaction::Hold;
 use chronik_core::controller::IsrChange;
-use chronik_core::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_core::log::{Closed, LogError, Replicated};
 use chronik_core::metadata::image::{INTERNAL_TOPICS, NO_LEADER};
 use chronik_core::metadata::record::{INTEGRITY_LEVEL, SAFE_DEFAULTS_LEVEL};
 use chronik_core::metadata::{AckRule, PartitionImage};
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::replication::{
     Answer, Fetch, FetchResult, FollowError, Follower, IsrProposal, Leader, RestartReason, Step, Window,
 };
 use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Batches, Crc};
+pub use link::CopiedLog;
+pub use withdrawal::{CopyRefused, OwnRecords};
 
 use self::set_aside::{Divergence, may_have_lost_records};
 use crate::changed::ChangedPartitions;
@@ -39,8 +41,6 @@ use crate::free_space;
 use crate::partition::{Partition, State};
 use crate::waiting::{Unconfirmed, Waiter};
 use crate::wal::Entry;
-pub use link::CopiedLog;
-pub use withdrawal::{CopyRefused, OwnRecords};
 
 /// Whom the replicated partitions of this broker have something to tell.
 #[derive(Debug, Default)]

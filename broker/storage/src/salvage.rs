@@ -4,9 +4,9 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use chronik_core::ids::Offset;
-use chronik_core::record_batch::{BatchHeader, Batches, Crc};
 use chronik_core::store::checkpoint::SegmentState;
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
 use tokio::runtime::Handle;
 
 use crate::handle::ReadError;

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::ids::{Offset, TopicIdPartition};
 use chronik_core::scrub::{Plan, Policy, ScrubSegment, plan};
 use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::ids::{Offset, TopicIdPartition};
 
 use crate::disk::Disk;
 use crate::logs::PartitionMap;

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::expired::Expired;
-use chronik_core::ids::{TopicIdPartition, WalPosition};
 use chronik_core::log::{Closed, PartitionLog};
 use chronik_core::metadata::TopicConfig;
 use chronik_core::planted::Bug;
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
 use chronik_core::wal::pacing::{Pressure, Rate, copy_lag};
+use chronik_protocol::ids::{TopicIdPartition, WalPosition};
 
 use crate::checkpoints::CheckpointWriter;
 use crate::disk::Disk;

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use chronik_core::ids::Uuid;
+use chronik_protocol::ids::Uuid;
 use serde::{Deserialize, Serialize};
 
 use crate::durable;

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use chronik_core::ids::Offset;
+use chronik_protocol::ids::Offset;
 
 use crate::partition::Partition;
 

@@ -9,19 +9,17 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use bytes::Bytes;
-use chronik_core::controller::{
-    NewTopic, Registration, TopicRef, create_topics, delete_topics, register_broker,
-};
-use chronik_core::ids::{
-    BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
-};
+use chronik_controller::{NewTopic, Registration, TopicRef, create_topics, delete_topics, register_broker};
 use chronik_core::log::{ProducerBudget, Until};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, TopicConfig};
-use chronik_core::record_batch::{
+use chronik_core::wal::format::{BLOCK, EntryKind, FILE_HEADER_LEN, FileHeader};
+use chronik_protocol::ids::{
+    BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
+};
+use chronik_protocol::record_batch::{
     BatchHeader, BatchLimits, BatchSummary, Origin, TimestampType, check_produced,
 };
-use chronik_core::wal::format::{BLOCK, EntryKind, FILE_HEADER_LEN, FileHeader};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};

@@ -136,7 +136,7 @@ mod tests {
     use std::os::unix::fs::OpenOptionsExt;
 
     use bytes::Bytes;
-    use chronik_core::record_batch::BatchBuilder;
+    use chronik_protocol::record_batch::BatchBuilder;
 
     use super::*;
     use crate::testing::TestStorage;

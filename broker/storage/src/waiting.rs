@@ -74,7 +74,7 @@ impl Future for Confirmation {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use chronik_core::record_batch::BatchBuilder;
+    use chronik_protocol::record_batch::BatchBuilder;
 
     use super::*;
     use crate::partition::Acknowledge;

@@ -6,8 +6,8 @@
 //! CLUSTER/topics/TOPIC_ID/PARTITION/BASE-END-GENERATION-…  records
 //! ```
 
-use chronik_core::ids::TopicId;
 use chronik_core::tier::{ObjectId, TierState};
+use chronik_protocol::ids::TopicId;
 
 pub fn owners_key(cluster: &str) -> String {
     format!("{cluster}/owner")

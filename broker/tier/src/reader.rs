@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_core::ids::Offset;
 use chronik_core::log::ProducerStateMap;
-use chronik_core::record_batch::NO_TIMESTAMP;
 use chronik_core::tier::object::CHUNK_BYTES;
 use chronik_core::tier::{Chunk, Entry, Footer, FormatError, Manifest, ObjectId};
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::NO_TIMESTAMP;
 use futures::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;

@@ -2,10 +2,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::http::StatusCode;
-use chronik_core::ids::{Offset, TopicId};
 use chronik_core::log::StartState;
-use chronik_core::record_batch::{BatchBuilder, patch_base};
 use chronik_core::tier::{Entry, Manifest, Mark, ObjectBuilder, ObjectId};
+use chronik_protocol::ids::{Offset, TopicId};
+use chronik_protocol::record_batch::{BatchBuilder, patch_base};
 use futures::FutureExt;
 use tempfile::TempDir;
 use tokio::runtime::Handle;

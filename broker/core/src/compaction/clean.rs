@@ -13,14 +13,15 @@
 //!   next sequence is recovered from it (or the marker, if that is the producer's only batch in its epoch);
 //!   and the last batch of the log, so that a reader can reach the end.
 
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{
+    BatchError, BatchHeader, BatchRewriter, EndMarker, Record, RecordError, RecordIter,
+};
+
 use super::keys::KeyOffsets;
 use super::transactions::Transactions;
 use crate::clock::Now;
-use crate::ids::Offset;
 use crate::log::PartitionLog;
-use crate::record_batch::{
-    BatchError, BatchHeader, BatchRewriter, EndMarker, Record, RecordError, RecordIter,
-};
 
 /// The tombstones and markers that other replicas still need. One that misses any has to be copied anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
 
-use crate::ids::Offset;
+use chronik_protocol::ids::Offset;
 
 /// A 128-bit hash of a key. Keys with equal hashes are treated as one key: with a billion keys the chance of
 /// any such pair is below 10^-20.

@@ -12,12 +12,11 @@ mod keys;
 mod tests;
 mod transactions;
 
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::NO_TIMESTAMP;
 pub use clean::{Cleaned, Hold, Pass};
 pub use keys::KeyOffsets;
 pub use transactions::Transactions;
-
-use crate::ids::Offset;
-use crate::record_batch::NO_TIMESTAMP;
 
 /// The settings of a topic.
 #[derive(Clone, Copy, Debug, PartialEq)]

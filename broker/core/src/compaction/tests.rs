@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{
+    BatchBuilder, BatchHeader, Batches, Crc, EndMarker, HEADER_LEN, RecordIter, patch_base,
+};
 use proptest::prelude::*;
 
 use super::*;
-use crate::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
 use crate::log::{AbortedTransaction, ProducerStateMap};
-use crate::record_batch::{
-    BatchBuilder, BatchHeader, Batches, Crc, EndMarker, HEADER_LEN, RecordIter, patch_base,
-};
 
 type Pair = (&'static str, Option<&'static str>);
 

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{Offset, ProducerId};
+use chronik_protocol::ids::{Offset, ProducerId};
+use chronik_protocol::record_batch::BatchHeader;
+
 use crate::log::AbortedTransaction;
-use crate::record_batch::BatchHeader;
 
 /// Expects batches in offset order, from the start of the log.
 #[derive(Clone, Debug, Default)]

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::BrokerId;
+use chronik_protocol::ids::BrokerId;
 
 /// A registered broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,8 +200,8 @@ fn repeat<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::broker_ids;
     use super::*;
+    use crate::metadata::testing::broker_ids;
 
     type Partitions = Vec<(&'static str, Vec<BrokerId>)>;
 

@@ -1,102 +1,11 @@
-//! The controller's decisions: pure functions from an image and a request to the records that carry it out.
-//!
-//! Each returns the records to write in one batch, and the response to send once they are durable; those of `restart`
-//! only return a response. Rejections have Kafka's error codes. Randomness (topic ids) is an argument.
+//! What the controller shares with brokers and tools. Its decisions are in `chronik-controller`.
 
-mod backoff;
-mod brokers;
-mod capacity;
-mod comparison;
-mod configs;
-mod elections;
 mod error;
-mod features;
-mod fitness;
-mod growth;
-mod internal;
-mod isr;
-mod joining;
 mod layout;
-mod lease;
-mod link_source;
-mod links;
-mod maintenance;
-mod placement;
-mod probes;
-mod producer_ids;
-mod reach;
-mod reassignments;
-mod recovery;
-mod replicas;
-mod requests;
-mod restart;
-mod restore;
-mod sessions;
-mod starts;
-mod tier;
-mod tier_recovery;
-mod topics;
-mod unclean;
-mod voters;
-mod withdrawal;
+mod level;
+mod reports;
 
-pub use backoff::Backoff;
-pub use brokers::{
-    Registration, change_registration, fence_broker, register_broker, unfence_broker, unregister_broker,
-};
-pub use comparison::{Comparison, LogReport, Longest, elect_longest, longest_log};
-pub use configs::{
-    AlterOp, ConfigOp, ResourceResults, alter_configs, config_resource, incremental_alter_configs,
-    resource_type,
-};
-pub use elections::{Elected, ElectionType, elect_leaders};
 pub use error::ControllerError;
-pub use features::{FEATURE_NAME, raise_level, require_level};
-pub use fitness::DiskDelay;
-pub use internal::{create_internal_topic, internal_topic};
-pub use isr::{AckChange, IsrChange, IsrResults, change_isrs};
-pub use joining::{Join, join};
 pub use layout::{Host, Layout};
-pub use lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};
-pub use link_source::{follow_source, preview_link};
-pub use links::{LinkChange, LinkReport, change_link, finish_promotion, warn_of_late_records};
-pub use maintenance::{MaintenanceRequest, Operation, Remaining, maintain, remaining};
-pub use probes::Probes;
-pub use producer_ids::{LINKED_PRODUCER_IDS, PRODUCER_ID_BLOCK, ProducerIdBlock, allocate_producer_ids};
-pub use reassignments::{Reassign, reassign};
-pub use recovery::{LogEnd, RecoveredPartition, Recovery, Survival, Survivors, recover};
-pub use replicas::is_active;
-pub use requests::{BrokerAnswer, BrokerRequest, decide};
-pub use restart::{
-    Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
-};
-pub use restore::{brokers_awaited, restore_steps, undelete_topic};
-pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
-pub use starts::DiskClaim;
-pub use tier::{TierChange, change_tiers};
-pub use tier_recovery::catch_up_with_backup;
-pub use topics::{
-    Admit, CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
-    check_topic_name, create_partitions, create_partitions_within, create_topics, create_topics_within,
-    delete_topics, delete_topics_within,
-};
-pub use unclean::give_up;
-pub use voters::{Member, VoterChange, choose_voters, is_usual, next_voters, usual_voter_count};
-pub use withdrawal::{Withdrawal, withdraw};
-
-use kafka_protocol::error::ResponseError;
-
-use crate::metadata::{MetadataDelta, MetadataImage, MetadataRecord};
-
-/// The image after these records, against which the next part of a request is checked.
-fn after(image: &MetadataImage, records: &[MetadataRecord]) -> Result<MetadataImage, ControllerError> {
-    let mut delta = MetadataDelta::new(image);
-    for record in records {
-        let replayed = delta.replay(record);
-        replayed.map_err(|e| ControllerError::new(ResponseError::UnknownServerError, e.to_string()))?;
-    }
-    Ok(delta.finish(image.offset()).0)
-}
-
-#[cfg(test)]
-pub(crate) mod testing;
+pub use level::{FEATURE_NAME, require_level};
+pub use reports::{AckChange, IsrChange, LogEnd, LogReport, Withdrawal};

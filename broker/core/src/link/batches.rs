@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
+use chronik_protocol::record_batch::{BatchError, BatchHeader, Batches, Crc, empty_batch, patch_base};
 use thiserror::Error;
-
-use crate::ids::{LeaderEpoch, Offset, ProducerId};
-use crate::record_batch::{BatchError, BatchHeader, Batches, Crc, empty_batch, patch_base};
 
 /// Why fetched batches are not copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -127,9 +126,10 @@ pub fn with_epoch(batches: &[u8], epoch: LeaderEpoch) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use chronik_protocol::ids::ProducerEpoch;
+    use chronik_protocol::record_batch::{BatchBuilder, BatchRewriter, EndMarker};
+
     use super::*;
-    use crate::ids::ProducerEpoch;
-    use crate::record_batch::{BatchBuilder, BatchRewriter, EndMarker};
 
     fn batch(offset: Offset, values: &[&str]) -> Vec<u8> {
         let empty = BatchBuilder::new().at(offset, LeaderEpoch(3));

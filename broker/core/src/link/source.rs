@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{Offset, Uuid};
+use chronik_protocol::ids::{Offset, Uuid};
+
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 

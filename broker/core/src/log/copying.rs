@@ -1,10 +1,11 @@
 //! Copies durable runs from the write-ahead log into segments. Records may be appended and deleted between any two of
 //! them.
 
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
+
 use super::producer_state::ProducerStateMap;
 use super::tail::Run;
-use crate::ids::Offset;
-use crate::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
 
 /// The progress of copying one partition.
 #[derive(Clone, Debug)]

@@ -1,8 +1,9 @@
 //! How far a leader has acknowledged beyond its high watermark (ADR 0012). Only producers and consumers notice this: all that the
 //! log decides, such as truncation, deletion, compaction and the end of transactions, goes by the high watermark.
 
+use chronik_protocol::ids::Offset;
+
 use super::partition_log::PartitionLog;
-use crate::ids::Offset;
 
 /// Up to where the other replicas allow to acknowledge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

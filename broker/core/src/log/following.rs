@@ -14,6 +14,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
+use chronik_protocol::record_batch::{BatchError, Batches, Crc, EndMarker, NO_TIMESTAMP};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -25,9 +27,7 @@ use super::removals::Removals;
 use super::tail::Tail;
 use super::transactions::EndedTransactions;
 use super::undo::UndoLog;
-use crate::ids::{LeaderEpoch, Offset, WalPosition};
 use crate::planted::Bug;
-use crate::record_batch::{BatchError, Batches, Crc, EndMarker, NO_TIMESTAMP};
 
 /// Batches of one leader epoch, to be written to the WAL as one entry, unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]

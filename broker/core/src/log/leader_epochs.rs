@@ -4,12 +4,12 @@
 //! A consumer asks the same to detect that records it has read were lost.
 
 use bytes::Bytes;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Batches, Crc, empty_batch, patch_base};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{Reader, SnapshotError, Writer};
-use crate::ids::{LeaderEpoch, Offset};
 use crate::planted::Bug;
-use crate::record_batch::{Batches, Crc, empty_batch, patch_base};
 
 const VERSION: u16 = 1;
 /// How many epochs are kept whose records are all deleted. They prove that a replica that was away has the same history.

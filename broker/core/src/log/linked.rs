@@ -4,14 +4,16 @@
 //! about a producer. Otherwise new records would be taken for duplicates of copied ones.
 
 use bytes::Bytes;
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
+use chronik_protocol::record_batch::{BatchSummary, EndMarker, NO_TIMESTAMP};
 
 use super::following::{Replicated, ReplicationError};
 use super::partition_log::{AppendError, PartitionLog};
 use super::producer_state::{Checked, ProducerError};
-use crate::controller::LINKED_PRODUCER_IDS;
-use crate::ids::{LeaderEpoch, Offset};
 use crate::planted::Bug;
-use crate::record_batch::{BatchSummary, EndMarker, NO_TIMESTAMP};
+
+/// A cluster that has had a link gives out only ids from here on.
+pub const LINKED_PRODUCER_IDS: ProducerId = ProducerId(1 << 44);
 
 /// The coordinator epoch of markers that end copied transactions here. No coordinator has it.
 pub(super) const NO_COORDINATOR: i32 = -1;
@@ -87,7 +89,8 @@ impl PartitionLog {
         }
         // An epoch must begin with a batch, also where the source has a gap.
         let batches = self.leader_epochs.mark_starts(batches, self.log_end);
-        self.append_stored(&batches, crate::record_batch::Crc::Skip, now_ms).map(|entries| (batches, entries))
+        self.append_stored(&batches, chronik_protocol::record_batch::Crc::Skip, now_ms)
+            .map(|entries| (batches, entries))
     }
 
     /// The markers that abort the open transactions which began below `end`.

@@ -25,13 +25,13 @@ mod tiered;
 mod transactions;
 mod undo;
 
-pub use crate::record_batch::EndMarker;
+pub use chronik_protocol::record_batch::EndMarker;
 pub use codec::SnapshotError;
 pub use copying::{CopiedBatches, CopyProgress};
 pub use early::EarlyLimit;
 pub use following::{Replicated, ReplicationError, StartState};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
-pub use linked::Writers;
+pub use linked::{LINKED_PRODUCER_IDS, Writers};
 pub use partition_log::{Advanced, AppendError, Appended, LogError, PartitionLog, Recovered};
 pub use producer_budget::{PRODUCERS_MIN, ProducerBudget};
 pub use producer_state::{ActiveProducer, Checked, ProducerError, ProducerStateMap};

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
+use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
@@ -16,9 +18,7 @@ use super::tail::{Run, Tail, TailError};
 use super::transactions::{AbortedTransaction, EndedTransactions};
 use super::undo::UndoLog;
 use crate::clock::Now;
-use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
 use crate::planted::Bug;
-use crate::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified};
 use crate::tier::TierState;
 
 /// The result of recovery. All of it is durable: recovered data was flushed again before.
@@ -419,7 +419,7 @@ impl PartitionLog {
         (self.leads, self.early) = (false, Early::default());
     }
 
-    /// Assigns offsets to a batch that [`crate::record_batch::check_produced`] has accepted. Nothing is visible
+    /// Assigns offsets to a batch that [`chronik_protocol::record_batch::check_produced`] has accepted. Nothing is visible
     /// before [`PartitionLog::durable`].
     ///
     /// # Errors

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
+
 use super::codec::{Reader, SnapshotError, Writer};
 use super::producer_state::{BATCHES_KEPT, Batch, Producer, ProducerStateMap};
-use crate::ids::{ProducerEpoch, ProducerId};
 
 /// Version 1 had no transactions.
 const VERSION: u16 = 2;

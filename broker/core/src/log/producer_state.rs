@@ -8,6 +8,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
+use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{BatchHeader, EndMarker, Verified};
 use kafka_protocol::error::ResponseError;
 use rpds::RedBlackTreeMapSync;
 use thiserror::Error;
@@ -16,9 +18,7 @@ use super::codec::SnapshotError;
 use super::linked::NO_COORDINATOR;
 use super::transactions::{AbortedTransaction, Ended, EndedTransactions};
 use crate::clock::Now;
-use crate::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::planted::Bug;
-use crate::record_batch::{BatchHeader, EndMarker, Verified};
 
 /// A Java producer has at most this many batches in flight, so that many are recognised when they are retried.
 pub(super) const BATCHES_KEPT: usize = 5;

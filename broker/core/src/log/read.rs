@@ -1,13 +1,13 @@
 //! Reads of a partition: where the records for a fetch or a search by timestamp are.
 
 use bytes::Bytes;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, RecordIter};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
 use super::partition_log::PartitionLog;
 use super::tail::{Run, WalSpan};
-use crate::ids::{LeaderEpoch, Offset};
-use crate::record_batch::{BatchHeader, Batches, Crc, RecordIter};
 
 /// The log does not contain this offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

@@ -3,10 +3,10 @@
 //! Compaction removes tombstones and markers after the records that they concern. That is safe within one log, but a replica that
 //! has such a record, and continues from a log without its tombstone or marker, would keep the record for ever.
 
+use chronik_protocol::ids::Offset;
 use serde::{Deserialize, Serialize};
 
 use super::partition_log::PartitionLog;
-use crate::ids::Offset;
 
 /// The tombstones and markers that a log lacks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,13 +6,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
+use chronik_protocol::record_batch::{BatchSummary, NO_TIMESTAMP};
 
 use super::early::EarlyLimit;
 use super::following::{Replicated, ReplicationError};
 use super::partition_log::{AppendError, Appended, LogError, PartitionLog};
 use super::tail::{Run, WalSpan};
-use crate::ids::{LeaderEpoch, Offset, WalPosition};
-use crate::record_batch::{BatchSummary, NO_TIMESTAMP};
 use crate::wal::format::{EntryKind, Item};
 
 /// What a request waits for.

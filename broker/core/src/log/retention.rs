@@ -1,8 +1,9 @@
 //! Decides how much of a log is deleted by age or size (`retention.ms`, `retention.bytes`).
 
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::NO_TIMESTAMP;
+
 use super::partition_log::PartitionLog;
-use crate::ids::Offset;
-use crate::record_batch::NO_TIMESTAMP;
 
 /// How long and how much is kept. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,8 +78,9 @@ pub fn deletable(retention: &Retention, stretches: &[Stretch], now_ms: i64) -> O
 
 #[cfg(test)]
 mod tests {
+    use chronik_protocol::ids::WalPosition;
+
     use super::*;
-    use crate::ids::WalPosition;
     use crate::log::{EndedTransactions, LeaderEpochs, ProducerStateMap, Recovered, Run, WalSpan};
 
     /// Three closed segments of 100 bytes each, an open one, and a run that is only in the write-ahead log.

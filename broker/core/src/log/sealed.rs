@@ -8,11 +8,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use chronik_protocol::ids::{Offset, WalPosition};
+use chronik_protocol::record_batch::NO_TIMESTAMP;
 
 use super::partition_log::PartitionLog;
 use super::tail::{Run, WalSpan};
-use crate::ids::{Offset, WalPosition};
-use crate::record_batch::NO_TIMESTAMP;
 
 /// Runs in the order of their offsets. They begin at the durable end, unless this broker began to note them in between.
 #[derive(Clone, Debug, Default)]

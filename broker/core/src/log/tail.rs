@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use chronik_protocol::ids::{Offset, WalPosition};
+use chronik_protocol::record_batch::{Batches, Crc};
 use thiserror::Error;
 
 use super::read::trim_run;
-use crate::ids::{Offset, WalPosition};
-use crate::record_batch::{Batches, Crc};
 
 /// A range of the WAL: `len` bytes from `position` on. This is the position of a [`crate::wal`] run, not of its
 /// group.
@@ -175,9 +175,10 @@ fn held(run: &Run) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use chronik_protocol::ids::LeaderEpoch;
+    use chronik_protocol::record_batch::BatchBuilder;
+
     use super::*;
-    use crate::ids::LeaderEpoch;
-    use crate::record_batch::BatchBuilder;
 
     /// A run of one-record batches.
     fn run(base_offset: Offset, last_offset: Offset) -> Run {

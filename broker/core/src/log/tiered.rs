@@ -11,10 +11,11 @@
 
 use std::sync::Arc;
 
+use chronik_protocol::ids::Offset;
+
 use super::following::StartState;
 use super::partition_log::PartitionLog;
 use super::producer_state::ProducerStateMap;
-use crate::ids::Offset;
 use crate::metadata::config::tier::Tiering;
 use crate::planted::Bug;
 use crate::tier::TierState;

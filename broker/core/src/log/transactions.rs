@@ -3,9 +3,8 @@
 
 use std::collections::VecDeque;
 
+use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId};
 use serde::{Deserialize, Serialize};
-
-use crate::ids::{Offset, ProducerEpoch, ProducerId};
 
 /// A transaction whose records consumers skip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +20,7 @@ pub struct AbortedTransaction {
 
 impl AbortedTransaction {
     /// Whether the batch has records of this transaction.
-    pub fn contains(&self, batch: &crate::record_batch::BatchHeader) -> bool {
+    pub fn contains(&self, batch: &chronik_protocol::record_batch::BatchHeader) -> bool {
         batch.is_transactional()
             && self.producer_id == batch.producer_id
             && (self.first_offset..self.last_offset).contains(&batch.base_offset)

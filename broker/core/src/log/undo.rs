@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 
+use chronik_protocol::ids::{Offset, ProducerId};
+use chronik_protocol::record_batch::BatchHeader;
+
 use super::codec::{Reader, SnapshotError, Writer};
 use super::producer_snapshot::{read_batch, read_producer, write_batch, write_producer};
 use super::producer_state::{BATCHES_KEPT, Batch, Producer, ProducerStateMap};
-use crate::ids::{Offset, ProducerId};
-use crate::record_batch::BatchHeader;
 
 const VERSION: u16 = 2;
 /// A client has five batches in flight. This limits the memory for those that do not wait for their commit.

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use chronik_protocol::ids::{BrokerId, TopicId, TopicIdPartition};
+
 use super::config::{self, MIN_IN_SYNC, TopicConfig};
 use super::image::{
     BrokerRegistration, ConfigMap, INTERNAL_TOPICS, MetadataImage, NO_LEADER, PartitionImage, TopicImage,
@@ -10,7 +12,6 @@ use super::image::{
 use super::link::Copied;
 use super::record::{ConfigResource, FEATURE_LEVEL, MetadataError, MetadataRecord, SAFE_DEFAULTS_LEVEL};
 use super::tier::DeletedTopic;
-use crate::ids::{BrokerId, TopicId, TopicIdPartition};
 use crate::link::status::State;
 use crate::wal::profile;
 
@@ -442,7 +443,7 @@ impl<'a> MetadataDelta<'a> {
     fn edit_broker(
         &mut self,
         id: BrokerId,
-        epoch: crate::ids::BrokerEpoch,
+        epoch: chronik_protocol::ids::BrokerEpoch,
         edit: impl FnOnce(&mut BrokerRegistration),
     ) -> Result<(), MetadataError> {
         match Arc::make_mut(&mut self.next.brokers).get_mut(&id) {

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use chronik_protocol::ids::BrokerId;
 use serde::{Deserialize, Serialize};
 
 use super::config::TopicConfig;
 use super::image::{INTERNAL_TOPICS, NO_LEADER, PartitionImage};
-use crate::ids::BrokerId;
 use crate::planted::Bug;
 use crate::wal::profile::AckMode;
 

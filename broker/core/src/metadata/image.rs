@@ -6,6 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use chronik_protocol::ids::{
+    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid,
+};
 use rpds::RedBlackTreeMapSync;
 
 use super::batch::Unfinished;
@@ -18,7 +21,6 @@ use super::record::{
     MetadataRecord, Reassignment,
 };
 use super::tier::TierImage;
-use crate::ids::{BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, PartitionEpoch, ProducerId, TopicId, Uuid};
 use crate::security::acl::Acls;
 use crate::security::quota::Quotas;
 use crate::security::users::Users;

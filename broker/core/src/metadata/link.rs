@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use chronik_protocol::ids::{LeaderEpoch, Offset, Uuid};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use super::image::{MetadataImage, TopicImage};
 use super::record::MetadataRecord;
-use crate::ids::{LeaderEpoch, Offset, Uuid};
 use crate::link::LinkSpec;
 use crate::link::status::State;
 use crate::log::Writers;
@@ -109,7 +109,7 @@ impl Copied {
 }
 
 impl LinkedTopic {
-    pub fn record(self, topic_id: crate::ids::TopicId) -> MetadataRecord {
+    pub fn record(self, topic_id: chronik_protocol::ids::TopicId) -> MetadataRecord {
         MetadataRecord::LinkedTopic { topic_id, state: Box::new(self) }
     }
 

@@ -11,6 +11,7 @@ mod early_acks;
 pub mod image;
 pub mod link;
 pub mod record;
+pub mod testing;
 pub mod tier;
 
 pub use batch::{Applied, batches};
@@ -22,6 +23,3 @@ pub use record::{
     ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataRecord,
     Reassignment, SecurityProtocol,
 };
-
-#[cfg(test)]
-mod tests;

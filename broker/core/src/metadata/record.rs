@@ -6,16 +6,16 @@
 
 use std::collections::BTreeSet;
 
+use chronik_protocol::ids::{
+    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, ProducerId, TopicId,
+    TopicIdPartition, Uuid,
+};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::EarlyAcks;
 use super::link::{Copied, Link, LinkedTopic};
 use super::tier::{DeletedTopic, Restore, TierOwner};
-use crate::ids::{
-    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, ProducerId, TopicId,
-    TopicIdPartition, Uuid,
-};
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 use crate::security::users::{Credential, ScramMechanism};
@@ -301,7 +301,7 @@ pub enum MetadataRecord {
         topic_id: TopicId,
     },
     /// Group and transactional ids belong to the same partitions of this internal topic as in Kafka. Without
-    /// this record, those with a negative hash belong to others: see [`crate::coordinator::partition_of_id`].
+    /// this record, those with a negative hash belong to others: see `partition_of_id` of the coordinators.
     KafkaPlacement {
         topic_id: TopicId,
     },

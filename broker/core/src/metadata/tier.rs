@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use chronik_protocol::ids::{Offset, TopicId, TopicIdPartition, Uuid};
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
 use super::image::ConfigMap;
 use super::link::LinkedTopic;
 use super::record::MetadataRecord;
-use crate::ids::{Offset, TopicId, TopicIdPartition, Uuid};
 use crate::tier::TierState;
 
 /// Tells this cluster from another one with the same id, which must not use the same store.

@@ -3,8 +3,9 @@
 //! Elections go by the recorded rule. So a weaker one is used only after it is recorded, and a stronger one is recorded only after the
 //! ISR has flushed what was acknowledged before.
 
+use chronik_protocol::ids::{Offset, PartitionEpoch};
+
 use crate::controller::AckChange;
-use crate::ids::{Offset, PartitionEpoch};
 use crate::log::PartitionLog;
 use crate::metadata::{AckRule, PartitionImage};
 

@@ -17,10 +17,10 @@
 //! A log that is [incomplete](PartitionLog::is_incomplete) is replaced as soon as a leader has answered, since gaps cannot be found
 //! by epochs. It asks only when it cannot be elected any more.
 
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use thiserror::Error;
 
 use super::{Answer, Fetch, FetchResult, RestartReason};
-use crate::ids::{BrokerId, LeaderEpoch, Offset};
 use crate::log::{PartitionLog, SnapshotError, StartState};
 use crate::metadata::PartitionImage;
 use crate::planted::Bug;

@@ -13,10 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionEpoch};
+
 use super::ack_rule::AckRules;
 use super::{Fetch, FetchResult};
 use crate::controller::AckChange;
-use crate::ids::{BrokerId, LeaderEpoch, Offset, PartitionEpoch};
 use crate::log::{EarlyLimit, PartitionLog, Replica};
 use crate::metadata::{AckRule, PartitionImage};
 use crate::planted::Bug;

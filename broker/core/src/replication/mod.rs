@@ -15,18 +15,17 @@ mod tests;
 mod throttle;
 mod window;
 
+use bytes::Bytes;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
 pub use follower::{FollowError, Follower, Step};
 pub use leader::{IsrProposal, Leader};
+use serde::{Deserialize, Serialize};
 pub use throttle::{Throttle, Throttles};
 pub use window::Window;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
-use crate::ids::{LeaderEpoch, Offset};
 use crate::log::{PartitionLog, StartState};
 use crate::planted::Bug;
-use crate::record_batch::{BatchHeader, Batches, Crc};
 
 /// A follower's request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,15 +4,15 @@ mod early_acks;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-
-use super::*;
-use crate::ids::{
+use chronik_protocol::ids::{
     BrokerId, LeaderEpoch, Offset, PartitionEpoch, ProducerEpoch, ProducerId, TopicId, TopicIdPartition,
     Uuid, WalPosition,
 };
+use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Crc, EndMarker, patch_base};
+
+use super::*;
 use crate::log::{Effect, PartitionLog, Replica};
 use crate::metadata::PartitionImage;
-use crate::record_batch::{BatchBuilder, BatchHeader, Batches, Crc, EndMarker, patch_base};
 use crate::wal::format::{EntryKind, Item};
 
 const LAG_MAX_MS: i64 = 10_000;

@@ -1,7 +1,8 @@
 //! Limits the rate at which replicas catch up. Replicas in sync are never throttled, nor are partitions with too few of them:
 //! producers wait for both.
 
-use crate::ids::TopicIdPartition;
+use chronik_protocol::ids::TopicIdPartition;
+
 use crate::metadata::config::broker_value_of;
 use crate::metadata::{MetadataImage, PartitionImage, TopicImage};
 
@@ -90,34 +91,16 @@ impl Throttles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::testing::{brokers, in_sync, reassigned, replicated, with_setting};
     use crate::metadata::ConfigResource;
+    use crate::metadata::testing::{founded, with_setting};
 
     fn with_rate(image: &MetadataImage, throttle: Throttle, rate: &str) -> MetadataImage {
         with_setting(image, ConfigResource::BrokerDefault, throttle.setting(), rate)
     }
 
     #[test]
-    fn kafkas_throttle_replaces_the_default_one() {
-        let image = replicated(&brokers(3), "t", &[2, 3], 2);
-        let id = TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 };
-        assert_eq!(Throttle::of_follower(&image, id), None);
-        let image = with_rate(&reassigned(&image, &[1, 2]), Throttle::Follower, "5");
-        for (replicas, is_listed) in [("", false), ("0:2,1:1", false), ("1:2, 0:1", true), ("*", true)] {
-            let topic = || ConfigResource::Topic("t".into());
-            let image = with_setting(&image, topic(), "follower.replication.throttled.replicas", replicas);
-            let image = with_setting(&image, topic(), "leader.replication.throttled.replicas", replicas);
-            let expected = if is_listed { Throttle::Follower } else { Throttle::Reassignment };
-            assert_eq!(Throttle::of_follower(&image, id), Some(expected), "{replicas}");
-            assert_eq!(Throttle::of_leader(&image, id).is_some(), is_listed, "{replicas}");
-            let urgent = in_sync(&image, &[2]);
-            assert_eq!((Throttle::of_follower(&urgent, id), Throttle::of_leader(&urgent, id)), (None, None));
-        }
-    }
-
-    #[test]
     fn the_rate_is_kept_and_can_be_raised() {
-        let (slow, throttle) = (with_rate(&brokers(1), Throttle::Leader, "100"), Some(Throttle::Leader));
+        let (slow, throttle) = (with_rate(&founded(), Throttle::Leader, "100"), Some(Throttle::Leader));
         let (mut throttles, mut sent) = (Throttles::default(), 0);
         for now_ms in 1..=60_000 {
             throttles.refill(&slow, now_ms);
@@ -129,7 +112,7 @@ mod tests {
         assert_eq!(sent, 6_000);
         throttles.spend(throttle, 1 << 20);
         assert!(!throttles.allows(throttle) && throttles.allows(None));
-        throttles.refill(&brokers(1), 60_001);
+        throttles.refill(&founded(), 60_001);
         assert!(throttles.allows(throttle));
     }
 }

@@ -8,11 +8,13 @@
 
 use std::collections::BTreeMap;
 
+use chronik_protocol::ids::{
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, WalPosition,
+};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::compaction::ClosedSegment;
-use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, WalPosition};
 use crate::log::retention::Stretch;
 use crate::log::{
     AbortedTransaction, Ended, LeaderEpochs, PartitionLog, ProducerStateMap, Removals, SnapshotError, UndoLog,

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use chronik_protocol::ids::{Offset, TopicIdPartition, WalPosition};
+use chronik_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
 
 use super::checkpoint::{Checkpoint, PartitionState, SegmentState};
-use crate::ids::{Offset, TopicIdPartition, WalPosition};
 use crate::log::{
     EndedTransactions, LeaderEpochs, ProducerBudget, ProducerStateMap, Recovered, Run, UndoLog, WalSpan,
 };
-use crate::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
 use crate::wal::format::{EntryKind, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Row};
 

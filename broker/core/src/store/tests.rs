@@ -2,11 +2,14 @@ mod truncation;
 
 use std::collections::BTreeMap;
 
+use chronik_protocol::ids::{
+    LeaderEpoch, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, Uuid, WalPosition,
+};
+use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Verified, patch_base};
+
 use super::checkpoint::{Base, Checkpoint, CheckpointError, PartitionState, SegmentState};
 use super::replay::Replay;
-use crate::ids::{LeaderEpoch, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, Uuid, WalPosition};
 use crate::log::{AbortedTransaction, EndMarker};
-use crate::record_batch::{BatchBuilder, BatchHeader, Verified, patch_base};
 use crate::wal::format::{EntryKind, GroupHeader, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Row};
 

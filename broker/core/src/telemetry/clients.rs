@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chronik_protocol::ids::Uuid;
 use kafka_protocol::error::ResponseError;
 
 use super::otlp::{Readings, Series};
 use super::subscriptions::{Assignment, Client, Subscriptions};
-use crate::ids::Uuid;
 use crate::metadata::MetadataImage;
 
 /// The maximum number of clients, as in Kafka.
@@ -198,7 +198,7 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::testing::{apply, cluster};
+    use crate::metadata::testing::{apply, founded};
     use crate::metadata::{ConfigResource, MetadataRecord};
     use crate::telemetry::otlp;
 
@@ -210,7 +210,7 @@ mod tests {
         };
         let records =
             subscriptions.iter().flat_map(|(name, settings)| settings.iter().map(|s| record(name, s)));
-        let image = cluster(&[(1, None)]);
+        let image = founded();
         let image = apply(&image, &records.collect::<Vec<_>>());
         MetadataImage::from_records(image.local().clone(), subscriptions.len() as u64, &image.to_records())
             .unwrap()

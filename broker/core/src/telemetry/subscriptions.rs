@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_protocol::ids::{Uuid, kafka_text};
 use regex::Regex;
 
-use crate::ids::{Uuid, kafka_text};
 use crate::metadata::MetadataImage;
 use crate::metadata::config::client_metrics::{
     Attribute, INTERVAL, MATCH, METRICS, items, patterns, subscription_setting,

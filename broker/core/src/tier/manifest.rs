@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use chronik_protocol::ids::Offset;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Offset;
 use crate::log::retention::Stretch;
 
 pub const PAGE_ENTRIES: usize = 32;

@@ -10,13 +10,13 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{Batches, Crc, NO_TIMESTAMP};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{Extent, Manifest, ObjectId};
 use super::sealed::{self, FormatError};
-use crate::ids::Offset;
 use crate::log::{AbortedTransaction, StartState};
-use crate::record_batch::{Batches, Crc, NO_TIMESTAMP};
 
 /// Consumers ask for this much of a partition by default. A larger batch is a chunk by itself.
 pub const CHUNK_BYTES: usize = 1 << 20;

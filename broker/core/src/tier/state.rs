@@ -1,10 +1,10 @@
 //! What the metadata says about a partition in the tier, and how its leader changes that.
 
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{Entry, ObjectId};
 use super::object::Footer;
-use crate::ids::{LeaderEpoch, Offset, TopicId};
 
 /// The committed state of a partition in the tier. Its size does not depend on the number of objects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,12 +10,13 @@
 
 use std::collections::VecDeque;
 
+use chronik_protocol::ids::WalPosition;
+
 use super::format::{
     BLOCK, Entry, FILE_HEADER_LEN, FileHeader, GROUP_HEADER_LEN, ITEM_LEN, Item, Layout, round_up,
 };
 use super::policy::{GroupPolicy, Load, policy_of};
 use super::profile::WalProfile;
-use crate::ids::WalPosition;
 
 /// The largest entry body: the format has 32 bits for the length of a group. A file is made as large as it needs.
 pub const ENTRY_BYTES_MAX: u64 = u32::MAX as u64 / 2;

@@ -12,10 +12,9 @@
 //! CRC32C. All numbers are little-endian. A block that has been submitted is never written again.
 
 use bytes::Bytes;
+use chronik_protocol::ids::{DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid, WalPosition};
+use chronik_protocol::record_batch::patch_base;
 use thiserror::Error;
-
-use crate::ids::{DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid, WalPosition};
-use crate::record_batch::patch_base;
 
 /// The unit of writing: groups start and end on multiples of it, buffers are aligned to it.
 pub const BLOCK: usize = 4096;

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use chronik_protocol::ids::WalPosition;
+
 use super::format::{FILE_HEADER_LEN, PreviousFile};
-use crate::ids::WalPosition;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Slot {

@@ -10,11 +10,12 @@
 
 use std::fmt;
 
+use chronik_protocol::ids::{DiskUuid, WalPosition};
+
 use super::format::{
     BLOCK, FILE_HEADER_LEN, FileHeader, FormatError, GroupHeader, Item, PreviousFile, decode_directory,
     decode_end_directory, decode_group, peek_header, peek_trailer,
 };
-use crate::ids::{DiskUuid, WalPosition};
 
 /// A sector that the device failed to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

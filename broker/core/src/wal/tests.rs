@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use chronik_protocol::ids::{DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid, WalPosition};
+use chronik_protocol::record_batch::BatchBuilder;
 
 use super::commit::{ActiveFile, Done, GroupCommit, Step};
 use super::format::{BLOCK, Entry, EntryKind, FILE_HEADER_LEN, FileHeader, PreviousFile};
 use super::profile::{PolicyKind, WalProfile, built_in};
 use super::recovery::{Event, Media, PlantedBugs, Recovered, Row, Unreadable, recover};
-use crate::ids::{DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid, WalPosition};
-use crate::record_batch::BatchBuilder;
 
 const FILE_BYTES: u64 = 32 * BLOCK as u64;
 const WAL: DiskUuid = DiskUuid(Uuid::from_u128(7));

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use chronik_core::controller::ControllerError;
+use chronik_controller::ControllerError;
 use kafka_protocol::error::ResponseError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -6,9 +6,9 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use chronik_core::controller::{BrokerAnswer, BrokerRequest, require_level};
-use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_controller::{BrokerAnswer, BrokerRequest, require_level};
 use chronik_core::metadata::record::SAFE_DEFAULTS_LEVEL;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use chronik_core::controller::{BrokerRequest, LinkChange, require_level};
+use chronik_controller::{BrokerRequest, LinkChange, require_level};
 use chronik_core::link::status::{LinkStatus, Preview, Selection};
 use chronik_core::link::{LinkSpec, check_name};
 use chronik_core::metadata::record::LINKS_LEVEL;

@@ -7,12 +7,12 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::{Method, StatusCode, Uri};
 use axum::{Extension, Json};
-use chronik_core::controller::{
+use chronik_controller::{
     BrokerAnswer, BrokerRequest, LeaseRequest, MaintenanceRequest, Operation, remaining, require_level,
 };
-use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::metadata::Lease;
 use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

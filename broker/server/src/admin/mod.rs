@@ -22,6 +22,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+pub use access::{Access, Caller, Denied, read_token};
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{ConnectInfo, Path, RawQuery, Request, State};
@@ -30,26 +31,25 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use chronik_core::controller::BrokerRequest;
-use chronik_core::ids::BrokerId;
-use chronik_core::{group, txn};
+use chronik_controller::BrokerRequest;
+use chronik_coordinators::{group, txn};
+use chronik_protocol::ids::BrokerId;
+pub use failure::Failure;
+pub use give_up::{GiveUpRequest, GiveUpResponse, PartitionName};
+pub use maintenance::{LeaseHolder, LeaseResponse, Progress};
 use prometheus_client::registry::Registry;
+pub use recopy::RecopyResponse;
+pub use restart::{AffectedPartition, DiskLossResponse, PostRestartResponse, PreRestartResponse};
 use serde_json::json;
+pub use tier::{DeletedTopicView, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
 use tokio::net::TcpListener;
+pub use views::{Cluster, Identity, PartitionCounts};
 
 use crate::audit::AuditLog;
 use crate::broker::Broker;
 use crate::health::Health;
 use crate::metrics::{LinkSeries, Metrics};
 use crate::monitoring;
-pub use access::{Access, Caller, Denied, read_token};
-pub use failure::Failure;
-pub use give_up::{GiveUpRequest, GiveUpResponse, PartitionName};
-pub use maintenance::{LeaseHolder, LeaseResponse, Progress};
-pub use recopy::RecopyResponse;
-pub use restart::{AffectedPartition, DiskLossResponse, PostRestartResponse, PreRestartResponse};
-pub use tier::{DeletedTopicView, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
-pub use views::{Cluster, Identity, PartitionCounts};
 
 /// The name of this port in logs.
 const LISTENER: &str = "ADMIN";

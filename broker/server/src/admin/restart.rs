@@ -1,9 +1,9 @@
 //! `GET /v1/brokers/{id}/pre-restart`, `/post-restart` and `/disk-loss-safe`. Core decides; this formats them as JSON.
 
-use chronik_core::controller::{
+use chronik_controller::{
     AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
 };
-use chronik_core::ids::BrokerId;
+use chronik_protocol::ids::BrokerId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +74,7 @@ impl DiskLossResponse {
 }
 
 pub(super) fn list(affected: AffectedList) -> Vec<AffectedPartition> {
-    let one = |a: chronik_core::controller::Affected| AffectedPartition {
+    let one = |a: chronik_controller::Affected| AffectedPartition {
         topic: a.topic.to_string(),
         partition: a.partition,
         reason: a.reason,

@@ -6,7 +6,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::handler::Handler;
 use axum::routing::{MethodFilter, get, on};
 use axum::{Json, Router};
-use chronik_core::controller::Operation;
+use chronik_controller::Operation;
 use chronik_core::link::LinkSpec;
 use chronik_core::link::status::{LinkStatus, Preview, Selection};
 use schemars::generate::SchemaSettings;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use chronik_core::ids::BrokerId;
 use chronik_core::link::status::{Lag, LinkStatus, State as LinkState};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
+use chronik_protocol::ids::BrokerId;
 use futures::future::{OptionFuture, join_all};
 use schemars::JsonSchema;
 use serde::Serialize;

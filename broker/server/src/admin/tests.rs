@@ -203,7 +203,7 @@ async fn a_configuration_can_be_checked_before_a_restart() {
 
 #[tokio::test]
 async fn metrics_follow_changes_of_profiles() {
-    use chronik_core::controller::{AlterOp, ConfigOp, incremental_alter_configs};
+    use chronik_controller::{AlterOp, ConfigOp, incremental_alter_configs};
     use chronik_core::metadata::ConfigResource;
 
     let (address, admin) = start(None).await;

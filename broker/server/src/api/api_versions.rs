@@ -1,7 +1,7 @@
 //! ApiVersions (18): returns the served APIs from the table, and the finalized features (KIP-584). Also
 //! receives the client's name and version (KIP-511).
 
-use chronik_core::controller::FEATURE_NAME;
+use chronik_controller::FEATURE_NAME;
 use chronik_core::metadata::record::{CLIENT_METRICS_LEVEL, FEATURE_LEVEL, SHARE_GROUPS_LEVEL};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
@@ -133,9 +133,10 @@ fn is_software(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::ApiVersionsRequest;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::messages::ApiVersionsRequest;
 
     fn client(name: &'static str, version: &'static str) -> ApiVersionsRequest {
         ApiVersionsRequest::default()

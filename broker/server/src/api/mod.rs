@@ -23,15 +23,14 @@ pub(crate) mod testing;
 mod tests;
 mod transactions;
 
-use chronik_core::ids::{TopicId, Uuid};
+pub use access::Access;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::{TopicId, Uuid};
 use chronik_storage::handle::BoxFuture;
+pub use data::fetch;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, TopicName};
 use kafka_protocol::protocol::StrBytes;
-
-pub use access::Access;
-pub use data::fetch;
 pub use newest::Unchanged;
 pub use request::{Close, Frame, FrameError, Reply, Request, RequestHead, RequestPermit, Responder};
 

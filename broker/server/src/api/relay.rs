@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::ids::BrokerId;
 use chronik_core::metadata::record::SECURITY_LEVEL;
 use chronik_core::security::acl::Standing;
-use chronik_core::wire::guard;
+use chronik_protocol::ids::BrokerId;
+use chronik_protocol::wire::guard;
 use chronik_storage::Blob;
 use kafka_protocol::messages::{
     ApiKey, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, ElectLeadersRequest,

@@ -7,16 +7,16 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_core::controller::{
+use chronik_controller::{
     NewTopic, Registration, create_topics, fence_broker, register_broker, unfence_broker,
-};
-use chronik_core::ids::{
-    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, ProducerEpoch, ProducerId, TopicId,
-    TopicIdPartition, Uuid,
 };
 use chronik_core::log::{AbortedTransaction, ActiveProducer, AppendError, ProducerStateMap};
 use chronik_core::metadata::{Listener, MetadataRecord, SecurityProtocol, TopicConfig};
-use chronik_core::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified, patch_base};
+use chronik_protocol::ids::{
+    BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, ProducerEpoch, ProducerId, TopicId,
+    TopicIdPartition, Uuid,
+};
+use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified, patch_base};
 use chronik_storage::clock::SystemClock;
 use chronik_storage::handle::{Acks, Produced};
 use chronik_storage::handle::{FoundOffset, Listeners, Logs, Offsets, PartitionHandle, ReadBytes, ReadError};

@@ -3,11 +3,11 @@
 
 use std::sync::atomic::Ordering;
 
-use chronik_core::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId as Id, Uuid};
+use chronik_coordinators::txn::Producer;
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use chronik_core::record_batch::BatchBuilder;
-use chronik_core::txn::Producer;
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId as Id, Uuid};
+use chronik_protocol::record_batch::BatchBuilder;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::*;
 
@@ -361,7 +361,7 @@ async fn what_began_in_an_earlier_term_ends_with_it() {
     }
     assert!(coordinator.look_in(before, |_| ()).is_none());
     assert!(coordinator.look_in(Term { partition: 0, epoch: epoch() }, |_| ()).is_some());
-    let call = chronik_core::txn::Call::Describe(text("tx"));
+    let call = chronik_coordinators::txn::Call::Describe(text("tx"));
     let refused = coordinator.call_in(before, call).await.unwrap();
     assert_eq!(refused.unwrap_err().code(), NOT_COORDINATOR);
 }

@@ -14,12 +14,11 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use chronik_core::ids::BrokerId;
-use serde_json::json;
-
+use chronik_protocol::ids::BrokerId;
 pub use event::{Actor, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use flood::{Admission, Flood};
 pub use output::{AuditConfig, Destination};
+use serde_json::json;
 
 use crate::metrics::AuditMetrics;
 

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use chronik_core::ids::BrokerId;
 use chronik_core::security::ANONYMOUS;
 use chronik_core::security::acl::Standing;
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::protocol::StrBytes;
 
 use crate::broker::throttler::ConnectionQuotas;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use chronik_core::ids::{Offset, Uuid};
+use chronik_protocol::ids::{Offset, Uuid};
 use chronik_storage::lock;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
-use chronik_core::controller::ControllerError;
-use chronik_core::ids::DiskUuid;
+use chronik_controller::ControllerError;
 use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
+use chronik_protocol::ids::DiskUuid;
 use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::{LedPartition, LocalReplica};
 use chronik_storage::wal::ChosenMode;

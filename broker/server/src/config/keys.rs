@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use chronik_core::ids::BrokerId;
 use chronik_core::metadata::config::table::broker_setting;
 use chronik_core::metadata::config::{
     BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting, Update,
 };
+use chronik_protocol::ids::BrokerId;
 use chronik_storage::wal::FlushMode;
 
 use super::{Config, EngineChoice, authorizer, kafka, listeners::HostPort, tier};
@@ -711,8 +711,9 @@ pub fn listing() -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeSet;
+
+    use super::*;
 
     #[test]
     fn names_are_unique_and_defaults_are_allowed() {

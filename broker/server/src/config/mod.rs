@@ -23,27 +23,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use chronik_core::ids::BrokerId;
+pub use args::BrokerArgs;
+pub use authentication::Authentication;
+pub use check::check_file;
 use chronik_core::metadata::LocalConfig;
 use chronik_core::metadata::config::table::broker_setting;
 use chronik_core::metadata::config::{CORDONED, ConfigError as SettingError, check_cordoned, groups};
 use chronik_core::security::acl::Policy;
 use chronik_core::security::quota::Windows;
 use chronik_core::wal::profile::{self, WalProfile};
+use chronik_protocol::ids::BrokerId;
 use chronik_storage::wal::FlushMode;
-use thiserror::Error;
-
-use crate::audit::AuditConfig;
-use crate::peer::TlsMode;
-pub use args::BrokerArgs;
-pub use authentication::Authentication;
-pub use check::check_file;
 pub use client::ClientConfig;
 use keys::optional;
 pub use keys::{KEYS, Key, find, listing};
 pub use listeners::{HostPort, Listener, PeerListener};
+use thiserror::Error;
 pub use tls::{TlsPorts, altered_tls};
 use values::{Values, has_placeholder, profile_key};
+
+use crate::audit::AuditConfig;
+use crate::peer::TlsMode;
 
 /// Whether the WAL uses io_uring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

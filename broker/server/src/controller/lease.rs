@@ -3,7 +3,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use chronik_core::controller::LeaseTimer;
+use chronik_controller::LeaseTimer;
 use chronik_core::metadata::MetadataImage;
 use chronik_storage::clock::steady_ms;
 

@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use chronik_core::controller::{
+use chronik_controller::{
     ControllerError, DiskDelay, HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions,
 };
-use chronik_core::ids::{BrokerEpoch, BrokerId};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Impairment, MetadataImage, MetadataRecord};
 use chronik_core::planted::Bug;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::BoxFuture;
 use kafka_protocol::error::ResponseError;

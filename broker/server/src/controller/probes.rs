@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use chronik_core::controller::Probes;
+use chronik_controller::Probes;
 use chronik_storage::clock::steady_ms;
 use futures::future::join_all;
 use tokio::time::sleep;

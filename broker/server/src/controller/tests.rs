@@ -1,4 +1,4 @@
-use chronik_core::ids::BrokerId;
+use chronik_protocol::ids::BrokerId;
 
 use crate::quorum::tests::cluster::{Node, cluster, cluster_with, until};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::compression;
-use chronik_core::ids::{LeaderEpoch, Offset};
-use chronik_core::record_batch::{Batches, Crc, EndMarker, HEADER_LEN, RecordIter};
+use chronik_protocol::compression;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Batches, Crc, EndMarker, HEADER_LEN, RecordIter};
 use chronik_storage::handle::{PartitionHandle, ReadError};
 use tokio::sync::Notify;
 

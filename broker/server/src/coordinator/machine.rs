@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_coordinators::coordinator::RecordError;
 use chronik_core::clock::Now;
-use chronik_core::coordinator::RecordError;
 use chronik_core::expired::Expired;
-use chronik_core::ids::{ProducerEpoch, ProducerId};
 use chronik_core::metadata::MetadataImage;
-use chronik_core::record_batch::{BatchBuilder, EndMarker, Verified};
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{BatchBuilder, EndMarker, Verified};
 
 /// A state machine without I/O, which holds the state of one partition of an internal topic. A step changes the state
 /// immediately. Its answer is sent to the client only when its records, and those of all earlier steps, are durable. If they
@@ -30,7 +30,7 @@ pub trait Machine: Send + Sized + 'static {
     fn new(config: &Self::Config, batch_bytes_max: usize) -> Self;
 
     /// Applies a record while loading. Records are replayed in the order of their offsets. If another broker has
-    /// written it, `at_ms` replaces its times: see [`chronik_core::coordinator::Terms`].
+    /// written it, `at_ms` replaces its times: see [`chronik_core::terms::Terms`].
     ///
     /// # Errors
     /// When the record cannot be decoded. The state is unchanged then.

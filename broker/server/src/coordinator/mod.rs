@@ -16,22 +16,22 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use chronik_core::controller::BrokerRequest;
-use chronik_core::coordinator::partition_of_id;
-use chronik_core::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId};
+use chronik_controller::BrokerRequest;
+use chronik_coordinators::coordinator::partition_of_id;
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
-use chronik_core::record_batch::Verified;
 use chronik_core::setting;
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::Verified;
 use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::LedPartition;
 use kafka_protocol::error::ResponseError;
+pub use machine::{Machine, Origin, Outcome, Record, Transactional};
+use slot::Slot;
+use timer::Timer;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::metrics::LoadMetrics;
 use crate::quorum::MetadataStore;
-pub use machine::{Machine, Origin, Outcome, Record, Transactional};
-use slot::Slot;
-use timer::Timer;
 
 /// The answer of a machine, or Kafka's error.
 pub type Answered<A> = Result<A, ResponseError>;

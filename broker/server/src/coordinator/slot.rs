@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::clock::Now;
-use chronik_core::ids::{LeaderEpoch, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_core::log::AppendError;
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::Verified;
+use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId, TopicIdPartition};
+use chronik_protocol::record_batch::Verified;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::handle::led::LedPartition;

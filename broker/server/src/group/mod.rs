@@ -1,6 +1,6 @@
 //! The group coordinator: consumer groups, served from the partitions of `__consumer_offsets` that this broker leads.
 //!
-//! The state machine is [`chronik_core::group::Shard`]. Loading, writing and timers are in [`crate::coordinator`].
+//! The state machine is [`chronik_coordinators::group::Shard`]. Loading, writing and timers are in [`crate::coordinator`].
 
 #[cfg(test)]
 mod tests;
@@ -9,17 +9,19 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use chronik_coordinators::coordinator::RecordError;
+use chronik_coordinators::group::{
+    Answer, AssignorKind, Call, GroupConfig, MigrationPolicy, Shard, Step, Ticket,
+};
 use chronik_core::clock::Now;
-use chronik_core::coordinator::RecordError;
-use chronik_core::group::{Answer, AssignorKind, Call, GroupConfig, MigrationPolicy, Shard, Step, Ticket};
-use chronik_core::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::{BrokerSetting, broker_setting};
 use chronik_core::metadata::config::{ConfigSource, broker_values};
 use chronik_core::metadata::image::OFFSETS_TOPIC;
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::EndMarker;
 use chronik_core::setting;
+use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
+use chronik_protocol::record_batch::EndMarker;
 use chronik_storage::handle::Logs;
 use kafka_protocol::error::ResponseError;
 

@@ -4,8 +4,8 @@ mod storage;
 
 use std::time::Duration;
 
-use chronik_core::group::{Answer, Call, Caller};
-use chronik_core::record_batch::{BatchBuilder, BatchHeader, Verified};
+use chronik_coordinators::group::{Answer, Call, Caller};
+use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Verified};
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_commit_request::{
@@ -144,8 +144,8 @@ async fn requests_do_not_wait_long_for_other_replicas() {
 
 #[tokio::test]
 async fn nothing_is_written_that_replicas_are_missing_for() {
-    use chronik_core::ids::PartitionEpoch;
     use chronik_core::metadata::MetadataRecord;
+    use chronik_protocol::ids::PartitionEpoch;
     let fixture = fixture().await;
     let groups = &fixture.broker.groups;
     ask(groups, "g", commit("g", 1)).await.unwrap();
@@ -229,7 +229,7 @@ async fn after_a_failed_append_the_shard_is_loaded_again() {
 
 #[tokio::test]
 async fn offsets_of_a_deleted_topic_are_removed() {
-    use chronik_core::controller::{TopicRef, delete_topics};
+    use chronik_controller::{TopicRef, delete_topics};
     let fixture = fixture().await;
     ask(&fixture.broker.groups, "g", commit("g", 1)).await.unwrap();
     let delete = |name: &'static str| async {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use chronik_core::controller::{follow_source, warn_of_late_records};
-use chronik_core::ids::{TopicId, Uuid};
+use chronik_controller::{follow_source, warn_of_late_records};
 use chronik_core::link::status::State;
 use chronik_core::link::{Filters, Findings, Source};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::link::Link;
+use chronik_protocol::ids::{TopicId, Uuid};
 use chronik_storage::clock::now_ms;
 use chronik_storage::lock;
 use tokio::time::{Instant, timeout};

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chronik_core::controller::{BrokerRequest, LinkChange, LinkReport};
-use chronik_core::ids::TopicIdPartition;
+use chronik_controller::{BrokerRequest, LinkChange, LinkReport};
 use chronik_core::link::LinkSpec;
 use chronik_core::link::status::Lag;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::link::Link;
+use chronik_protocol::ids::TopicIdPartition;
 use chronik_storage::lock;
 use chronik_storage::logs::LogManager;
 use chronik_tier::RateLimit;

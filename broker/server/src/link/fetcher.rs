@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use chronik_client::{Connection, error_name};
-use chronik_core::ids::Uuid;
 use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::ids::Uuid;
 use chronik_storage::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};

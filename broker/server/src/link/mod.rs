@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chronik_core::ids::BrokerId;
 use chronik_core::link::LinkSpec;
 use chronik_core::metadata::Changes;
+use chronik_protocol::ids::BrokerId;
 use chronik_storage::lock;
 use chronik_storage::logs::LogManager;
 use futures::future::join_all;

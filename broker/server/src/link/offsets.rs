@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_client::error_name;
-use chronik_core::group::{Answer, Call};
-use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_coordinators::group::{Answer, Call};
 use chronik_core::link::status::some_of;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::controller::LinkReport;
-use chronik_core::ids::{LeaderEpoch, Offset, Uuid};
+use chronik_controller::LinkReport;
 use chronik_core::link::status::Lag;
 use chronik_core::link::{Mismatch, NewBatches, new_batches};
 use chronik_core::metadata::link::LinkedTopic;
-use chronik_core::record_batch::{BatchHeader, empty_batch, patch_base};
+use chronik_protocol::ids::{LeaderEpoch, Offset, Uuid};
+use chronik_protocol::record_batch::{BatchHeader, empty_batch, patch_base};
 use chronik_storage::clock::{now_ms, steady_ms};
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::lock;

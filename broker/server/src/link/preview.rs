@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use chronik_core::controller::{LinkChange, preview_link};
-use chronik_core::ids::{TopicId, Uuid};
+use chronik_controller::{LinkChange, preview_link};
 use chronik_core::link::status::{Preview, TopicPreview, some_of};
 use chronik_core::link::{LinkSpec, Source, SourceTopic};
+use chronik_protocol::ids::{TopicId, Uuid};
 
 use super::LinkService;
 use super::source::{Groups, Position, SourceClient};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
-use chronik_core::controller::finish_promotion;
-use chronik_core::ids::{Offset, TopicIdPartition};
+use chronik_controller::finish_promotion;
 use chronik_core::link::status::{State, some_of};
+use chronik_protocol::ids::{Offset, TopicIdPartition};
 use tokio::time::Instant;
 
 use super::LinkService;

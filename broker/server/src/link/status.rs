@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::link::status::{Lag, LinkStatus, State, TopicStatus};
 use chronik_core::metadata::TopicImage;
 use chronik_core::metadata::link::LinkedTopic;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::lock;
 
 use super::LinkService;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use chronik_core::ids::kafka_text;
 use chronik_core::telemetry::otlp::TOTAL;
 use chronik_core::telemetry::{Client, Clients, Pushed, Series};
+use chronik_protocol::ids::kafka_text;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::encoding::text::encode_registry;
@@ -108,9 +108,11 @@ fn of_client<'a>(client: &'a Client, instance_id: &'a str) -> [(&'a str, &'a str
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use chronik_core::ids::Uuid;
     use std::sync::Arc;
+
+    use chronik_protocol::ids::Uuid;
+
+    use super::*;
 
     #[test]
     fn series_are_grouped_by_name() {

@@ -1,6 +1,6 @@
 //! The metrics of consumer groups.
 
-use chronik_core::group::Counts;
+use chronik_coordinators::group::Counts;
 use chronik_storage::metrics::Labels;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;

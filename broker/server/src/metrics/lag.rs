@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use chronik_core::group::lag::{GroupLag, age_ms, records};
+use chronik_coordinators::group::lag::{GroupLag, age_ms, records};
 use chronik_core::metadata::MetadataImage;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;

@@ -1,6 +1,6 @@
 //! The metrics of share groups.
 
-use chronik_core::share::window::Counts;
+use chronik_coordinators::share::window::Counts;
 use chronik_storage::metrics::Labels;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use chronik_core::ids::TopicId;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::TopicId;
 use chronik_storage::metrics::{Traffic, TrafficByTopic};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;

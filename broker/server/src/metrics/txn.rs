@@ -1,6 +1,6 @@
 //! The metrics of transactions.
 
-use chronik_core::txn::Counts;
+use chronik_coordinators::txn::Counts;
 use chronik_storage::metrics::Labels;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

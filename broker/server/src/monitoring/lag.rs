@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::group::lag::{GroupLag, Oldest, PartitionLag, SeriesBudget, Unread};
-use chronik_core::ids::{BrokerId, Offset, TopicIdPartition};
+use chronik_coordinators::group::lag::{GroupLag, Oldest, PartitionLag, SeriesBudget, Unread};
 use chronik_core::metadata::MetadataImage;
-use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::setting;
+use chronik_protocol::ids::{BrokerId, Offset, TopicIdPartition};
+use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::handle::{Offsets, PartitionHandle};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};

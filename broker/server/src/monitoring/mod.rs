@@ -9,8 +9,8 @@ mod space;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::ids::BrokerId;
 use chronik_core::metadata::record::SAFE_DEFAULTS_LEVEL;
+use chronik_protocol::ids::BrokerId;
 
 use crate::broker::Broker;
 use crate::metrics::{Lags, Space};

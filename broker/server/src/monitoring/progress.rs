@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::metadata::{MetadataImage, PartitionImage};
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use futures::future::join_all;
 
 use crate::broker::Broker;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::group::lag::{GroupLag, age_ms, records};
-use chronik_core::ids::BrokerId;
+use chronik_coordinators::group::lag::{GroupLag, age_ms, records};
+use chronik_protocol::ids::BrokerId;
 
 use crate::broker::Broker;
 use crate::peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport};

@@ -16,8 +16,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use chronik_core::wire::frame::FrameSplitter;
-use chronik_core::wire::guard;
+use chronik_protocol::wire::frame::FrameSplitter;
+use chronik_protocol::wire::guard;
 use chronik_storage::admission::Admission;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;

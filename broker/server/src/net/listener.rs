@@ -198,10 +198,11 @@ pub async fn bind(name: &str, address: &str) -> io::Result<TcpListener> {
 
 #[cfg(test)]
 mod tests {
+    use chronik_controller::{AlterOp, ConfigOp, incremental_alter_configs};
+    use chronik_core::metadata::ConfigResource;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use chronik_core::controller::{AlterOp, ConfigOp, incremental_alter_configs};
-    use chronik_core::metadata::ConfigResource;
 
     async fn limit(fixture: &Fixture, name: &str, value: Option<&str>) {
         let op = if value.is_some() { AlterOp::Set } else { AlterOp::Delete };

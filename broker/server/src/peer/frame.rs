@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_core::wire::frame::{FrameError, FrameSplitter};
+use chronik_protocol::wire::frame::{FrameError, FrameSplitter};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;

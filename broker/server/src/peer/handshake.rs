@@ -4,8 +4,8 @@
 use std::time::Duration;
 use std::{fmt, io};
 
-use chronik_core::controller::DiskClaim;
-use chronik_core::ids::{BrokerEpoch, BrokerId, DiskUuid, Uuid};
+use chronik_controller::DiskClaim;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, Uuid};
 use chronik_storage::clock;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -26,20 +26,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use chronik_core::controller::DiskClaim;
-use chronik_core::ids::{BrokerId, Uuid};
+use chronik_controller::DiskClaim;
+use chronik_protocol::ids::{BrokerId, Uuid};
 use chronik_storage::lock;
-use thiserror::Error;
-use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-
 use client::Link;
 use dial::Dialer;
 pub use handshake::{Introduction, Purpose, Reason};
 pub use message::{PeerRequest, PeerResponse};
 pub use services::{Part, Service, ServiceError, Services};
 pub use stream::{PeerTls, TlsMode};
+use thiserror::Error;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::metrics::PeerMetrics;
 

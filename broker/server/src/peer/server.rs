@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_core::ids::{BrokerId, DiskUuid};
+use chronik_protocol::ids::{BrokerId, DiskUuid};
 use chronik_service::listener::{self, Place};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
-use chronik_core::ids::BrokerId;
+use chronik_protocol::ids::BrokerId;
 use chronik_storage::handle::BoxFuture;
 use thiserror::Error;
 

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::sync::atomic::Ordering;
 
-use chronik_core::ids::{DiskUuid, Uuid};
+use chronik_protocol::ids::{DiskUuid, Uuid};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::controller::BrokerRequest;
-use chronik_core::ids::BrokerEpoch;
+use chronik_controller::BrokerRequest;
 use chronik_core::metadata::Listener as AdvertisedListener;
+use chronik_protocol::ids::BrokerEpoch;
 use chronik_storage::identity::{self, IdentityError};
 
 use super::{BOOTSTRAP, EXPECTED_BROKERS, Files, LISTENERS, NotPlaced, Placement, RACK, advertised, last};
@@ -218,8 +218,8 @@ impl PlacementWatcher {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::controller::{Registration, register_broker};
-    use chronik_core::ids::{BrokerId, DiskUuid, Uuid};
+    use chronik_controller::{Registration, register_broker};
+    use chronik_protocol::ids::{BrokerId, DiskUuid, Uuid};
 
     use super::*;
 

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use chronik_core::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
 use chronik_core::wal::format::EntryKind;
 use chronik_core::wal::profile::{AckMode, PolicyKind, WalProfile};
 use chronik_core::wal::recovery::{Event, Recovered};
+use chronik_protocol::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
 use chronik_storage::disk::observe_group;
 use chronik_storage::durable;
 use chronik_storage::metrics::WalMetrics;

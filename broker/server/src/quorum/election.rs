@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::ids::Uuid;
+use chronik_protocol::ids::Uuid;
 use openraft::ServerState;
 use openraft::error::Fatal;
 use tokio::task::JoinSet;

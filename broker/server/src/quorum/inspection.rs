@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use chronik_core::controller::{DiskClaim, LogEnd};
-use chronik_core::ids::{BrokerId, DiskUuid, TopicIdPartition};
+use chronik_controller::{DiskClaim, LogEnd};
 use chronik_core::metadata::{DiskStart, MetadataImage};
+use chronik_protocol::ids::{BrokerId, DiskUuid, TopicIdPartition};
 use chronik_storage::identity::{self, DirLock, IdentityError};
 use chronik_storage::logs::{self, OpenError};
 use chronik_storage::starts::Starts;

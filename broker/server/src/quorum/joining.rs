@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::controller::{BrokerAnswer, Join};
+use chronik_controller::{BrokerAnswer, Join};
 use chronik_storage::handle::BoxFuture;
 use thiserror::Error;
 use tokio::time::timeout;

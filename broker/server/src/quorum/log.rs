@@ -7,9 +7,9 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use chronik_core::ids::{DiskUuid, WalPosition};
 use chronik_core::metadata::record::MetadataError;
 use chronik_core::metadata::{DiskStart, MetadataRecord};
+use chronik_protocol::ids::{DiskUuid, WalPosition};
 use openraft::entry::RaftPayload;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
-use chronik_core::controller::{
+use chronik_controller::{
     ControllerError, Member, VoterChange, choose_voters, is_usual, next_voters, require_level,
 };
-use chronik_core::ids::BrokerId;
 use chronik_core::metadata::record::MAINTENANCE_LEVEL;
 use chronik_core::metadata::{BrokerRegistration, Impairment, MetadataImage, MetadataRecord};
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::task::JoinSet;

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use chronik_core::controller::{ControllerError, Recovery, recover};
-use chronik_core::ids::{BrokerId, DiskUuid, Uuid};
+use chronik_controller::{ControllerError, Recovery, recover};
+use chronik_protocol::ids::{BrokerId, DiskUuid, Uuid};
+use chronik_storage::metrics::StorageMetrics;
 use chronik_storage::wal::files::sync_dir;
 use chronik_storage::wal::{Engine, FlushMode};
 use openraft::CommittedLeaderId;
@@ -21,7 +22,6 @@ use super::inspection::{Disks, StoppedDisk};
 use super::log::{LogError, LogStore};
 use super::snapshot::{self, SnapshotDir, SnapshotError};
 use crate::peer::message::raft::{LogId, Membership, SnapshotMeta, StoredMembership, Vote, Voter};
-use chronik_storage::metrics::StorageMetrics;
 
 /// The lost voters may have held elections that no survivor knows of.
 const SKIPPED_TERMS: u64 = 1_000;

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use chronik_core::controller::Backoff;
+use chronik_controller::Backoff;
 use chronik_storage::clock::steady_ms;
 
 use super::election::LEASE_MS;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use chronik_core::controller::BrokerRequest;
-use chronik_core::ids::BrokerId;
+use chronik_controller::BrokerRequest;
+use chronik_protocol::ids::BrokerId;
 use chronik_storage::handle::BoxFuture;
 
 use super::MetadataStore;

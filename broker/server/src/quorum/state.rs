@@ -1,6 +1,6 @@
 //! The state of the quorum as its leader knows it: the log ends of voters and observers.
 
-use chronik_core::ids::{BrokerId, DiskUuid};
+use chronik_protocol::ids::{BrokerId, DiskUuid};
 use openraft::RaftMetrics;
 
 use crate::peer::message::raft::{NodeId, Voter, broker_id};

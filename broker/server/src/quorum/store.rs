@@ -8,15 +8,16 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use chronik_core::controller::{
-    BrokerAnswer, BrokerRequest, ControllerError, Join, LINKED_PRODUCER_IDS, ProducerIdBlock, Quorum, decide,
+use chronik_controller::{
+    BrokerAnswer, BrokerRequest, ControllerError, Join, ProducerIdBlock, Quorum, decide,
 };
-use chronik_core::ids::{BrokerId, DiskUuid, ProducerId, TopicId, Uuid};
+use chronik_core::log::LINKED_PRODUCER_IDS;
 use chronik_core::metadata::config::tier::RESTORE_FROM;
 use chronik_core::metadata::record::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
 use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, batches};
 use chronik_core::planted::Bug;
+use chronik_protocol::ids::{BrokerId, DiskUuid, ProducerId, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
 use openraft::raft::InstallSnapshotRequest;

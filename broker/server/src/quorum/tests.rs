@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use chronik_core::controller::{ControllerError, Registration, register_broker};
-use chronik_core::ids::{BrokerId, DiskUuid, TopicId, Uuid};
+use chronik_controller::{ControllerError, Registration, register_broker};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
+use chronik_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
+use chronik_storage::metrics::StorageMetrics;
 use chronik_storage::wal::{Engine, FlushMode};
 use kafka_protocol::error::ResponseError;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
@@ -23,7 +24,6 @@ use super::machine::Machine;
 use super::snapshot::SnapshotDir;
 use super::*;
 use crate::peer::message::raft::{Applied, Entry, SnapshotMeta, StorageError, TypeConfig};
-use chronik_storage::metrics::StorageMetrics;
 
 const DISK: DiskUuid = DiskUuid(Uuid::from_u128(0xd15c));
 

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use chronik_core::ids::WalPosition;
+use chronik_protocol::ids::WalPosition;
 
 /// The effect of an entry when the log is replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::replication::{Answer, Fetch, Throttle, Window};
 use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::replica::Appended;

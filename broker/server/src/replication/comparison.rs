@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::controller::{
+use chronik_controller::{
     BrokerAnswer, BrokerRequest, Comparison, LogReport, Longest, is_active, longest_log,
 };
-use chronik_core::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use chronik_core::metadata::{MetadataImage, PartitionImage};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 

@@ -7,8 +7,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use chronik_core::replication::Window;
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::handle::BoxFuture;
 use chronik_storage::replica::Appended;

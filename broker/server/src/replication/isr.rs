@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::controller::{BrokerAnswer, BrokerRequest};
-use chronik_core::ids::{BrokerEpoch, BrokerId};
+use chronik_controller::{BrokerAnswer, BrokerRequest};
 use chronik_core::metadata::record::INTEGRITY_LEVEL;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::partition::Partition;
 use tokio::time::{MissedTickBehavior, interval, sleep};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerEpoch, BrokerId, Offset, TopicIdPartition, Uuid};
 use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle, Window};
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, Offset, TopicIdPartition, Uuid};
 use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::{PartitionHandle, ReadError};

@@ -32,18 +32,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerEpoch, BrokerId};
 use chronik_core::replication::Throttles;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::lock;
 use chronik_storage::logs::LogManager;
+use error::ReplicationError;
+use leader::Session;
+use round_trip::RoundTrips;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use crate::peer::{Part, Peers};
 use crate::quorum::MetadataStore;
-use error::ReplicationError;
-use leader::Session;
-use round_trip::RoundTrips;
 
 /// The longest time for which a leader lets a follower wait for records.
 const POLL_MAX_MS: i64 = 2_500;

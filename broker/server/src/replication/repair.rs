@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::sync::{Arc, Weak};
 
-use chronik_core::ids::{BrokerId, TopicIdPartition};
 use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::repair::{self, OtherReplica, RepairAnswer, RepairRequest, Replicas};
 use tokio::runtime::Handle;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chronik_core::ids::BrokerId;
+use chronik_protocol::ids::BrokerId;
 use tokio::time::Instant;
 
 use super::lock;

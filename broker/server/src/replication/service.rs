@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::ids::BrokerId;
+use chronik_protocol::ids::BrokerId;
 use chronik_storage::handle::BoxFuture;
 
 use super::Replication;

@@ -4,18 +4,18 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::controller::{
+use chronik_controller::{
     BrokerRequest, ControllerError, NewTopic, TopicRef, create_topics, delete_topics, fence_broker,
 };
-use chronik_core::ids::{Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, Uuid};
 use chronik_core::log::Until;
 use chronik_core::metadata::{
     Changes, Listener, LocalConfig, MetadataImage, MetadataRecord, PartitionImage, SecurityProtocol,
 };
-use chronik_core::record_batch::{
+use chronik_core::replication::Fetch;
+use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, Uuid};
+use chronik_protocol::record_batch::{
     BatchBuilder, BatchLimits, EndMarker, Origin, TimestampType, check_produced,
 };
-use chronik_core::replication::Fetch;
 use chronik_storage::admission::Admission;
 use chronik_storage::disk::{DataObserver, Disk};
 use chronik_storage::handle::{Logs, PartitionHandle};
@@ -511,8 +511,8 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
 
 #[test]
 fn answers_arrive_with_their_records() {
-    use chronik_core::ids::LeaderEpoch;
     use chronik_core::replication::{Answer, FetchResult};
+    use chronik_protocol::ids::LeaderEpoch;
     let to =
         Fetch { leader_epoch: LeaderEpoch(3), from: 7, last_epoch: None, flushed: 7, ..Fetch::default() };
     let id = |partition| TopicIdPartition { topic_id: TopicId(Uuid::from_u128(1)), partition };

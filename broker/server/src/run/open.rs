@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
-use chronik_core::controller::{BrokerAnswer, BrokerRequest, Join, Registration};
-use chronik_core::ids::{BrokerEpoch, Uuid};
+use chronik_controller::{BrokerAnswer, BrokerRequest, Join, Registration};
 use chronik_core::log::ProducerBudget;
 use chronik_core::metadata::config::CORDONED;
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{
     Changes, Listener as AdvertisedListener, LogDir, MetadataImage, SecurityProtocol,
 };
+use chronik_protocol::ids::{BrokerEpoch, Uuid};
 use chronik_storage::admission::Admission;
 use chronik_storage::clock::SystemClock;
 use chronik_storage::disk::{DataObserver, Disk};

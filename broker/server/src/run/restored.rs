@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use chronik_core::controller::{DiskClaim, Join};
-use chronik_core::ids::Uuid;
+use chronik_controller::{DiskClaim, Join};
 use chronik_core::metadata::DiskStart;
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::planted::Bug;
+use chronik_protocol::ids::Uuid;
 use chronik_storage::identity::{self, DirIdentity};
 use chronik_storage::starts::Starts;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::controller::DiskDelay;
+use chronik_controller::DiskDelay;
 use chronik_storage::logs::LogManager;
 
 use super::disk_probe::DiskProbe;

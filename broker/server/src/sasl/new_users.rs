@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use chronik_core::controller::{BrokerRequest, require_level};
+use chronik_controller::{BrokerRequest, require_level};
 use chronik_core::metadata::record::SECURITY_LEVEL;
 use chronik_core::security::users::Change;
 

@@ -5,16 +5,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
-use chronik_core::compression;
-use chronik_core::controller::{BrokerRequest, ControllerError};
-use chronik_core::ids::{Offset, TopicIdPartition};
+use chronik_controller::dead_letter_topic;
+use chronik_controller::{BrokerRequest, ControllerError};
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::dead_letter::Letters;
+use chronik_coordinators::share::window::Delivery;
 use chronik_core::metadata::config::TimestampType;
-use chronik_core::record_batch::{
+use chronik_protocol::compression;
+use chronik_protocol::ids::{Offset, TopicIdPartition};
+use chronik_protocol::record_batch::{
     self, BatchLimits, Batches, Crc, HEADER_LEN, Origin, RecordIter, check_produced,
 };
-use chronik_core::share::config::ShareConfig;
-use chronik_core::share::dead_letter::{self, Letters};
-use chronik_core::share::window::Delivery;
 use chronik_storage::Blob;
 use chronik_storage::clock::now_ms;
 use chronik_storage::handle::{Acks, ReadError};
@@ -105,7 +106,7 @@ async fn write(
     waiting: Vec<Delivery>,
 ) -> Result<Vec<Range<Offset>>> {
     let (image, source) = (shares.metadata.image(), partition.key.partition);
-    let Some(topic) = dead_letter::topic(&image, name).map_err(|why| anyhow!(why))? else {
+    let Some(topic) = dead_letter_topic::topic(&image, name).map_err(|why| anyhow!(why))? else {
         shares.metadata.request(BrokerRequest::CreateDeadLetterTopic { name: name.to_owned() }).await?;
         return Ok(Vec::new());
     };

@@ -8,12 +8,12 @@ mod task;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use chronik_core::controller::ControllerError;
-use chronik_core::ids::{BrokerId, TopicIdPartition};
-use chronik_core::share::ShareKey;
-use chronik_core::share::config::ShareConfig;
-use chronik_core::share::session::{SessionKey, Sessions};
-use chronik_core::share::state::StateResponse;
+use chronik_controller::ControllerError;
+use chronik_coordinators::share::ShareKey;
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::session::{SessionKey, Sessions};
+use chronik_coordinators::share::state::StateResponse;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::LedPartition;
 use chronik_storage::lock;

@@ -4,12 +4,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::ids::{LeaderEpoch, Offset};
+use chronik_coordinators::share::ShareKey;
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::window::{Batch, Delivery, Demand, Window};
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{Batches, Crc};
-use chronik_core::share::ShareKey;
-use chronik_core::share::config::ShareConfig;
-use chronik_core::share::window::{Batch, Delivery, Demand, Window};
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::{BoxFuture, Listeners, PartitionHandle, ReadBytes, ReadError};
 use chronik_storage::lock;

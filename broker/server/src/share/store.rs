@@ -5,13 +5,13 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chronik_coordinators::coordinator::RecordError;
+use chronik_coordinators::share::state::{Progress, Shard, StateRequest, StateResponse};
+use chronik_coordinators::share::window::OFFSETS_MAX;
 use chronik_core::clock::Now;
-use chronik_core::coordinator::RecordError;
-use chronik_core::ids::BrokerId;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::image::SHARE_STATE_TOPIC;
-use chronik_core::share::state::{Progress, Shard, StateRequest, StateResponse};
-use chronik_core::share::window::OFFSETS_MAX;
+use chronik_protocol::ids::BrokerId;
 use chronik_storage::handle::Logs;
 use chronik_storage::lock;
 use kafka_protocol::error::ResponseError;

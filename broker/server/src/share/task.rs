@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::ids::{LeaderEpoch, Offset, Uuid};
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::state::{NO_WRITER, StateRequest, StateResponse, Stored};
+use chronik_coordinators::share::window::Window;
 use chronik_core::metadata::config::groups::OffsetReset;
-use chronik_core::share::config::ShareConfig;
-use chronik_core::share::state::{NO_WRITER, StateRequest, StateResponse, Stored};
-use chronik_core::share::window::Window;
+use chronik_protocol::ids::{LeaderEpoch, Offset, Uuid};
 use chronik_storage::clock::{now_ms, steady_ms};
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;

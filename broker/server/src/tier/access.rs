@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chronik_core::ids::Uuid;
 use chronik_core::metadata::record::TIER_LEVEL;
 use chronik_core::metadata::tier::TierOwner;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::setting;
+use chronik_protocol::ids::Uuid;
 use chronik_tier::{Location, owners_key};
 use tokio::time::{Instant, sleep};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::controller::{BrokerAnswer, BrokerRequest, ControllerError, TierChange};
+use chronik_controller::{BrokerAnswer, BrokerRequest, ControllerError, TierChange};
 use kafka_protocol::error::ResponseError;
 use tokio::sync::{mpsc, oneshot};
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chronik_core::ids::TopicId;
 use chronik_core::metadata::tier::DeletedTopic;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::tier::Backup;
+use chronik_protocol::ids::TopicId;
 use chronik_storage::clock::now_ms;
 use chronik_tier::topic_key;
 use tokio::time::{Instant, sleep};

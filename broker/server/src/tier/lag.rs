@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use chronik_core::ids::Offset;
+use chronik_protocol::ids::Offset;
 use tokio::time::Instant;
 
 /// With more, the lag is overestimated until the upload has caught up.

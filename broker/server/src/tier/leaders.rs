@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use chronik_core::controller::TierChange;
-use chronik_core::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use chronik_controller::TierChange;
 use chronik_core::metadata::{Changes, MetadataImage};
 use chronik_core::tier::{TierOp, TierState};
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_storage::partition::Partition;
 use chronik_tier::Directory;
 use tokio::sync::Notify;

@@ -20,10 +20,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chronik_core::controller::ControllerError;
-use chronik_core::ids::{BrokerId, TopicIdPartition};
+use chronik_controller::ControllerError;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::setting;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::handle::{Logs, ReadError};
 use chronik_storage::lock;
 use chronik_storage::logs::LogManager;

@@ -1,8 +1,8 @@
 //! What partitions ask of the tier for their clients.
 
-use chronik_core::controller::TierChange;
-use chronik_core::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use chronik_controller::TierChange;
 use chronik_core::tier::{Entry, TierOp};
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_storage::handle::{BoxFuture, ReadBytes, ReadError};
 use chronik_storage::partition::DeleteRefused;
 use chronik_storage::tier::{LatestTimestamp, TieredLog};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use chronik_core::controller::{ControllerError, catch_up_with_backup};
+use chronik_controller::{ControllerError, catch_up_with_backup};
 use chronik_core::metadata::tier::TierOwner;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_tier::{Store, owners_key};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicIdPartition};
 use chronik_core::metadata::{MetadataImage, TopicImage};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, TopicId, TopicIdPartition};
 use chronik_storage::clock::now_ms;
 use futures::future::join_all;
 use tokio::time::timeout;

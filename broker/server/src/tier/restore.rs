@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use chronik_core::controller::{brokers_awaited, restore_steps};
+use chronik_controller::{brokers_awaited, restore_steps};
 use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::tier::Backup;

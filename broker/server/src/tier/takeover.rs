@@ -1,9 +1,9 @@
 //! A leader whose log lacks what the tier has continues at the tier's end. A compacted log is downloaded first.
 
-use chronik_core::ids::{Offset, ProducerId};
 use chronik_core::log::{EpochStart, StartState};
 use chronik_core::tier::object::CHUNK_BYTES;
 use chronik_core::tier::{Footer, Head, TierState};
+use chronik_protocol::ids::{Offset, ProducerId};
 use chronik_tier::TierError;
 use futures::{StreamExt, stream};
 

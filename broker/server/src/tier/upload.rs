@@ -5,11 +5,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chronik_core::ids::{Offset, Uuid};
 use chronik_core::log::retention::deletable;
 use chronik_core::metadata::TopicConfig;
 use chronik_core::tier::object::CHUNK_BYTES;
 use chronik_core::tier::{Footer, Head, Manifest, ObjectBuilder, ObjectId, TierOp, TierState};
+use chronik_protocol::ids::{Offset, Uuid};
 use chronik_storage::clock::now_ms;
 use chronik_storage::handle::Logs;
 use chronik_storage::tier::Uploadable;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use chronik_core::ids::{BrokerId, Uuid};
+use chronik_protocol::ids::{BrokerId, Uuid};
 use chronik_storage::handle::BoxFuture;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
@@ -67,7 +67,7 @@ impl Sessions {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::txn::Producer;
+    use chronik_coordinators::txn::Producer;
     use tokio::sync::Semaphore;
 
     use super::*;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use chronik_core::ids::{BrokerId, Uuid};
+use chronik_protocol::ids::{BrokerId, Uuid};
 use tokio::sync::oneshot;
 
 use super::remote::{OtherBrokers, Unanswered};
@@ -152,7 +152,7 @@ impl PeerSession {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::txn::Producer;
+    use chronik_coordinators::txn::Producer;
     use chronik_storage::handle::BoxFuture;
     use tokio::sync::mpsc;
 

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use chronik_core::ids::LeaderEpoch;
+use chronik_coordinators::txn::{Call, Markers};
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::planted::Bug;
-use chronik_core::txn::{Call, Markers};
+use chronik_protocol::ids::LeaderEpoch;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;

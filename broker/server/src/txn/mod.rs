@@ -1,7 +1,7 @@
 //! The transaction coordinator: transactional ids, served from the partitions of `__transaction_state` that this broker
 //! leads.
 //!
-//! The state machine is [`chronik_core::txn::Shard`]. Loading, writing and timers are in [`crate::coordinator`], and
+//! The state machine is [`chronik_coordinators::txn::Shard`]. Loading, writing and timers are in [`crate::coordinator`], and
 //! [`markers`] writes the markers that end transactions. Coordinators and leaders of partitions on different brokers ask each
 //! other by [`remote`].
 
@@ -16,22 +16,28 @@ pub mod verifier;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use answers::Sessions;
+use batches::Batches;
+use chronik_coordinators::coordinator::RecordError;
+use chronik_coordinators::txn::{
+    Answer, Call, Markers, Producer, Shard, Step, Ticket, TransactionVersion, TxnConfig,
+};
 use chronik_core::clock::Now;
-use chronik_core::coordinator::RecordError;
-use chronik_core::ids::{BrokerId, ProducerId};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::image::{NO_LEADER, TRANSACTIONS_TOPIC};
 use chronik_core::planted::Bug;
 use chronik_core::setting;
-use chronik_core::txn::{
-    Answer, Call, Markers, Producer, Shard, Step, Ticket, TransactionVersion, TxnConfig,
-};
+use chronik_protocol::ids::{BrokerId, ProducerId};
 use chronik_storage::handle::{BoxFuture, Logs};
+use end_marker::MarkerLog;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
+use markers::Writer;
+use remote::{OtherBrokers, error_of};
 use tokio::sync::mpsc;
+use verifier::{IfMissing, TransactionPartition, TransactionVerifier};
 
 use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup, answer};
 use crate::group;
@@ -40,12 +46,6 @@ use crate::peer::message::transactions::{
     TransactionAnswer, TransactionAnswers, TransactionBatch, TransactionRequest,
 };
 use crate::quorum::MetadataStore;
-use answers::Sessions;
-use batches::Batches;
-use end_marker::MarkerLog;
-use markers::Writer;
-use remote::{OtherBrokers, error_of};
-use verifier::{IfMissing, TransactionPartition, TransactionVerifier};
 
 /// See the module's documentation.
 pub struct Transactions {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::ids::BrokerId;
+use chronik_protocol::ids::BrokerId;
 use chronik_storage::handle::BoxFuture;
 use kafka_protocol::error::ResponseError;
 
@@ -62,9 +62,9 @@ pub(super) fn error_of(code: i16) -> ResponseError {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::ids::LeaderEpoch;
+    use chronik_coordinators::txn::Producer;
     use chronik_core::log::EndMarker;
-    use chronik_core::txn::Producer;
+    use chronik_protocol::ids::LeaderEpoch;
 
     use super::super::batches::Batches;
     use super::*;

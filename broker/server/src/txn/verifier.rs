@@ -1,6 +1,6 @@
 //! Verification that a partition is part of a producer's transaction (KIP-890).
 
-use chronik_core::ids::{ProducerEpoch, ProducerId};
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
 use chronik_storage::handle::BoxFuture;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{TopicName, TransactionalId};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_client::{BatchBuilder, NewRecord, Record, batches};
-use chronik_core::record_batch::{Batches, Crc};
+use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::clock::now_ms;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};

@@ -17,17 +17,17 @@ mod transactor;
 
 use std::rc::Rc;
 
-use chronik_core::ids::{TopicId, TopicIdPartition};
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::{TopicId, TopicIdPartition};
 use kafka_protocol::messages::{FindCoordinatorRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
+use member::Protocol;
+pub use route::Route;
 
 use crate::mix::Feature;
 use crate::oracle::Topic;
 use crate::random::one_in;
 use crate::run::Run;
-use member::Protocol;
-pub use route::Route;
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_string())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::ids::kafka_text;
+use chronik_protocol::ids::kafka_text;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, TopicName};

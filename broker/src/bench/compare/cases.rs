@@ -1,6 +1,6 @@
 //! The test cases, each for one aspect of compaction.
 
-use chronik_core::compression::Codec;
+use chronik_protocol::compression::Codec;
 
 use super::workload::{Batch, Case, Left, Round, Sent};
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use chronik_client::{
     Acks, Client, ClientError, NewTopic, Position, Producer, Record, Resource, batches, error_name,
 };
-use chronik_core::compression::Codec;
+use chronik_protocol::compression::Codec;
 use chronik_storage::clock::now_ms;
 
 use super::workload::{Batch, Case, acknowledged_at};

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use anyhow::Result;
 use bytes::Bytes;
 use chronik_client::{BatchBuilder, NewRecord, Producer};
-use chronik_core::compression::Codec;
+use chronik_protocol::compression::Codec;
 
 /// A record to be sent.
 #[derive(Debug, Clone, Default)]

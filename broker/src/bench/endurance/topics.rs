@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use chronik_client::{NewTopic, Record};
-use chronik_core::compression::Codec;
+use chronik_protocol::compression::Codec;
 
 use crate::bench::payload::{Mark, VALUE_BYTES_MIN, next};
 

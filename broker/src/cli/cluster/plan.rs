@@ -7,8 +7,8 @@ use std::io::Write;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use chronik_client::{Client, Move, Placed, Placement, Plan, Resource, Sizes, readable};
-use chronik_core::ids::BrokerId;
 use chronik_core::replication::Throttle;
+use chronik_protocol::ids::BrokerId;
 use clap::Args;
 
 use super::reassignments::wait;

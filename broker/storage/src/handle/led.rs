@@ -4,8 +4,8 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use chronik_core::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use chronik_core::metadata::TopicImage;
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 
 use super::{Logs, PartitionHandle};

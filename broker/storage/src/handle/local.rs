@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
-use chronik_core::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_core::log::{ActiveProducer, Until};
 use chronik_core::metadata::TopicConfig;
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{BatchSummary, Verified};
 use chronik_core::wal::profile::AckMode;
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{BatchSummary, Verified};
 
 use super::{
     Acks, BoxFuture, FoundOffset, Listeners, Offsets, PartitionHandle, Produced, ReadBytes, ReadError,

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_core::log::{AbortedTransaction, ActiveProducer};
 use chronik_core::metadata::TopicConfig;
-use chronik_core::record_batch::{BatchSummary, Verified};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
+use chronik_protocol::record_batch::{BatchSummary, Verified};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 

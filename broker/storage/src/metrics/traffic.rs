@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use chronik_core::ids::TopicId;
+use chronik_protocol::ids::TopicId;
 
 /// Records in one direction.
 #[derive(Debug, Default)]
@@ -63,8 +63,9 @@ impl TrafficByTopic {
 
 #[cfg(test)]
 mod tests {
+    use chronik_protocol::ids::Uuid;
+
     use super::*;
-    use chronik_core::ids::Uuid;
 
     #[test]
     fn counters_last_as_long_as_a_partition_of_their_topic() {

@@ -11,18 +11,18 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
-use chronik_core::ids::{LeaderEpoch, Offset, TopicIdPartition, WalPosition};
 use chronik_core::log::retention::{Stretch, stretches};
 use chronik_core::log::{
     AppendError, Appended, Closed, Effect, LogError, PartitionLog, ProducerStateMap, Replica, Run, Until,
 };
 use chronik_core::metadata::TopicConfig;
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{
-    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced, patch_base,
-};
 use chronik_core::wal::commit::ENTRY_BYTES_MAX;
 use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition, WalPosition};
+use chronik_protocol::record_batch::{
+    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced, patch_base,
+};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 

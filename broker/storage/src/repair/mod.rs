@@ -11,7 +11,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use chronik_core::ids::{Offset, TopicIdPartition};
+use chronik_protocol::ids::{Offset, TopicIdPartition};
+use rewrite::Rewrite;
+pub use source::{OtherReplica, RepairAnswer, RepairRequest, Replicas, SourceError};
 
 use crate::changed::ChangedPartitions;
 use crate::logs::LogManager;
@@ -19,8 +21,6 @@ use crate::metrics::ScrubMetrics;
 use crate::partition::Partition;
 use crate::scrub::{log_damage, verify_segment};
 use crate::segments::Change;
-use rewrite::Rewrite;
-pub use source::{OtherReplica, RepairAnswer, RepairRequest, Replicas, SourceError};
 
 /// For this long, a repair that fails is tried every second, and consumers wait for it.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -12,11 +12,11 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use chronik_core::ids::{BrokerId, Offset, WalPosition};
-use chronik_core::record_batch::{BatchHeader, Batches, Crc};
 use chronik_core::scrub::Patch;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::ids::{BrokerId, Offset, WalPosition};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
 
 use super::{RepairRequest, Replicas, check_running};
 use crate::cleaner::random_id;

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use chronik_core::compaction::Transactions;
-use chronik_core::ids::{BrokerId, Offset, TopicIdPartition};
-use chronik_core::record_batch::{BatchError, BatchRewriter, Batches, Crc};
+use chronik_protocol::ids::{BrokerId, Offset, TopicIdPartition};
+use chronik_protocol::record_batch::{BatchError, BatchRewriter, Batches, Crc};
 use serde::{Deserialize, Serialize};
 
 use crate::Blob;

@@ -1,10 +1,10 @@
-//! A replica's part in an election by the longest log (`core/controller/comparison.rs`).
+//! A replica's part in an election by the longest log (`controller/comparison.rs`).
 
 use std::sync::Arc;
 
 use chronik_core::controller::LogReport;
-use chronik_core::ids::{BrokerEpoch, LeaderEpoch, Offset};
 use chronik_core::metadata::image::NO_LEADER;
+use chronik_protocol::ids::{BrokerEpoch, LeaderEpoch, Offset};
 
 use super::{Assignment, answer, is_flushed};
 use crate::partition::{Partition, State};

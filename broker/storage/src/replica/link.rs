@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_core::ids::{LeaderEpoch, Offset};
 use chronik_core::link::with_epoch;
 use chronik_core::log::{AppendError, Appended, Until};
-use chronik_core::record_batch::{Batches, Crc, EndMarker, patch_base};
 use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Batches, Crc, EndMarker, patch_base};
 
 use crate::clock::now_ms;
 use crate::partition::{Partition, Refused, State, check_open, check_own};

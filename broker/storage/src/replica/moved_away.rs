@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use chronik_core::ids::LeaderEpoch;
 use chronik_core::metadata::PartitionImage;
 use chronik_core::planted::Bug;
 use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::LeaderEpoch;
 
 use super::set_aside::may_have_lost_records;
 use super::{Assignment, Links, not_leader};

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::ids::{LeaderEpoch, Offset};
 use chronik_core::log::PartitionLog;
 use chronik_core::metadata::PartitionImage;
 use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
 use tokio::task::spawn_blocking;
 
 use super::{Links, Role};

@@ -6,10 +6,10 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::ids::{LeaderEpoch, Offset, ProducerId};
 use chronik_core::log::StartState;
-use chronik_core::record_batch::EndMarker;
 use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
+use chronik_protocol::record_batch::EndMarker;
 
 use super::{Assignment, Role, answer};
 use crate::clock::now_ms;

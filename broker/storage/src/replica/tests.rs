@@ -1,5 +1,5 @@
-use chronik_core::ids::PartitionEpoch;
-use chronik_core::record_batch::BatchBuilder;
+use chronik_protocol::ids::PartitionEpoch;
+use chronik_protocol::record_batch::BatchBuilder;
 
 use super::*;
 use crate::testing::{Obstacles, TestStorage};

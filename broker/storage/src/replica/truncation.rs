@@ -2,10 +2,10 @@
 
 use std::io;
 
-use chronik_core::ids::{Offset, WalPosition};
 use chronik_core::log::Effect;
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{Batches, Crc};
+use chronik_protocol::ids::{Offset, WalPosition};
+use chronik_protocol::record_batch::{Batches, Crc};
 
 use super::answer;
 use crate::partition::{OnDisk, Partition};

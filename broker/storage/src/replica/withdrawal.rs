@@ -1,13 +1,13 @@
-//! Replicas that must not be elected any more leave the ISR through the controller (`core/controller/withdrawal.rs`), and are copied
+//! Replicas that must not be elected any more leave the ISR through the controller (`controller/withdrawal.rs`), and are copied
 //! anew after that.
 
 use std::sync::atomic::Ordering;
 
 use chronik_core::controller::Withdrawal;
-use chronik_core::ids::BrokerId;
 use chronik_core::log::Closed;
 use chronik_core::metadata::PartitionImage;
 use chronik_core::metadata::record::INTEGRITY_LEVEL;
+use chronik_protocol::ids::BrokerId;
 use thiserror::Error;
 
 use super::Assignment;

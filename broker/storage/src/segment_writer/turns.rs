@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::thread::Builder;
 use std::time::{Duration, Instant};
 
-use chronik_core::ids::WalPosition;
 use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use chronik_core::planted::Bug;
 use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::ids::WalPosition;
 
 use super::{SegmentWriter, is_full};
 use crate::copying::Copying;

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use chronik_core::ids::Offset;
 use chronik_core::scrub::ScrubSegment;
 use chronik_core::store::checkpoint::SegmentState;
+use chronik_protocol::ids::Offset;
 use thiserror::Error;
 
 use super::index::{self, Entry};

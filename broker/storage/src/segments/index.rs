@@ -12,8 +12,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use chronik_core::ids::Offset;
-use chronik_core::record_batch::{BatchHeader, HEADER_LEN, NO_TIMESTAMP};
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchHeader, HEADER_LEN, NO_TIMESTAMP};
 
 use super::named;
 use super::read::fill;
@@ -257,9 +257,10 @@ fn walk_headers(log: &Path, from: u64, end: u64, each: &mut dyn FnMut(&BatchHead
 
 #[cfg(test)]
 mod tests {
+    use chronik_protocol::ids::LeaderEpoch;
+    use chronik_protocol::record_batch::BatchBuilder;
+
     use super::*;
-    use chronik_core::ids::LeaderEpoch;
-    use chronik_core::record_batch::BatchBuilder;
 
     /// Writes a file of batches of about 10 kB with unordered timestamps. Returns its path and length.
     fn file(dir: &Path, batches: i64) -> (PathBuf, u64) {

@@ -19,19 +19,19 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use chronik_core::ids::{Offset, TopicIdPartition};
 use chronik_core::metadata::TopicConfig;
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{Batches, Crc};
 use chronik_core::store::checkpoint::SegmentState;
-
-use self::health::Health;
-use self::index::{Entry, Indexed};
-use crate::wal::files::sync_dir;
+use chronik_protocol::ids::{Offset, TopicIdPartition};
+use chronik_protocol::record_batch::{Batches, Crc};
 pub use health::{Change, KnownDamage};
 pub use read::{read, records_of};
 pub use verify::{Damaged, Extent, Reading, verify_file};
 pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
+
+use self::health::Health;
+use self::index::{Entry, Indexed};
+use crate::wal::files::sync_dir;
 
 /// The directories below the data directory with one for each topic: the usual one, and the fallback.
 pub const ROOTS: [&str; 2] = ["topics", "fallback"];

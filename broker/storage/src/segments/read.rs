@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use chronik_core::compression;
-use chronik_core::ids::Offset;
-use chronik_core::record_batch::{BatchError, BatchHeader, Batches, Crc, HEADER_LEN};
+use chronik_protocol::compression;
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchError, BatchHeader, Batches, Crc, HEADER_LEN};
 
 use super::index::INDEX_EVERY;
 use super::walk::{Damage, is_damage, may_be_long};

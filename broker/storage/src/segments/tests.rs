@@ -1,8 +1,9 @@
 //! Tests of segment files: appending, reading, releasing, replacing, and damage.
 
+use chronik_protocol::ids::LeaderEpoch;
+use chronik_protocol::record_batch::BatchBuilder;
+
 use super::*;
-use chronik_core::ids::LeaderEpoch;
-use chronik_core::record_batch::BatchBuilder;
 
 pub fn batch(offset: Offset, len: usize) -> Vec<u8> {
     let value = vec![offset as u8; len];

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use chronik_core::ids::Offset;
-use chronik_core::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN};
 use chronik_core::store::checkpoint::SegmentState;
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN};
 
 use super::index::{self, Entry, Indexed};
 use super::named;

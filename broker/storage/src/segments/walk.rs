@@ -4,9 +4,9 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use chronik_core::ids::Offset;
-use chronik_core::record_batch::{BatchError, BatchHeader, Batches, Crc, HEADER_LEN};
 use chronik_core::store::checkpoint::SegmentState;
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchError, BatchHeader, Batches, Crc, HEADER_LEN};
 use thiserror::Error;
 
 use super::named;
@@ -189,7 +189,7 @@ pub fn walk_from<E: From<io::Error>>(
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::record_batch::BatchBuilder;
+    use chronik_protocol::record_batch::BatchBuilder;
 
     use super::*;
 

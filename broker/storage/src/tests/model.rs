@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
-use chronik_core::ids::{Offset, ProducerEpoch, ProducerId};
 use chronik_core::log::EndMarker;
 use chronik_core::log::retention::Stretch;
 use chronik_core::metadata::TopicConfig;
-use chronik_core::record_batch::{BatchHeader, Batches, Crc, NO_TIMESTAMP, RecordIter};
+use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, NO_TIMESTAMP, RecordIter};
 
 use crate::segments::records_of;
 

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_client::{BatchBuilder, NewRecord as Record, Producer};
-use chronik_core::compression::Codec;
-use chronik_core::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_core::log::retention::Stretch;
 use chronik_core::log::{AbortedTransaction, EndMarker};
 use chronik_core::metadata::TopicConfig;
-use chronik_core::record_batch::{BatchHeader, patch_base};
+use chronik_protocol::compression::Codec;
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
+use chronik_protocol::record_batch::{BatchHeader, patch_base};
 
 use super::model::{Batch, Expected, Log, Pass};
 use super::{Kind, NewBatch, Op, TOPICS};

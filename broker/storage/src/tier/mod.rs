@@ -6,9 +6,9 @@ mod upload;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use chronik_core::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_core::log::retention::{Stretch, deletable};
 use chronik_core::tier::TierState;
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 
 pub use self::upload::{CopyHold, Uploadable};
 use crate::handle::{BoxFuture, ReadBytes, ReadError};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use chronik_core::ids::Offset;
 use chronik_core::log::trim_run;
 use chronik_core::planted::Bug;
-use chronik_core::record_batch::{Batches, Crc};
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{Batches, Crc};
 
 use super::{Tier, TieredLog};
 use crate::handle::{FoundOffset, ReadBytes, ReadError};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use chronik_core::ids::{LeaderEpoch, Offset};
 use chronik_core::log::{AbortedTransaction, PRODUCERS_MIN, PartitionLog, Removals, StartState};
+use chronik_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::handle::ReadError;
 use crate::partition::Partition;

@@ -11,11 +11,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::ids::WalPosition;
 use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
 use chronik_core::wal::format::FileHeader;
 use chronik_core::wal::pacing::Pressure;
 use chronik_core::wal::tuning::Tuner;
+use chronik_protocol::ids::WalPosition;
 use tokio::task::JoinSet;
 
 use super::buffer::AlignedBuf;

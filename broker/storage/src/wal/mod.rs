@@ -24,14 +24,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use chronik_core::ids::{DiskUuid, WalPosition};
 use chronik_core::planted::Bug;
 use chronik_core::wal::commit::Tally;
 use chronik_core::wal::format::{self, Item};
 use chronik_core::wal::pool::Pool;
 use chronik_core::wal::profile::WalProfile;
 use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryError};
-
+use chronik_protocol::ids::{DiskUuid, WalPosition};
 pub use engine::{Engine, EngineChoice};
 pub use inbox::Inbox;
 pub use pacer::Pacer;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use chronik_core::ids::WalPosition;
+use chronik_protocol::ids::WalPosition;
 
 use super::{Shared, files};
 

@@ -133,7 +133,7 @@ fn is_resizing(p: &Placed) -> bool {
 #[cfg(test)]
 mod tests {
     use chronik_core::controller::Host;
-    use chronik_core::ids::BrokerId;
+    use chronik_protocol::ids::BrokerId;
     use proptest::prelude::*;
 
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use chronik_core::controller::usual_voter_count;
+use chronik_controller::usual_voter_count;
 
 use super::{Action, Broker, Decision, Input, scale};
 use crate::crd::cluster::{OperationKind, Step};

@@ -1,8 +1,9 @@
 //! A follower appends what its leader sends, and nothing else.
 
-use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Verified};
+
 use crate::log::*;
-use crate::record_batch::{BatchBuilder, BatchHeader, Verified};
 
 /// A batch of two records, whose sequences are their offsets.
 fn batch(offset: Offset, epoch: i32) -> Vec<u8> {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use proptest::prelude::*;
-
-use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
-use crate::log::*;
-use crate::record_batch::{
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
+use chronik_protocol::record_batch::{
     BatchBuilder, BatchHeader, BatchLimits, Origin, TimestampType, Verified, check_produced,
 };
+use proptest::prelude::*;
+
+use crate::log::*;
 
 const PRODUCERS: usize = 100;
 
@@ -300,7 +300,7 @@ impl Model {
             return;
         }
         let mut bytes = stored.bytes.clone();
-        crate::record_batch::patch_base(&mut bytes, 0, LeaderEpoch(-1)).unwrap();
+        chronik_protocol::record_batch::patch_base(&mut bytes, 0, LeaderEpoch(-1)).unwrap();
         self.offer(bytes, Origin::Client, true);
     }
 

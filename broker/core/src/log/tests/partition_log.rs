@@ -2,12 +2,12 @@
 //! batches.
 
 use bytes::Bytes;
-
-use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
-use crate::log::*;
-use crate::record_batch::{
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
+use chronik_protocol::record_batch::{
     BatchBuilder, BatchHeader, BatchLimits, BatchSummary, Origin, TimestampType, check_produced, patch_base,
 };
+
+use crate::log::*;
 
 fn limits(timestamp_type: TimestampType, now_ms: i64) -> BatchLimits {
     BatchLimits {

@@ -1,9 +1,10 @@
 //! Sequences, epochs and transactions as in Kafka, and snapshots.
 
-use crate::ids::{Offset, ProducerEpoch, ProducerId};
+use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, EndMarker, Verified};
+
 use crate::log::producer_state::*;
 use crate::log::transactions::EndedTransactions;
-use crate::record_batch::{BatchBuilder, BatchHeader, EndMarker, Verified};
 
 /// The header of a batch of `count` records, as stored at `base_offset`.
 fn batch(id: i64, epoch: i16, sequence: i32, count: i32, base_offset: Offset) -> BatchHeader {

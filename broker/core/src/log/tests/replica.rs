@@ -1,12 +1,13 @@
 //! Requests that wait for a partition's log.
 
-use crate::ids::{
+use chronik_protocol::ids::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, Uuid, WalPosition,
 };
-use crate::log::*;
-use crate::record_batch::{
+use chronik_protocol::record_batch::{
     BatchBuilder, BatchLimits, BatchSummary, Origin, TimestampType, check_produced, patch_base,
 };
+
+use crate::log::*;
 use crate::wal::format::{EntryKind, Item};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(3);

@@ -1,5 +1,7 @@
 //! Every setting with its value and the source of that value, for DescribeConfigs.
 
+use chronik_protocol::ids::BrokerId;
+
 use super::client_metrics::SUBSCRIPTION_SETTINGS;
 use super::groups::{GROUP_SETTINGS, GroupDefault};
 use super::resolve::{MIN_IN_SYNC, min_in_sync};
@@ -8,7 +10,6 @@ use super::tls::TlsKey;
 use super::{
     ConfigKind, ConfigSource, FixedSetting, LocalConfig, broker_values, topic_fallbacks, wal_profiles,
 };
-use crate::ids::BrokerId;
 use crate::metadata::image::{MetadataImage, default_min_in_sync};
 use crate::metadata::record::ConfigResource;
 

@@ -310,8 +310,9 @@ impl OffsetReset {
 mod tests {
     use std::sync::Arc;
 
+    use chronik_protocol::ids::BrokerId;
+
     use super::*;
-    use crate::ids::BrokerId;
     use crate::metadata::config::{LocalConfig, describe_group};
     use crate::metadata::record::MetadataRecord;
 

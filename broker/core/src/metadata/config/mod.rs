@@ -18,16 +18,13 @@ pub mod wal_profiles;
 
 use std::collections::BTreeMap;
 
-use thiserror::Error;
-
-use crate::ids::BrokerId;
-
+use chronik_protocol::ids::BrokerId;
 pub use cordon::{CORDONED, check_cordoned};
 pub use describe::{
     ConfigEntry, ConfigSynonym, describe_broker, describe_broker_default, describe_group,
     describe_subscription, describe_topic,
 };
-pub(crate) use resolve::broker_value_of;
+pub use resolve::broker_value_of;
 pub use resolve::{
     DEFAULT_FACTOR, MIN_IN_SYNC, Resolver, StoredCompression, ThrottledPartitions, TimestampType,
     TopicConfig, UNCLEAN_ELECTION, broker_value, broker_values, min_in_sync, topic_fallbacks,
@@ -35,6 +32,7 @@ pub use resolve::{
 pub use table::{
     BROKER_SETTINGS, BrokerSetting, Check, DELETION_PROTECTION, TOPIC_SETTINGS, TopicSetting, Update,
 };
+use thiserror::Error;
 
 /// The type of a setting's value, by Kafka's numbers (DescribeConfigs `ConfigType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

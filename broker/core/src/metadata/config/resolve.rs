@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use chronik_protocol::ids::BrokerId;
+use chronik_protocol::record_batch::Compression;
+
 use super::table::{BrokerSetting, Fallback, TOPIC_SETTINGS, TopicSetting, broker_setting};
 use super::tier::{self, Tiering};
 use super::{ConfigSource, LocalConfig};
-use crate::ids::BrokerId;
 use crate::log::retention::Retention;
 use crate::metadata::image::{
     ConfigMap, MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC, default_min_in_sync,
 };
 use crate::metadata::record::{ConfigResource, TIER_LEVEL};
-use crate::record_batch::Compression;
 use crate::wal::profile::{DEFAULT_PROFILE, WalProfile};
 
 /// Whose clock sets a record's timestamp: the producer's or the broker's.
@@ -190,7 +191,7 @@ impl BrokerSetting {
 }
 
 /// Like [`BrokerSetting::value`], for a name from another table. For a literal name, use [`setting!`](crate::setting).
-pub(crate) fn broker_value_of<'a>(image: &'a MetadataImage, name: &str) -> &'a str {
+pub fn broker_value_of<'a>(image: &'a MetadataImage, name: &str) -> &'a str {
     debug_assert!(broker_setting(name).is_some(), "there is no setting {name}");
     broker_setting(name).map_or("", |setting| broker_value(image, setting).0)
 }

@@ -1,8 +1,9 @@
+use chronik_protocol::record_batch::{BatchLimits, Origin, TimestampType, check_produced};
+
 use super::*;
 use crate::controller::AckChange;
 use crate::log::Until;
 use crate::metadata::{AckRule, EarlyAcks, Kept};
-use crate::record_batch::{BatchLimits, Origin, TimestampType, check_produced};
 
 /// Broker 1 leads in epoch 2, with two records of epoch 1 that are not committed.
 struct Leading {

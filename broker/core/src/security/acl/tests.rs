@@ -5,7 +5,7 @@ use super::Operation::{All, AlterConfigs, Describe, DescribeConfigs, Read, Write
 use super::PatternType::{Literal, Prefixed};
 use super::Permission::{Allow, Deny};
 use super::*;
-use crate::controller::testing::{apply, cluster};
+use crate::metadata::testing::{apply, founded};
 
 fn rule(permission: Permission, operation: Operation, pattern_type: PatternType, name: &str) -> Acl {
     let (name, principal, host) = (name.into(), "User:a".into(), "*".into());
@@ -72,7 +72,7 @@ fn writing_somewhere_needs_a_name_that_is_not_denied() {
 
 #[test]
 fn valid_rules_are_created_once_and_deleted_by_filters() {
-    let image = cluster(&[(1, None)]);
+    let image = founded();
     let good = [(Literal, "*"), (Literal, "ab"), (Prefixed, "a")].map(|(p, name)| rule(Allow, Read, p, name));
     let bad = [
         Acl { name: String::new(), ..good[0].clone() },

@@ -4,7 +4,7 @@ use std::time::Duration;
 use super::Kind::*;
 use super::ledger::BUCKETS_MAX;
 use super::*;
-use crate::controller::testing::{apply, apply_with_changes, brokers};
+use crate::metadata::testing::{apply, apply_with_changes, founded};
 use crate::metadata::{Changes, MetadataRecord};
 
 const HASHER: BuildHasherDefault<DefaultHasher> = BuildHasherDefault::new();
@@ -156,7 +156,7 @@ fn invalid_changes_leave_the_entity_as_it_was() {
 
 #[test]
 fn quotas_are_stored_exactly_and_are_part_of_snapshots() {
-    let (before, key) = (brokers(1), "request_percentage");
+    let (before, key) = (founded(), "request_percentage");
     let (records, _) =
         alter(before.quotas(), &[change("user=u client-id", &[(key, Some(0.1 + 0.2))])], false);
     assert_eq!(MetadataRecord::decode(&records[0].encode().unwrap()).unwrap(), records[0]);

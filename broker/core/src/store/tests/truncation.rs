@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::{
+use chronik_protocol::ids::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, TopicIdPartition, Uuid, WalPosition,
 };
+use chronik_protocol::record_batch::{BatchBuilder, patch_base};
+
 use crate::log::{Effect, EndMarker, PartitionLog, ProducerStateMap, Replica, ReplicationError};
-use crate::record_batch::{BatchBuilder, patch_base};
 use crate::store::checkpoint::{Checkpoint, PartitionState};
 use crate::store::replay::Replay;
 use crate::wal::format::{EntryKind, GroupHeader, Item};

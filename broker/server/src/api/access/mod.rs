@@ -9,8 +9,9 @@ mod tests;
 
 use std::sync::Arc;
 
-use chronik_core::controller::ControllerError;
+use chronik_controller::ControllerError;
 use chronik_core::metadata::MetadataImage;
+pub(super) use chronik_core::security::acl::{Operation, Resource};
 use chronik_core::security::acl::{Standing, Subject};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
@@ -19,7 +20,6 @@ use serde_json::json;
 use super::{Request, RequestHead, audit, name};
 use crate::audit::{Event, Kind, Outcome};
 use crate::broker::{Broker, ConnectionInfo};
-pub(super) use chronik_core::security::acl::{Operation, Resource};
 
 /// The APIs for which Kafka asks for no right.
 pub(super) const FOR_EVERYBODY: [ApiKey; 5] = [

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::BufMut;
-use chronik_core::ids::Uuid;
 use chronik_core::metadata::MetadataRecord;
 use chronik_core::metadata::record::SECURITY_LEVEL;
 use chronik_core::security::acl::{Acl, PatternType, Permission};
-use chronik_core::wire::guard::{Kind, REQUESTS};
+use chronik_protocol::ids::Uuid;
+use chronik_protocol::wire::guard::{Kind, REQUESTS};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};

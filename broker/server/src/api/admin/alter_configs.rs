@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::controller::resource_type::{GROUP, TOPIC};
-use chronik_core::controller::{ControllerError, alter_configs, check_topic_name, config_resource};
-use chronik_core::ids::BrokerId;
+use chronik_controller::resource_type::{GROUP, TOPIC};
+use chronik_controller::{ControllerError, alter_configs, check_topic_name, config_resource};
 use chronik_core::metadata::ConfigResource;
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_configs_request::AlterConfigsResource;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;
@@ -167,9 +167,10 @@ fn parse(
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::alter_configs_request::AlterableConfig;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::messages::alter_configs_request::AlterableConfig;
 
     fn ask(name: &str, settings: &[(&str, &str)]) -> AlterConfigsRequest {
         let setting = |(name, value): &(&str, &str)| {

@@ -1,7 +1,7 @@
 //! AlterPartitionReassignments (45): moves partitions to other brokers (KIP-455).
 
-use chronik_core::controller::{ControllerError, Reassign, reassign};
-use chronik_core::ids::BrokerId;
+use chronik_controller::{ControllerError, Reassign, reassign};
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
@@ -80,12 +80,13 @@ fn topics(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::testing::Fixture;
     use kafka_protocol::messages::alter_partition_reassignments_request::{
         ReassignablePartition, ReassignableTopic,
     };
     use kafka_protocol::messages::{BrokerId as WireId, TopicName};
+
+    use super::*;
+    use crate::api::testing::Fixture;
 
     fn ask(replicas: Option<&[i32]>) -> AlterPartitionReassignmentsRequest {
         let replicas = replicas.map(|ids| ids.iter().map(|id| WireId(*id)).collect());

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::ids::TopicIdPartition;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
@@ -81,12 +81,13 @@ fn check(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::testing::Fixture;
-    use crate::api::text;
     use kafka_protocol::messages::alter_replica_log_dirs_request::{
         AlterReplicaLogDir, AlterReplicaLogDirTopic,
     };
+
+    use super::*;
+    use crate::api::testing::Fixture;
+    use crate::api::text;
 
     fn dir(path: &str, topic: &str, partitions: &[i32]) -> AlterReplicaLogDir {
         let topic = AlterReplicaLogDirTopic::default()

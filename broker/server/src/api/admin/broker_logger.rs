@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::controller::{AlterOp, ControllerError};
-use chronik_core::ids::BrokerId;
+use chronik_controller::{AlterOp, ControllerError};
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use kafka_protocol::messages::incremental_alter_configs_request::AlterConfigsResource;
@@ -80,15 +80,16 @@ pub fn alter(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::testing::Fixture;
-    use chronik_core::controller::resource_type::BROKER_LOGGER;
+    use chronik_controller::resource_type::BROKER_LOGGER;
     use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
     use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
     use kafka_protocol::messages::{
         DescribeConfigsRequest, DescribeConfigsResponse, IncrementalAlterConfigsRequest,
         IncrementalAlterConfigsResponse,
     };
+
+    use super::*;
+    use crate::api::testing::Fixture;
 
     async fn level(fixture: &Fixture, logger: &str) -> (Option<String>, i8) {
         let resource = DescribeConfigsResource::default()

@@ -1,7 +1,7 @@
 //! CreatePartitions (37): adds partitions to topics.
 
-use chronik_core::controller::{NewPartitions, create_partitions_within};
-use chronik_core::ids::BrokerId;
+use chronik_controller::{NewPartitions, create_partitions_within};
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::{ApiKey, CreatePartitionsRequest, CreatePartitionsResponse, TopicName};
@@ -67,9 +67,10 @@ fn new_partitions(topic: &CreatePartitionsTopic) -> NewPartitions {
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::error::ResponseError;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::error::ResponseError;
 
     fn ask(topics: &[(&str, i32)]) -> CreatePartitionsRequest {
         let topic = |(name, count): &(&str, i32)| {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::controller::{ControllerError, CreatedTopic, NewTopic, create_topics_within};
-use chronik_core::ids::{BrokerId, TopicId, Uuid};
+use chronik_controller::{ControllerError, CreatedTopic, NewTopic, create_topics_within};
+use chronik_protocol::ids::{BrokerId, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
@@ -119,10 +119,11 @@ fn result(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::testing::Fixture;
     use kafka_protocol::error::ResponseError;
     use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
+
+    use super::*;
+    use crate::api::testing::Fixture;
 
     fn topic(name: &str, partitions: i32) -> CreatableTopic {
         CreatableTopic::default()

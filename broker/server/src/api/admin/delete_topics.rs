@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::controller::{ControllerError, DeletedTopic, TopicRef, delete_topics_within};
-use chronik_core::ids::{TopicId, Uuid};
+use chronik_controller::{ControllerError, DeletedTopic, TopicRef, delete_topics_within};
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::{TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{ApiKey, DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
@@ -129,9 +129,10 @@ fn result(deleted: DeletedTopic, version: i16) -> DeletableTopicResult {
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 
     fn names(names: &[&str]) -> DeleteTopicsRequest {
         let names = names.iter().map(|n| TopicName(text(*n))).collect();

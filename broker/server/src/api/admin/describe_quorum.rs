@@ -112,7 +112,7 @@ fn nodes(broker: &Broker, topics: &[TopicData]) -> Vec<Node> {
     let has_peers = broker.metadata.peers().is_some();
     let voters = topics.iter().flat_map(|t| &t.partitions).flat_map(|p| &p.current_voters);
     let node = |voter: &ReplicaState| {
-        let registered = image.broker(chronik_core::ids::BrokerId(voter.replica_id.0))?;
+        let registered = image.broker(chronik_protocol::ids::BrokerId(voter.replica_id.0))?;
         let for_clients = registered.listeners.iter().filter(|l| !has_peers || l.name != PEER_LISTENER);
         let listeners = for_clients.map(|listener| {
             Listener::default()
@@ -127,9 +127,10 @@ fn nodes(broker: &Broker, topics: &[TopicData]) -> Vec<Node> {
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::describe_quorum_request::PartitionData as RequestedPartition;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::messages::describe_quorum_request::PartitionData as RequestedPartition;
 
     fn ask(topic: &str, partition: i32) -> DescribeQuorumRequest {
         let partition = RequestedPartition::default().with_partition_index(partition);

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::controller::check_topic_name;
-use chronik_core::ids;
+use chronik_controller::check_topic_name;
 use chronik_core::metadata::image::INTERNAL_TOPICS;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
+use chronik_protocol::ids;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
@@ -160,9 +160,10 @@ fn partition(
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::describe_topic_partitions_request::{self, TopicRequest};
+
     use super::*;
     use crate::api::testing::{Fixture, TOPIC_OPERATIONS};
-    use kafka_protocol::messages::describe_topic_partitions_request::{self, TopicRequest};
 
     fn ask(topics: &[&str], limit: i32, cursor: Option<(&str, i32)>) -> DescribeTopicPartitionsRequest {
         let named = |name: &&str| TopicRequest::default().with_name(TopicName(text(*name)));

@@ -1,6 +1,6 @@
 //! ElectLeaders (43): elects the preferred replica or any other as leader (KIP-183, KIP-460).
 
-use chronik_core::controller::{ControllerError, Elected, ElectionType, elect_leaders};
+use chronik_controller::{ControllerError, Elected, ElectionType, elect_leaders};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use kafka_protocol::messages::{ApiKey, ElectLeadersRequest, ElectLeadersResponse, TopicName};
@@ -77,9 +77,10 @@ fn partition_results(broker: &Broker, results: Elected) -> Vec<ReplicaElectionRe
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 
     fn ask(topic: &str, partitions: &[i32]) -> ElectLeadersRequest {
         let topic = TopicPartitions::default()

@@ -1,9 +1,9 @@
 //! IncrementalAlterConfigs (44): changes single settings.
 
-use chronik_core::controller::resource_type::BROKER_LOGGER;
-use chronik_core::controller::{AlterOp, ConfigOp, ControllerError, incremental_alter_configs};
-use chronik_core::ids::BrokerId;
+use chronik_controller::resource_type::BROKER_LOGGER;
+use chronik_controller::{AlterOp, ConfigOp, ControllerError, incremental_alter_configs};
 use chronik_core::metadata::ConfigResource;
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;

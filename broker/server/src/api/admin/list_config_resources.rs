@@ -1,6 +1,6 @@
 //! ListConfigResources (74): lists the resources that have settings (KIP-1142).
 
-use chronik_core::controller::resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
+use chronik_controller::resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use chronik_core::metadata::ConfigResource as Configured;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;

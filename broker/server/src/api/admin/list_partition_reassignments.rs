@@ -2,8 +2,8 @@
 //!
 //! The active controller answers: tools take a partition that is not listed for one that has arrived.
 
-use chronik_core::ids::BrokerId;
 use chronik_core::metadata::TopicImage;
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
@@ -64,9 +64,10 @@ fn ongoing(topic: &TopicImage, numbers: impl IntoIterator<Item = i32>) -> Option
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsTopics;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsTopics;
 
     #[tokio::test]
     async fn partitions_that_stay_are_not_listed() {

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::controller::resource_type::BROKER;
-use chronik_core::controller::{AlterOp, ControllerError};
+use chronik_controller::resource_type::BROKER;
+use chronik_controller::{AlterOp, ControllerError};
 use chronik_core::metadata::ConfigResource;
 use chronik_core::metadata::config::tls::TlsKey;
 use chronik_core::metadata::image::ConfigMap;

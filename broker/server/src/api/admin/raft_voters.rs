@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use chronik_core::controller::{ControllerError, VoterChange};
-use chronik_core::ids::{BrokerId, DiskUuid, Uuid};
+use chronik_controller::{ControllerError, VoterChange};
+use chronik_protocol::ids::{BrokerId, DiskUuid, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, ApiKey, RemoveRaftVoterRequest, RemoveRaftVoterResponse,

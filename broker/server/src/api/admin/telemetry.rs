@@ -1,10 +1,10 @@
 //! GetTelemetrySubscriptions (71) and PushTelemetry (72): clients push their metrics (KIP-714), and the broker serves
 //! them with its own.
 
-use chronik_core::compression::decompress_up_to;
-use chronik_core::ids::Uuid;
 use chronik_core::setting;
 use chronik_core::telemetry::{Client, Push, Readings, otlp};
+use chronik_protocol::compression::decompress_up_to;
+use chronik_protocol::ids::Uuid;
 use chronik_storage::clock::steady_ms;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -114,10 +114,11 @@ fn bytes_max(broker: &Broker) -> i32 {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use chronik_protocol::compression::Codec;
+
     use super::*;
     use crate::api::testing::Fixture;
-    use bytes::Bytes;
-    use chronik_core::compression::Codec;
 
     const CLIENT_METRICS: i8 = 16;
 
@@ -162,7 +163,7 @@ mod tests {
             let response: PushTelemetryResponse = fixture.call(0, &request).await;
             assert_eq!(response.error_code, 0, "{codec:?}");
             let served = fixture.broker.metrics.encode().unwrap();
-            let id = chronik_core::ids::kafka_text(id);
+            let id = chronik_protocol::ids::kafka_text(id);
             let line = format!("org_apache_kafka_lag{{client_id=\"\",client_instance_id=\"{id}\"}} 2.5\n");
             assert!(served.contains(&line) && served.ends_with("\n# EOF\n"), "{served}");
             assert!(served.contains("chronik_client_info{"));

@@ -1,7 +1,7 @@
 //! UnregisterBroker (64): removes a broker that has stopped from the cluster.
 
-use chronik_core::controller::unregister_broker;
-use chronik_core::ids::BrokerId;
+use chronik_controller::unregister_broker;
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::{ApiKey, UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use super::alter_configs::CHANGE_MS;

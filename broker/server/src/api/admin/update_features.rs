@@ -3,7 +3,7 @@
 //! Only `chronik.version` can be raised. Requests for Kafka's features are validated as in Kafka, and succeed only if they do
 //! not change a level.
 
-use chronik_core::controller::{ControllerError, FEATURE_NAME, raise_level};
+use chronik_controller::{ControllerError, FEATURE_NAME, raise_level};
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
-use chronik_core::controller::resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
-use chronik_core::controller::{AlterOp, ElectionType};
+use chronik_controller::resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
+use chronik_controller::{AlterOp, ElectionType};
 use chronik_core::metadata::config::{ConfigKind, table, wal_profiles};
 use chronik_core::security::acl::{CLUSTER_NAME, Operation, PatternFilter, Permission, ResourceType};
 use chronik_core::security::users::ScramMechanism;

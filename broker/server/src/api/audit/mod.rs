@@ -13,7 +13,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use bytes::{Buf, Bytes};
 use chronik_client::error_name;
-use chronik_core::controller::{BrokerAnswer, ControllerError};
+use chronik_controller::{BrokerAnswer, ControllerError};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use chronik_core::ids::Offset;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::Offset;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::partition::DeleteRefused;
 use chronik_storage::waiting::{Confirmation, Unconfirmed};
@@ -150,9 +150,10 @@ fn prepare(
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+
     use super::*;
     use crate::api::testing::Fixture;
-    use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 
     #[tokio::test]
     async fn errors_have_kafkas_codes() {

@@ -1,8 +1,8 @@
 //! Where a client finds the leader of a partition that this broker does not lead (KIP-951). It saves the client a
 //! Metadata request.
 
-use chronik_core::ids::BrokerId;
 use chronik_core::metadata::{MetadataImage, TopicImage};
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 

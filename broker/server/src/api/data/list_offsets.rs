@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::ids::LeaderEpoch;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::LeaderEpoch;
 use chronik_storage::handle::{FoundOffset, PartitionHandle, ReadError};
 use chronik_storage::waiting::Confirmation;
 use futures::{StreamExt, stream};
@@ -237,11 +237,12 @@ async fn find(
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::list_offsets_request::ListOffsetsTopic;
+    use kafka_protocol::messages::{BrokerId, TopicName};
+
     use super::*;
     use crate::api::testing::Fixture;
     use crate::api::text;
-    use kafka_protocol::messages::list_offsets_request::ListOffsetsTopic;
-    use kafka_protocol::messages::{BrokerId, TopicName};
 
     fn ask(topic: &str, partition: i32, timestamp: i64) -> ListOffsetsRequest {
         let p = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::controller::{BrokerAnswer, BrokerRequest, check_topic_name};
-use chronik_core::ids::{TopicId, Uuid};
+use chronik_controller::{BrokerAnswer, BrokerRequest, check_topic_name};
 use chronik_core::metadata::image::INTERNAL_TOPICS;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
 use chronik_core::setting;
+use chronik_protocol::ids::{TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -263,12 +263,13 @@ fn partition(
     p: &PartitionImage,
     view: &View,
 ) -> MetadataResponsePartition {
-    let reachable = |id: chronik_core::ids::BrokerId| {
+    let reachable = |id: chronik_protocol::ids::BrokerId| {
         image.broker(id).is_some_and(|b| !b.fenced && b.listener(&view.listener).is_some())
     };
-    let ids = |list: &[chronik_core::ids::BrokerId]| list.iter().map(|id| BrokerId(id.0)).collect::<Vec<_>>();
+    let ids =
+        |list: &[chronik_protocol::ids::BrokerId]| list.iter().map(|id| BrokerId(id.0)).collect::<Vec<_>>();
     // Clients of version 0 cannot handle replicas that are not in the list of brokers.
-    let visible = |list: &[chronik_core::ids::BrokerId]| {
+    let visible = |list: &[chronik_protocol::ids::BrokerId]| {
         let all = list.iter().filter(|id| view.version > 0 || reachable(**id));
         all.map(|id| BrokerId(id.0)).collect::<Vec<_>>()
     };
@@ -297,9 +298,10 @@ fn partition(
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+
     use super::*;
     use crate::api::testing::{CLUSTER_OPERATIONS, Fixture, TOPIC_OPERATIONS};
-    use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 
     fn named(name: &str) -> MetadataRequestTopic {
         MetadataRequestTopic::default().with_name(Some(TopicName(text(name))))

@@ -1,8 +1,8 @@
 //! OffsetForLeaderEpoch (23): returns the end offset of a leader epoch, so that a consumer can detect that
 //! its log was truncated (KIP-101, KIP-320).
 
-use chronik_core::ids::LeaderEpoch;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::LeaderEpoch;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
@@ -66,11 +66,12 @@ fn end_of(
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::BrokerId;
+    use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderTopic;
+
     use super::*;
     use crate::api::testing::Fixture;
     use crate::api::text;
-    use kafka_protocol::messages::BrokerId;
-    use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderTopic;
 
     async fn ask(fixture: &Fixture, version: i16, topic: &str, current: i32, epoch: i32) -> (i16, i32, i64) {
         let partition =

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::ids::TopicId;
 use chronik_core::metadata::config::TimestampType;
 use chronik_core::metadata::{MetadataImage, TopicImage};
-use chronik_core::record_batch::{
+use chronik_protocol::ids::TopicId;
+use chronik_protocol::record_batch::{
     BatchError, BatchHeader, BatchLimits, BatchSummary, Compression, Origin,
     TimestampType as BatchTimestampType, check_produced,
 };
@@ -29,15 +29,15 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, ProduceReq
 use kafka_protocol::messages::produce_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
+use rejection::Rejection;
 use tokio::sync::SemaphorePermit;
+use transaction::Verifications;
 
 use super::leader_hint::{current_leader, endpoints};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::by_topic::group_by_topic;
 use crate::api::{Api, Close, Reply, Request, RequestHead, Responder, Serve};
 use crate::broker::{Broker, ConnectionInfo};
-use rejection::Rejection;
-use transaction::Verifications;
 
 /// Versions 0 to 2 are advertised because librdkafka decides on compression codecs by them. A request in one of them closes the
 /// connection, as in Kafka: the guard has no message shapes for them.

@@ -1,7 +1,7 @@
 //! ConsumerGroupDescribe (69): describes groups of the consumer protocol, with each member's current and
 //! target assignment (KIP-848).
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;

@@ -3,7 +3,7 @@
 //!
 //! The request keeps its permit until its changes are durable.
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
 use chronik_core::planted::Bug;
 use kafka_protocol::error::ResponseError;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;

@@ -1,6 +1,6 @@
 //! DescribeGroups (15): describes groups and their members.
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{ApiKey, DescribeGroupsRequest, DescribeGroupsResponse};
 

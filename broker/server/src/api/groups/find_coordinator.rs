@@ -1,7 +1,7 @@
 //! FindCoordinator (10): returns the broker that coordinates a group or transactional id, from version 4 on
 //! for several at once (KIP-699).
 
-use chronik_core::coordinator::partition_of_id;
+use chronik_coordinators::coordinator::partition_of_id;
 use chronik_core::metadata::{MetadataImage, TopicImage};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;

@@ -1,6 +1,6 @@
 //! Heartbeat (12): keeps a member's session alive, and reports a rebalance of its group.
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, HeartbeatRequest, HeartbeatResponse};
 

@@ -3,7 +3,7 @@
 //!
 //! A waiting request holds no permit. The coordinator limits the size of its groups.
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, JoinGroupRequest, JoinGroupResponse};
 
 use crate::api::access::{Operation, Resource};

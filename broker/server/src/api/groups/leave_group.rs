@@ -1,6 +1,6 @@
 //! LeaveGroup (13): removes members from their group, from version 3 on several at once (KIP-345).
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, LeaveGroupRequest, LeaveGroupResponse};
 
 use crate::api::access::{Operation, Resource};

@@ -1,7 +1,7 @@
 //! ListGroups (16): lists the groups that this broker coordinates, optionally by state (KIP-518) and type
 //! (KIP-848).
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, ListGroupsRequest, ListGroupsResponse};
 
 use crate::api::access::{Operation, Resource};

@@ -16,7 +16,7 @@ pub(super) mod sync_group;
 #[cfg(test)]
 mod tests;
 
-use chronik_core::group::Caller;
+use chronik_coordinators::group::Caller;
 
 use super::{Access, Request};
 use crate::group::host_of;

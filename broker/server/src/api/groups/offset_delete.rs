@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,

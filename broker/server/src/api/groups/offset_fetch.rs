@@ -1,6 +1,6 @@
 //! OffsetFetch (9): returns committed offsets, from version 8 on of several groups (KIP-709).
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};

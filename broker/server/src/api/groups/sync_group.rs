@@ -1,6 +1,6 @@
 //! SyncGroup (14): receives the assignment from the group's leader, and returns each member's part.
 
-use chronik_core::group::{Answer, Call};
+use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, SyncGroupRequest, SyncGroupResponse};
 
 use crate::api::access::{Operation, Resource};

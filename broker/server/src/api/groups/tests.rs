@@ -4,8 +4,8 @@
 mod consumer;
 
 use bytes::{BufMut, BytesMut};
-use chronik_core::ids::Uuid;
 use chronik_core::metadata::image::OFFSETS_TOPIC;
+use chronik_protocol::ids::Uuid;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::offset_commit_request::{
@@ -344,7 +344,7 @@ async fn errors_without_a_coordinator_and_while_it_loads() {
         let log = fixture.log(OFFSETS_TOPIC, partition);
         log.hold_flushes(true);
         log.append_own(
-            chronik_core::record_batch::BatchBuilder::new().record(1, Some(b"k"), None).build().into(),
+            chronik_protocol::record_batch::BatchBuilder::new().record(1, Some(b"k"), None).build().into(),
         );
     }
     let again = fixture.restarted();

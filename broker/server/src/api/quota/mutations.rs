@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use chronik_core::controller::ControllerError;
+use chronik_controller::ControllerError;
 use chronik_core::security::quota::Kind;
 use kafka_protocol::error::ResponseError;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::controller::{ControllerError, require_level};
+use chronik_controller::{ControllerError, require_level};
 use chronik_core::metadata::record::SECURITY_LEVEL;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::security::acl::{
@@ -212,10 +212,11 @@ fn deleted(acl: &Acl) -> DeleteAclsMatchingAcl {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::testing::Fixture;
     use kafka_protocol::messages::create_acls_request::AclCreation;
     use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
+
+    use super::*;
+    use crate::api::testing::Fixture;
 
     #[tokio::test]
     async fn there_is_no_authorizer_in_any_version() {

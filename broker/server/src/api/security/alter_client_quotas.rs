@@ -1,6 +1,6 @@
 //! AlterClientQuotas (49): sets and removes quotas (KIP-546).
 
-use chronik_core::controller::require_level;
+use chronik_controller::require_level;
 use chronik_core::metadata::record::SECURITY_LEVEL;
 use chronik_core::security::quota::{Change, alter};
 use kafka_protocol::messages::alter_client_quotas_request::EntryData as Entry;

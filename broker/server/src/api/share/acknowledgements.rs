@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::controller::ControllerError;
-use chronik_core::ids::{Offset, TopicIdPartition};
+use chronik_controller::ControllerError;
+use chronik_coordinators::share::acknowledgement::parse;
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::session::SessionKey;
 use chronik_core::setting;
-use chronik_core::share::acknowledgement::parse;
-use chronik_core::share::config::ShareConfig;
-use chronik_core::share::session::SessionKey;
+use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_storage::clock::steady_ms;
 use kafka_protocol::error::ResponseError;
 use tokio::time::{Instant, timeout_at};

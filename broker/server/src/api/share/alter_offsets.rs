@@ -1,9 +1,9 @@
 //! AlterShareGroupOffsets (91): sets the start offsets of a share group without members, and creates the group if there is none.
 
-use chronik_core::controller::ControllerError;
-use chronik_core::group::ShareChange;
-use chronik_core::ids::TopicIdPartition;
-use chronik_core::share::state::StateRequest;
+use chronik_controller::ControllerError;
+use chronik_coordinators::group::ShareChange;
+use chronik_coordinators::share::state::StateRequest;
+use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition as Partition, AlterShareGroupOffsetsResponseTopic as Topic,

@@ -1,8 +1,8 @@
 //! DeleteShareGroupOffsets (92): makes a share group without members forget topics.
 
-use chronik_core::controller::ControllerError;
-use chronik_core::group::ShareChange;
-use chronik_core::share::state::{StateRequest, StateResponse};
+use chronik_controller::ControllerError;
+use chronik_coordinators::group::ShareChange;
+use chronik_coordinators::share::state::{StateRequest, StateResponse};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as Topic;
 use kafka_protocol::messages::{ApiKey, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};

@@ -1,8 +1,8 @@
 //! DescribeShareGroupOffsets (90): the start offsets of share groups, and their lag (KIP-1226).
 
-use chronik_core::controller::ControllerError;
-use chronik_core::ids::TopicIdPartition;
-use chronik_core::share::state::Progress;
+use chronik_controller::ControllerError;
+use chronik_coordinators::share::state::Progress;
+use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as RequestedGroup;
 use kafka_protocol::messages::describe_share_group_offsets_response::{

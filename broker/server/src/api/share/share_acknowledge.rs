@@ -1,8 +1,8 @@
 //! ShareAcknowledge (79): accepts, releases or rejects records, or renews their locks. It may close the member's session.
 
-use chronik_core::ids::{TopicId, TopicIdPartition};
-use chronik_core::share::config::ShareConfig;
-use chronik_core::share::session::CLOSE;
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::session::CLOSE;
+use chronik_protocol::ids::{TopicId, TopicIdPartition};
 use kafka_protocol::messages::share_acknowledge_response::{
     NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
 };

@@ -5,13 +5,13 @@ mod acquire;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chronik_core::controller::ControllerError;
-use chronik_core::ids::{TopicId, TopicIdPartition, Uuid};
+use chronik_controller::ControllerError;
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::session::{CLOSE, OPEN, SessionKey};
+use chronik_coordinators::share::window::Demand;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::setting;
-use chronik_core::share::config::ShareConfig;
-use chronik_core::share::session::{CLOSE, OPEN, SessionKey};
-use chronik_core::share::window::Demand;
+use chronik_protocol::ids::{TopicId, TopicIdPartition, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::share_fetch_response::{
     AcquiredRecords, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,

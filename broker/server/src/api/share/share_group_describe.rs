@@ -1,7 +1,7 @@
 //! ShareGroupDescribe (77): describes share groups, with each member's assignment.
 
-use chronik_core::controller::ControllerError;
-use chronik_core::group::{Answer, Call};
+use chronik_controller::ControllerError;
+use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::share_group_describe_response::DescribedGroup;
 use kafka_protocol::messages::{ApiKey, GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::group::{Answer, Call};
-use chronik_core::ids::TopicId;
-use chronik_core::share::state::StateRequest;
+use chronik_coordinators::group::{Answer, Call};
+use chronik_coordinators::share::state::StateRequest;
+use chronik_protocol::ids::TopicId;
 use kafka_protocol::messages::{ApiKey, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
 use super::{admit_member, failed};

@@ -1,8 +1,8 @@
 //! AddOffsetsToTxn (25): adds the offsets of a group to a producer's transaction (KIP-98).
 
-use chronik_core::coordinator::partition_of_id;
+use chronik_coordinators::coordinator::partition_of_id;
+use chronik_coordinators::txn::{Producer, TransactionVersion};
 use chronik_core::metadata::image::OFFSETS_TOPIC;
-use chronik_core::txn::{Producer, TransactionVersion};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, TopicName};
 

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_coordinators::txn::{Producer, TransactionVersion};
 use chronik_core::metadata::MetadataImage;
-use chronik_core::txn::{Producer, TransactionVersion};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::add_partitions_to_txn_response::{

@@ -1,7 +1,7 @@
 //! DescribeProducers (61): returns the known producers of a partition, and the start of their transactions
 //! (KIP-664). Followers answer too, so that replicas can be compared.
 
-use chronik_core::controller::check_topic_name;
+use chronik_controller::check_topic_name;
 use chronik_core::log::ActiveProducer;
 use chronik_core::metadata::{MetadataImage, TopicImage};
 use kafka_protocol::error::ResponseError;
@@ -72,12 +72,13 @@ fn state(producer: &ActiveProducer) -> ProducerState {
 
 #[cfg(test)]
 mod tests {
+    use chronik_protocol::ids::{ProducerEpoch, ProducerId};
+    use kafka_protocol::messages::TopicName;
+    use kafka_protocol::messages::describe_producers_request::TopicRequest;
+
     use super::*;
     use crate::api::testing::Fixture;
     use crate::api::text;
-    use chronik_core::ids::{ProducerEpoch, ProducerId};
-    use kafka_protocol::messages::TopicName;
-    use kafka_protocol::messages::describe_producers_request::TopicRequest;
 
     #[tokio::test]
     async fn producers_and_errors() {

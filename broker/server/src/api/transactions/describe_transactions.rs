@@ -1,6 +1,6 @@
 //! DescribeTransactions (65): describes transactional ids, with their producers and transactions (KIP-664).
 
-use chronik_core::txn::{Answer, Call};
+use chronik_coordinators::txn::{Answer, Call};
 use kafka_protocol::messages::describe_transactions_response::TransactionState;
 use kafka_protocol::messages::{ApiKey, DescribeTransactionsRequest, DescribeTransactionsResponse};
 

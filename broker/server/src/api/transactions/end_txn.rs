@@ -1,7 +1,7 @@
 //! EndTxn (26): commits or aborts a producer's transaction (KIP-98). From version 5 on, the response contains
 //! the epoch for the next transaction (KIP-890).
 
-use chronik_core::txn::{Producer, TransactionVersion};
+use chronik_coordinators::txn::{Producer, TransactionVersion};
 use kafka_protocol::messages::{ApiKey, EndTxnRequest, EndTxnResponse, ProducerId};
 
 use crate::api::access::{Operation, Resource};

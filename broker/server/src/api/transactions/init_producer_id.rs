@@ -1,7 +1,7 @@
 //! InitProducerId (22): assigns an id to an idempotent producer (KIP-98, KIP-360). A transactional producer
 //! keeps the id of its transactional id, with a higher epoch than its earlier instances.
 
-use chronik_core::txn::Producer;
+use chronik_coordinators::txn::Producer;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
@@ -65,11 +65,13 @@ async fn init(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use kafka_protocol::messages::TransactionalId;
+
     use super::*;
     use crate::api::testing::Fixture;
     use crate::api::text;
-    use kafka_protocol::messages::TransactionalId;
-    use std::collections::BTreeSet;
 
     fn plain() -> InitProducerIdRequest {
         InitProducerIdRequest::default()

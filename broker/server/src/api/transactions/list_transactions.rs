@@ -1,7 +1,7 @@
 //! ListTransactions (66): lists the transactional ids that this broker coordinates (KIP-664), optionally by
 //! state, producer, duration of the transaction (KIP-994) and pattern (KIP-1152).
 
-use chronik_core::txn::{Answer, Call, State};
+use chronik_coordinators::txn::{Answer, Call, State};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ListTransactionsRequest, ListTransactionsResponse};
 use regex::{Regex, RegexBuilder};

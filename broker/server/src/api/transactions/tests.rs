@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chronik_coordinators::txn::Producer;
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use chronik_core::record_batch::{BatchBuilder, Batches, Crc};
-use chronik_core::txn::Producer;
+use chronik_protocol::record_batch::{BatchBuilder, Batches, Crc};
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::{
@@ -487,7 +487,7 @@ async fn no_marker_is_written_late() {
 
 #[tokio::test]
 async fn a_deleted_topic_needs_no_marker() {
-    use chronik_core::controller::{TopicRef, delete_topics};
+    use chronik_controller::{TopicRef, delete_topics};
     let fixture = fixture(&[]).await;
     coordinated(&fixture, "tx").await;
     let producer = init(&fixture, 5, "tx").await.unwrap();

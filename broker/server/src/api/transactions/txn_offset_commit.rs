@@ -7,11 +7,11 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use chronik_core::group::{Answer, Call};
-use chronik_core::ids::{ProducerEpoch, ProducerId};
+use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::image::OFFSETS_TOPIC;
-use chronik_core::record_batch::Verified;
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::Verified;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
 use kafka_protocol::messages::txn_offset_commit_response::{
@@ -427,7 +427,7 @@ mod tests {
     async fn older_clients_get_another_error_while_loading() {
         let (fixture, _) = fixture_with("1").await;
         fixture.log(OFFSETS_TOPIC, 0).hold_flushes(true);
-        let odd = chronik_core::record_batch::BatchBuilder::new().record(1, Some(b"k"), None).build();
+        let odd = chronik_protocol::record_batch::BatchBuilder::new().record(1, Some(b"k"), None).build();
         fixture.log(OFFSETS_TOPIC, 0).append_own(odd.into());
         let again = fixture.restarted();
         for version in 0..=5 {

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::ids::{ProducerEpoch, ProducerId};
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::write_txn_markers_request::WritableTxnMarker;
 use kafka_protocol::messages::write_txn_markers_response::{
@@ -102,15 +102,16 @@ fn write(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::testing::{Fixture, decode};
-    use crate::api::{Frame, text};
     use bytes::{BufMut, BytesMut};
-    use chronik_core::record_batch::{BatchBuilder, BatchHeader};
+    use chronik_protocol::record_batch::{BatchBuilder, BatchHeader};
     use chronik_storage::handle::PartitionHandle;
     use kafka_protocol::error::ResponseError;
     use kafka_protocol::messages::WriteTxnMarkersRequest;
     use kafka_protocol::messages::write_txn_markers_request::WritableTxnMarkerTopic;
+
+    use super::*;
+    use crate::api::testing::{Fixture, decode};
+    use crate::api::{Frame, text};
 
     fn marker(producer: i64, commit: bool, topic: &str, partitions: Vec<i32>) -> WritableTxnMarker {
         let topic = WritableTxnMarkerTopic::default()

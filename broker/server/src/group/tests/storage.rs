@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::ids::TopicIdPartition;
+use chronik_protocol::ids::TopicIdPartition;
 use chronik_storage::clock::SystemClock;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::testing::{Debris, TestStorage};

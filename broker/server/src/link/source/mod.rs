@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use chronik_client::{Client, Connection, Transport, address, error_name};
-use chronik_core::ids::{Offset, Uuid};
 use chronik_core::link::LinkSpec;
+use chronik_protocol::ids::{Offset, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_client::{ClientError, Sizes};
-use chronik_core::controller::resource_type;
+use chronik_controller::resource_type;
 use chronik_core::link::{Filters, Source, SourceSetting, SourceTopic};
 use chronik_core::metadata::config::ConfigSource;
 use chronik_core::security::acl::{Acl, Filter};

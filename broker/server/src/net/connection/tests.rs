@@ -1,7 +1,7 @@
 use bytes::BufMut;
 use chronik_core::metadata::MetadataRecord;
-use chronik_core::record_batch::BatchBuilder;
 use chronik_core::security::quota::{Entity, Kind, Rate};
+use chronik_protocol::record_batch::BatchBuilder;
 use chronik_storage::testing::TestStorage;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader, TopicName};

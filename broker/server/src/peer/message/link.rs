@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_core::link::LinkSpec;
 use chronik_core::link::status::Lag;
 use chronik_core::metadata::link::Link;
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -10,13 +10,13 @@ pub mod transactions;
 
 use std::net::SocketAddr;
 
-use chronik_core::controller::{
+use chronik_controller::{
     BrokerAnswer, BrokerRequest, ControllerError, Heartbeat, HeartbeatAnswer, Join, LogReport, Quorum,
 };
-use chronik_core::group::lag::Unread;
-use chronik_core::ids::{LeaderEpoch, TopicIdPartition};
+use chronik_coordinators::group::lag::Unread;
+use chronik_coordinators::share::state::StateResponse;
 use chronik_core::security::acl::Standing;
-use chronik_core::share::state::StateResponse;
+use chronik_protocol::ids::{LeaderEpoch, TopicIdPartition};
 use chronik_storage::Blob;
 use chronik_storage::repair::{RepairAnswer, RepairRequest};
 use serde::{Deserialize, Serialize};

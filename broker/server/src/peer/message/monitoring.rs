@@ -1,7 +1,7 @@
 //! What brokers ask each other for metrics and the status page.
 
-use chronik_core::group::lag::Oldest;
-use chronik_core::ids::{Offset, TopicIdPartition};
+use chronik_coordinators::group::lag::Oldest;
+use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_storage::metrics::Bucket;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

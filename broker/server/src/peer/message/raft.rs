@@ -3,10 +3,10 @@
 use std::fmt;
 use std::io::Cursor;
 
-use chronik_core::ids::{BrokerId, DiskUuid};
 pub use chronik_core::metadata::Applied;
 use chronik_core::metadata::MetadataRecord;
 use chronik_core::metadata::image::NO_LEADER;
+use chronik_protocol::ids::{BrokerId, DiskUuid};
 use serde::{Deserialize, Serialize};
 
 /// A voter, in addition to its broker id. A voter is identified by broker id and disk: one that comes back with another

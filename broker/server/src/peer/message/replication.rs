@@ -1,8 +1,8 @@
 //! What followers and leaders send each other.
 
 use bytes::Bytes;
-use chronik_core::ids::{BrokerEpoch, TopicIdPartition, Uuid};
 use chronik_core::replication::{Answer, Fetch};
+use chronik_protocol::ids::{BrokerEpoch, TopicIdPartition, Uuid};
 use serde::{Deserialize, Serialize};
 
 use crate::peer::frame::DecodeError;

@@ -1,7 +1,7 @@
 //! What brokers ask each other for share groups.
 
-use chronik_core::ids::TopicIdPartition;
-use chronik_core::share::state::StateRequest;
+use chronik_coordinators::share::state::StateRequest;
+use chronik_protocol::ids::TopicIdPartition;
 use chronik_storage::Blob;
 use serde::{Deserialize, Serialize};
 

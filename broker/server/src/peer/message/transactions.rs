@@ -1,11 +1,11 @@
 //! What brokers ask each other about transactions: the leader of a partition asks the coordinator of a transactional id, and
 //! a coordinator asks the leaders of partitions.
 
-use chronik_core::ids::{LeaderEpoch, TopicId, Uuid};
+use chronik_coordinators::txn::Producer;
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::record::INTEGRITY_LEVEL;
-use chronik_core::txn::Producer;
+use chronik_protocol::ids::{LeaderEpoch, TopicId, Uuid};
 use serde::{Deserialize, Serialize};
 
 /// The requests of many transactions, which travel together.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use chronik_core::controller::{
+use chronik_controller::{
     BrokerAnswer, BrokerRequest, ControllerError, DiskDelay, Join, Registration, VoterChange,
 };
-use chronik_core::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Listener, LocalConfig, MetadataImage, MetadataRecord, SecurityProtocol};
+use chronik_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use chronik_client::{Fetched, Refusal, ResponseError};
-use chronik_core::ids::{ProducerEpoch, ProducerId};
-use chronik_core::record_batch::BatchBuilder;
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::BatchBuilder;
 
 use super::*;
 

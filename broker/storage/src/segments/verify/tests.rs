@@ -1,7 +1,7 @@
 //! Tests with all kinds of damage: intact records are found, damaged ones are never served.
 
 use bytes::Bytes;
-use chronik_core::record_batch::{BatchHeader, Batches, Crc};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
 
 use crate::segments::tests::batch;
 use crate::segments::*;

@@ -3,8 +3,8 @@
 //! The layout is that of `FetchResponse.json`. A test compares it with the generated encoder in all versions.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_core::ids::BrokerId;
 use chronik_core::log::AbortedTransaction;
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 
@@ -238,15 +238,16 @@ fn finish(mut w: Writer) -> Result<Frame, FrameError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::api::text;
-    use chronik_core::ids::{BrokerId as Replica, ProducerId};
+    use chronik_protocol::ids::{BrokerId as Replica, ProducerId};
     use kafka_protocol::messages::fetch_response::{
         AbortedTransaction as WireAborted, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch,
         NodeEndpoint, PartitionData,
     };
     use kafka_protocol::messages::{BrokerId, FetchResponse};
     use uuid::Uuid;
+
+    use super::*;
+    use crate::api::text;
 
     fn aborted(transaction: &AbortedTransaction) -> WireAborted {
         WireAborted::default()

@@ -12,12 +12,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::ids::BrokerId;
+use chronik_protocol::ids::BrokerId;
+use encode::{FetchResponseBody, PartitionResponse, encode};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::fetch_request::FetchRequest;
+use read::{Pass, Reader, read_all};
 
 use crate::api::data::leader_hint::endpoints;
 use crate::api::quota::Account;
@@ -25,8 +27,6 @@ use crate::api::{Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, R
 pub use crate::broker::fetch_sessions::FetchSessions;
 use crate::broker::fetch_sessions::{Context, PartitionKey, SessionFields, TopicKey, Wanted, select_news};
 use crate::broker::{Broker, ConnectionInfo};
-use encode::{FetchResponseBody, PartitionResponse, encode};
-use read::{Pass, Reader, read_all};
 
 pub const API: Api = Api { key: ApiKey::Fetch, min: 4, max: 18, serve: crate::api::Serve::Call(serve) };
 

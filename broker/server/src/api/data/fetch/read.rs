@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_core::ids::{BrokerId, LeaderEpoch, Offset};
 use chronik_core::metadata::MetadataImage;
-use chronik_core::record_batch::{Batches, Crc};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::handle::{BoxFuture, PartitionHandle, ReadError};
 use futures::FutureExt;
 use kafka_protocol::error::ResponseError;
@@ -121,8 +121,9 @@ async fn read_one(
     let (name, topic) = match topic {
         TopicKey::Name(name) => (name.as_str(), image.topic(name)),
         TopicKey::Id(id) => {
-            let topic =
-                image.topic_by_id(chronik_core::ids::TopicId(*id)).ok_or(ResponseError::UnknownTopicId)?;
+            let topic = image
+                .topic_by_id(chronik_protocol::ids::TopicId(*id))
+                .ok_or(ResponseError::UnknownTopicId)?;
             (&*topic.name, Some(topic))
         }
     };
@@ -246,7 +247,7 @@ fn preferred_read_replica(
 fn rejected(image: &MetadataImage, wanted: &Wanted, error: ResponseError) -> PartitionResponse {
     let topic = match &wanted.key.topic {
         TopicKey::Name(name) => image.topic(name),
-        TopicKey::Id(id) => image.topic_by_id(chronik_core::ids::TopicId(*id)),
+        TopicKey::Id(id) => image.topic_by_id(chronik_protocol::ids::TopicId(*id)),
     };
     PartitionResponse {
         current_leader: current_leader(topic.map(|t| &**t), wanted.key.partition, error),

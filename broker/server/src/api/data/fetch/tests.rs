@@ -1,8 +1,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use chronik_core::ids::ProducerId;
 use chronik_core::log::AbortedTransaction;
 use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::ProducerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic, ReplicaState};
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -370,8 +370,8 @@ async fn a_deleted_topic_ends_the_wait() {
     while chronik_storage::handle::PartitionHandle::listeners(&*log).is_empty() {
         tokio::task::yield_now().await;
     }
-    let gone = [chronik_core::controller::TopicRef::Name("a".to_string())];
-    let delete = |image: &MetadataImage| Ok(chronik_core::controller::delete_topics(image, &gone));
+    let gone = [chronik_controller::TopicRef::Name("a".to_string())];
+    let delete = |image: &MetadataImage| Ok(chronik_controller::delete_topics(image, &gone));
     fixture.broker.metadata.change(delete).await.unwrap();
     chronik_storage::handle::PartitionHandle::listeners(&*log).wake();
     let response: FetchResponse = decode(&task.await.unwrap().unwrap(), 12);

@@ -1,8 +1,8 @@
 //! Why a partition's batch is rejected, and how Kafka reports it.
 
 use bytes::Bytes;
-use chronik_core::ids::Offset;
-use chronik_core::record_batch::{BatchError, BatchLimits, invalid_records};
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchError, BatchLimits, invalid_records};
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::produce_response::{BatchIndexAndErrorMessage, PartitionProduceResponse};

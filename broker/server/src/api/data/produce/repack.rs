@@ -3,9 +3,9 @@
 //! cleaner must be able to read them, or for a topic with `max.decompressed.message.bytes`.
 
 use bytes::Bytes;
-use chronik_core::compression::{Codec, DECOMPRESSED_BYTES_MAX, decompress_up_to};
 use chronik_core::metadata::config::StoredCompression;
-use chronik_core::record_batch::{
+use chronik_protocol::compression::{Codec, DECOMPRESSED_BYTES_MAX, decompress_up_to};
+use chronik_protocol::record_batch::{
     BatchError, BatchLimits, BatchSummary, Compression, HEADER_LEN, check_decompressed, check_record_sizes,
 };
 use kafka_protocol::error::ResponseError;
@@ -107,8 +107,8 @@ fn repack(
 #[cfg(test)]
 mod tests {
     use chronik_client::{BatchBuilder, NewRecord, Producer, batches};
-    use chronik_core::ids::LeaderEpoch;
-    use chronik_core::record_batch::{
+    use chronik_protocol::ids::LeaderEpoch;
+    use chronik_protocol::record_batch::{
         BatchHeader, Origin, Stamp, TimestampType, check_produced, invalid_records, patch_log_append_time,
     };
 

@@ -1,11 +1,11 @@
 use chronik_client::{NewRecord, Producer};
-use chronik_core::compression::Codec;
-use chronik_core::controller::fence_broker;
-use chronik_core::ids::{BrokerId, ProducerEpoch, ProducerId};
+use chronik_controller::fence_broker;
 use chronik_core::metadata::config::StoredCompression;
-use chronik_core::record_batch::{BatchBuilder, Compression};
 use chronik_core::wal::profile::AckMode;
 use chronik_core::wal::profile::WalProfile;
+use chronik_protocol::compression::Codec;
+use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{BatchBuilder, Compression};
 use chronik_storage::testing::TestStorage;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{CreateTopicsRequest, TopicName};

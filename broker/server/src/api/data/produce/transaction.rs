@@ -5,8 +5,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use chronik_core::record_batch::{BatchHeader, Verified};
-use chronik_core::txn::Producer;
+use chronik_coordinators::txn::Producer;
+use chronik_protocol::record_batch::{BatchHeader, Verified};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::produce_request::ProduceRequest;
 use kafka_protocol::messages::{TopicName, TransactionalId};

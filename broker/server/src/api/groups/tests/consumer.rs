@@ -1,7 +1,7 @@
 //! Tests of groups in the consumer protocol, through the handlers: every version, changes of topics and
 //! settings, and errors without a coordinator.
 
-use chronik_core::ids::TopicId;
+use chronik_protocol::ids::TopicId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;
 use kafka_protocol::messages::offset_commit_request::{

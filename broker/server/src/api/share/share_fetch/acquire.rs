@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::ids::TopicIdPartition;
-use chronik_core::share::config::ShareConfig;
-use chronik_core::share::session::SessionKey;
-use chronik_core::share::window::Demand;
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::session::SessionKey;
+use chronik_coordinators::share::window::Demand;
+use chronik_protocol::ids::TopicIdPartition;
 use chronik_storage::handle::ListenerId;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

@@ -1,0 +1,247 @@
+use std::collections::BTreeSet;
+
+use chronik_core::link::{Findings, Source, SourceSetting, SourceTopic};
+use chronik_core::log::LINKED_PRODUCER_IDS;
+use chronik_core::log::Writers;
+use chronik_core::metadata::ConfigResource;
+use chronik_core::security::acl::{Acl, Operation, PatternType, Permission, ResourceType, create_acls};
+use chronik_core::security::quota::{Entity, Kind, Rate};
+use chronik_core::tier::Backup;
+use chronik_protocol::ids::Uuid;
+
+use super::*;
+use crate::testing::{apply, brokers, founded_at, ids, settled, topic, with_topics};
+use crate::{
+    NewPartitions, alter_configs, auto_create_topics, create_partitions, follow_source, restore_steps,
+};
+
+fn spec() -> LinkSpec {
+    let [source, topics, acls, quotas] = ["old:9092", "[abc]", "User:app.*", "app.*"].map(String::from);
+    LinkSpec { source, topics, acls, quotas, ..LinkSpec::default() }
+}
+
+fn put(source_cluster_id: &str) -> LinkChange {
+    LinkChange::Put { spec: Box::new(spec()), source_cluster_id: source_cluster_id.into() }
+}
+
+/// Also checks that a snapshot has all of the result.
+fn changed(image: &MetadataImage, change: LinkChange) -> MetadataImage {
+    settled(&apply(image, &change_link(image, "l", &change).unwrap()))
+}
+
+fn refusal(image: &MetadataImage, change: LinkChange) -> String {
+    change_link(image, "l", &change).unwrap_err().message
+}
+
+fn some(topics: &str, force: bool) -> Selection {
+    Selection { topics: Some(topics.into()), force }
+}
+
+fn source(topics: &[&str]) -> Source {
+    let found =
+        SourceTopic { id: Some(Uuid::from_u128(7)), partitions: 2, starts: vec![0, 5], settings: Ok(vec![]) };
+    Source {
+        topics: topics.iter().map(|name| (name.to_string(), found.clone())).collect(),
+        ..Source::default()
+    }
+}
+
+fn followed(image: &MetadataImage, source: &Source) -> (MetadataImage, Findings) {
+    let fresh_id = &mut ids(100 * (image.offset() as u128 + 1));
+    match follow_source(image, ("l", &spec().check().unwrap()), source, 0, fresh_id) {
+        (records, findings) if records.is_empty() => (settled(image), findings),
+        (records, _) => followed(&apply(image, &records), source),
+    }
+}
+
+/// A link with the topics a and b.
+fn linked() -> MetadataImage {
+    followed(&changed(&brokers(3), put("old")), &source(&["a", "b", "other"])).0
+}
+
+fn states(image: &MetadataImage) -> String {
+    let mut topics = Vec::from_iter(
+        image.topics_of_link("l").map(|(topic, it)| format!("{} {}", topic.name, it.state.name())),
+    );
+    topics.sort();
+    format!("{}: {}", image.link("l").unwrap().state.name(), topics.join(", "))
+}
+
+fn partitions(image: &MetadataImage) -> Complete {
+    let of_topic = |(topic, _): Topic<'_>| {
+        let id = |partition| TopicIdPartition { topic_id: topic.id, partition };
+        Vec::from_iter((0..).zip(&topic.partitions).map(|(number, p)| (id(number), (p.leader_epoch, 10))))
+    };
+    image.topics_of_link("l").flat_map(of_topic).collect()
+}
+
+#[test]
+fn a_link_needs_its_level_and_stays_with_one_other_cluster() {
+    assert!(refusal(&founded_at(LINKS_LEVEL - 1, &[(1, None)]), put("old")).contains("level"));
+    let image = linked();
+    assert!(refusal(&image, put(image.cluster_id())).contains("needs another cluster"));
+    assert!(refusal(&image, put("third")).contains("copies from cluster old"));
+    assert_eq!(change_link(&image, "l", &put("old")), Ok(vec![]));
+    assert!((LINKED_PRODUCER_IDS.0..1 << 53).contains(&image.next_producer_id().0));
+}
+
+#[test]
+fn clients_do_not_create_the_topics_that_a_link_selects() {
+    let (records, _) = auto_create_topics(&linked(), &["c".into(), "d".into()], &mut ids(1));
+    let image = apply(&linked(), &records);
+    assert!(image.topic("c").is_none() && image.topic("d").is_some());
+}
+
+#[test]
+fn topics_partitions_and_settings_follow_the_source() {
+    let image = with_topics(&linked(), &[topic("c", 1)]);
+    let mut source = source(&["a", "b", "c"]);
+    let settings = [
+        ("cleanup.policy", "compact", true),
+        ("retention.ms", "1000", false),
+        ("segment.ms", "5000", false),
+        ("min.insync.replicas", "3", true),
+        ("confluent.x", "1", true),
+    ];
+    let setting = |(name, value, is_own): (&str, &str, bool)| SourceSetting {
+        name: name.into(),
+        value: value.into(),
+        is_own,
+    };
+    let a = source.topics.get_mut("a").unwrap();
+    (a.partitions, a.settings) = (5, Ok(settings.map(setting).into()));
+    let (image, findings) = followed(&image, &source);
+
+    assert_eq!(states(&image), "mirroring: a mirroring, b mirroring");
+    assert_eq!(image.topic("a").unwrap().partitions.len(), 5);
+    let resource = ConfigResource::Topic("a".into());
+    let own = Vec::from_iter(
+        image.config(&resource).unwrap().iter().map(|(name, value)| format!("{name}={value}")),
+    );
+    assert_eq!(own, ["cleanup.policy=compact", "retention.ms=1000"]);
+    assert!(
+        findings.problems.len() == 1 && findings.problems["c"].contains("exists here already"),
+        "{findings:?}"
+    );
+    assert!(
+        findings.notes.len() == 2 && findings.notes[0].contains("confluent.x of a is not copied"),
+        "{findings:?}"
+    );
+
+    let more = NewPartitions { name: "a".into(), count: 9, assignments: None };
+    assert_eq!(create_partitions(&image, &[more], false).0, []);
+    assert_eq!(
+        alter_configs(&image, &[(resource, vec![("retention.ms".into(), Some("1".into()))])], false).0,
+        []
+    );
+}
+
+#[test]
+fn a_promotion_completes_only_for_the_partitions_and_epochs_that_were_checked() {
+    let image = changed(&linked(), LinkChange::Promote(Selection::default()));
+    let checked = partitions(&image);
+    let stale = checked.iter().map(|(id, (epoch, end))| (*id, (LeaderEpoch(epoch.0 - 1), *end))).collect();
+    assert_eq!(finish_promotion(&image, "l", &stale), Ok(vec![]));
+    let grown = followed(&image, &source(&["a", "b", "c"])).0;
+    assert_eq!(states(&grown), "promoting: a promoting, b promoting, c promoting");
+    assert_eq!(finish_promotion(&grown, "l", &checked), Ok(vec![]));
+
+    assert_eq!(image.topic("a").unwrap().writers(0), Writers::Link);
+    let promoted = settled(&apply(&image, &finish_promotion(&image, "l", &checked).unwrap()));
+    assert_eq!(states(&promoted), "promoted: a promoted, b promoted");
+    let [before, after] =
+        [&image, &promoted].map(|image| image.topic("a").unwrap().partitions[1].leader_epoch);
+    assert!(after > before);
+    assert_eq!(promoted.topic("a").unwrap().writers(1), Writers::ClientsSince(after));
+    assert!(refusal(&promoted, LinkChange::Resume(Selection::default())).contains("is promoted"));
+    assert_eq!(followed(&promoted, &source(&["a", "c"])).0.topic("c"), None);
+
+    let ends = |end: Offset| BTreeMap::from([(("a".to_owned(), 1), end)]);
+    assert_eq!(warn_of_late_records(&promoted, "l", &ends(10)), []);
+    let warned = apply(&promoted, &warn_of_late_records(&promoted, "l", &ends(11)));
+    let warning = warned.topic("a").unwrap().link.as_ref().unwrap().warning.clone().unwrap();
+    assert!(warning.contains("offset 10 of partition 1"), "{warning}");
+    assert_eq!(warn_of_late_records(&warned, "l", &ends(12)), []);
+}
+
+#[test]
+fn a_topic_that_was_created_again_fails_and_cancels_the_promotion() {
+    let mut source = source(&["a", "b"]);
+    source.topics.get_mut("b").unwrap().id = Some(Uuid::from_u128(8));
+    let image = followed(&changed(&linked(), LinkChange::Promote(Selection::default())), &source).0;
+    assert_eq!(states(&image), "mirroring: a mirroring, b failed");
+    assert!(refusal(&image, LinkChange::Promote(Selection::default())).contains("The copy of b has failed"));
+    assert_eq!(
+        states(&changed(&image, LinkChange::Pause(Selection::default()))),
+        "paused: a paused, b failed"
+    );
+    assert_eq!(
+        states(&changed(&image, LinkChange::Promote(some("b", true)))),
+        "mirroring: a mirroring, b promoted"
+    );
+}
+
+#[test]
+fn promoted_topics_outlive_their_link_and_are_not_copied_again() {
+    let image = changed(&linked(), LinkChange::Promote(some("a", true)));
+    assert!(refusal(&image, LinkChange::Delete { with_topics: false }).contains("read-only topics: b."));
+    let deleted = changed(&image, LinkChange::Delete { with_topics: true });
+    assert!(deleted.link("l").is_none() && deleted.topic("b").is_none());
+    assert!(matches!(deleted.topic("a").unwrap().writers(0), Writers::ClientsSince(_)));
+    let (_, findings) = followed(&changed(&deleted, put("old")), &source(&["a"]));
+    assert!(findings.problems["a"].contains("exists here already"));
+
+    let both = ["a", "b"].map(|name| TopicRef::Id(image.topic(name).unwrap().id));
+    let (image, findings) = followed(&apply(&image, &delete_topics(&image, &both).0), &source(&["a", "b"]));
+    assert_eq!(states(&image), "mirroring: b mirroring");
+    assert_eq!(
+        findings.notes,
+        ["Topic a was promoted and deleted, and is not copied again. Another link can copy it."]
+    );
+}
+
+#[test]
+fn a_link_removes_only_the_acls_and_quotas_that_it_has_copied() {
+    let acl = |user: &str| Acl {
+        resource_type: ResourceType::Topic,
+        name: "a".into(),
+        pattern_type: PatternType::Literal,
+        principal: format!("User:{user}"),
+        host: "*".into(),
+        operation: Operation::Read,
+        permission: Permission::Allow,
+    };
+    let (kind, rate) = (Kind::ProducerByteRate, Rate::new(5.0).unwrap());
+    let image = linked();
+    let mut own = create_acls(&image, &[acl("app-own")]).unwrap().0;
+    own.push(MetadataRecord::Quota { entity: Entity::of_user("app-own"), kind, rate: Rate::new(1.0) });
+    let users = ["app", "app-own", "other"];
+    let found = |image: &MetadataImage| {
+        users.map(|user| {
+            (
+                image.acls().contains(&acl(user)),
+                image.quotas().get(&Entity::of_user(user), kind).map(Rate::get),
+            )
+        })
+    };
+    let quotas = users.map(|user| ((Entity::of_user(user), kind), rate));
+    let full =
+        Source { acls: Some(users.map(acl).into()), quotas: Some(quotas.into()), ..source(&["a", "b"]) };
+    let image = followed(&apply(&image, &own), &full).0;
+    assert_eq!(found(&image), [(true, Some(5.0)), (true, Some(1.0)), (false, None)]);
+    let denial = Acl { permission: Permission::Deny, ..acl("*") };
+    assert_eq!([denial, acl("*")].map(|acl| spec().check().unwrap().has_acl(&acl)), [true, false]);
+    // A source that cannot be read removes nothing.
+    assert_eq!(found(&followed(&image, &source(&["a", "b"])).0), found(&image));
+    let empty = Source { acls: Some(BTreeSet::new()), quotas: Some(BTreeMap::new()), ..full };
+    assert_eq!(found(&followed(&image, &empty).0), [(false, None), (true, Some(1.0)), (false, None)]);
+}
+
+#[test]
+fn a_restored_link_is_paused() {
+    let image = changed(&linked(), LinkChange::Promote(some("a", true)));
+    let steps = restore_steps(&brokers(3), &Backup::of(&image, 0, None).image().unwrap()).unwrap();
+    let restored = apply(&brokers(3), &steps.concat());
+    assert_eq!(states(&restored), "paused: a promoted, b paused");
+    assert_eq!(restored.topic("a").unwrap().writers(0), image.topic("a").unwrap().writers(0));
+}

@@ -1,0 +1,195 @@
+//! Selects the brokers for the replicas of new partitions.
+
+use std::collections::BTreeSet;
+
+use chronik_core::metadata::{BrokerRegistration, MetadataImage};
+use chronik_protocol::ids::BrokerId;
+use kafka_protocol::error::ResponseError;
+
+use super::ControllerError;
+
+/// The maximum number of partitions that one request may create, as in Kafka.
+pub const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
+
+fn bad_factor(why: String) -> ControllerError {
+    ControllerError::new(ResponseError::InvalidReplicationFactor, why)
+}
+
+/// Checks the replicas that a client has chosen for a partition, which has the `current` ones.
+pub fn check_assignment(
+    image: &MetadataImage,
+    replicas: &[BrokerId],
+    current: &[BrokerId],
+) -> Result<(), ControllerError> {
+    let bad = |why: String| {
+        let message = format!("The manual partition assignment includes {why}");
+        Err(ControllerError::new(ResponseError::InvalidReplicaAssignment, message))
+    };
+    if replicas.is_empty() {
+        return bad("an empty replica list.".to_string());
+    }
+    // In the order of the ids, as Kafka checks them.
+    let mut sorted = replicas.to_vec();
+    sorted.sort_unstable();
+    let mut seen = BTreeSet::new();
+    for id in sorted {
+        if image.broker(id).is_none() {
+            return bad(format!("broker {id}, but no such broker is registered."));
+        }
+        if !seen.insert(id) {
+            return bad(format!("the broker {id} more than once."));
+        }
+        if image.is_cordoned(id) && !current.contains(&id) {
+            return bad(format!("broker {id}, which is cordoned."));
+        }
+    }
+    Ok(())
+}
+
+/// Running brokers that may get replicas, ordered so that neighbours are in different racks where possible.
+fn candidates(image: &MetadataImage) -> Vec<(BrokerId, Option<&str>)> {
+    // Impaired brokers count as stopped ones, unless there are no others.
+    let is_well = |b: &BrokerRegistration| b.is_active() && b.impairment.is_none();
+    let has_well = image.uncordoned().any(is_well);
+    let usable = image.uncordoned().filter(|b| if has_well { is_well(b) } else { b.is_active() });
+    let mut racks: std::collections::BTreeMap<Option<&str>, Vec<BrokerId>> = Default::default();
+    for broker in usable {
+        racks.entry(broker.rack.as_deref()).or_default().push(broker.broker_id);
+    }
+    let longest = racks.values().map(Vec::len).max().unwrap_or(0);
+    let at = |n: usize| racks.iter().filter_map(move |(rack, ids)| Some((*ids.get(n)?, *rack)));
+    (0..longest).flat_map(at).collect()
+}
+
+/// The replicas of `count` new partitions, each with the preferred leader first. Leadership rotates over the brokers,
+/// and the replicas of a partition are in as many different racks as possible. `first` is the number of the first new
+/// partition. `spread` is a random number, so that topics start at different brokers.
+pub fn place(
+    image: &MetadataImage,
+    first: usize,
+    count: usize,
+    factor: i16,
+    spread: u128,
+) -> Result<Vec<Vec<BrokerId>>, ControllerError> {
+    let brokers = candidates(image);
+    let unreachable = |why: &str| {
+        bad_factor(format!(
+            "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be reached because {why}."
+        ))
+    };
+    let wanted = usize::try_from(factor).map_err(|_| unreachable("it is negative"))?;
+    if brokers.is_empty() {
+        return Err(bad_factor(format!(
+            "Unable to replicate the partition {factor} time(s): All brokers are currently fenced, or have all their log directories cordoned."
+        )));
+    }
+    // As in Kafka, stopped brokers make up the number: topics must not have to wait for the end of a restart.
+    let others = image.uncordoned().map(|b| (b.broker_id, b.rack.as_deref()));
+    let stopped = Vec::from_iter(others.filter(|other| !brokers.contains(other)));
+    let usable = brokers.len() + stopped.len();
+    if wanted > usable {
+        let state = if usable < image.brokers().len() { "not cordoned" } else { "registered" };
+        return Err(unreachable(&format!("only {usable} broker(s) are {state}")));
+    }
+    let n = brokers.len();
+    let start = usize::try_from(spread % n as u128).unwrap_or(0);
+    // They also stand for a rack in which nothing runs, since replicas stay where they are put. But most replicas have to run,
+    // so that the partition can be used at once.
+    let stopped_max = (wanted.saturating_sub(1) / 2).max(wanted.saturating_sub(n));
+    let place_one = |number: usize| {
+        let lead = (start + number) % n;
+        // After each full rotation of the leaders, the followers are shifted by one, so that the same leader does not
+        // always have the same followers.
+        let shift = number / n;
+        let followers = (0..n - 1).map(|i| (brokers[(lead + 1 + (i + shift) % (n - 1)) % n], false));
+        let absent = stopped.iter().cycle().skip(number % stopped.len().max(1)).take(stopped.len());
+        let mut free = Vec::from_iter(followers.chain(absent.map(|broker| (*broker, true))));
+        let (mut replicas, mut stopped_left) = (vec![brokers[lead]], stopped_max);
+        while replicas.len() < wanted {
+            let in_rack = |rack| replicas.iter().filter(|(_, other)| *other == rack).count();
+            let allowed =
+                free.iter().enumerate().filter(|(_, (_, is_stopped))| !is_stopped || stopped_left > 0);
+            let Some((at, _)) = allowed.min_by_key(|(_, ((_, rack), _))| in_rack(*rack)) else { break };
+            let (broker, is_stopped) = free.remove(at);
+            stopped_left -= usize::from(is_stopped);
+            replicas.push(broker);
+        }
+        replicas.into_iter().map(|(id, _)| id).collect()
+    };
+    Ok((first..first + count).map(place_one).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{self, apply, cluster};
+    use super::super::{fence_broker, internal::internal_topic};
+    use super::*;
+
+    #[test]
+    fn leaders_go_round_and_replicas_are_distinct() {
+        let image = cluster(&[(1, Some("a")), (2, Some("a")), (3, Some("b")), (4, Some("b"))]);
+        for spread in [0, 1, 77] {
+            let placed = place(&image, 0, 16, 2, spread).unwrap();
+            for id in 1..=4 {
+                assert_eq!(placed.iter().filter(|r| r[0] == BrokerId(id)).count(), 4);
+            }
+            for replicas in &placed {
+                let racks: BTreeSet<_> =
+                    replicas.iter().map(|id| image.broker(*id).unwrap().rack.clone()).collect();
+                assert_eq!((replicas.len(), racks.len()), (2, 2), "{placed:?}");
+            }
+            let all = place(&image, 0, 8, 4, spread).unwrap();
+            assert!(all.iter().all(|r| r.iter().collect::<BTreeSet<_>>().len() == 4));
+        }
+    }
+
+    #[test]
+    fn a_stopped_broker_gets_replicas_only_where_the_others_are_too_few() {
+        let (image, stopped) = (cluster(&[(1, None), (2, None), (3, None)]), BrokerId(2));
+        let epoch = image.broker(stopped).unwrap().broker_epoch;
+        let image = apply(&image, &fence_broker(&image, stopped, epoch, &[]).unwrap().0);
+        assert!(place(&image, 0, 6, 2, 0).unwrap().iter().all(|replicas| !replicas.contains(&stopped)));
+        assert!(place(&image, 0, 6, 3, 0).unwrap().iter().all(|replicas| replicas[2..] == [stopped]));
+        assert!(place(&image, 0, 6, 4, 0).is_err());
+        assert_eq!(internal_topic(&image, "__consumer_offsets").unwrap().replication_factor, 3);
+    }
+
+    #[test]
+    fn more_replicas_than_brokers_is_refused() {
+        let image = cluster(&[(1, None)]);
+        let e = place(&image, 0, 1, 3, 0).unwrap_err();
+        assert_eq!(e.code, ResponseError::InvalidReplicationFactor);
+        assert!(e.message.contains("only 1 broker(s)"), "{e}");
+    }
+
+    /// The racks of each new partition, sorted. The brokers have one letter each, a capital if they are stopped.
+    fn placed_in(racks: &str, factor: i16) -> BTreeSet<String> {
+        let names = Vec::from_iter(racks.chars().map(|rack| rack.to_lowercase().to_string()));
+        let image = cluster(&Vec::from_iter((1..).zip(names.iter().map(|name| Some(name.as_str())))));
+        let down = (1..).zip(racks.chars()).filter(|(_, rack)| rack.is_uppercase());
+        let image = down.fold(image, |image, (id, _)| testing::stopped(&image, id));
+        let letters = |replicas: Vec<BrokerId>| {
+            let mut letters = Vec::from_iter(replicas.iter().map(|id| racks.as_bytes()[id.0 as usize - 1]));
+            assert!(letters[0].is_ascii_lowercase(), "the leader runs");
+            letters.sort_by_key(u8::to_ascii_lowercase);
+            String::from_utf8(letters).unwrap()
+        };
+        place(&image, 0, 30, factor, 0).unwrap().into_iter().map(letters).collect()
+    }
+
+    #[test]
+    fn a_restart_does_not_put_two_replicas_of_a_new_partition_into_one_rack() {
+        for (racks, factor, expected) in [
+            ("aabC", 3, "abC"),
+            ("abcC", 3, "abc"),
+            ("abAC", 3, "abC"),
+            ("aaaabb", 4, "aabb"),
+            // Most replicas run, so that the partition can be used at once.
+            ("aaB", 2, "aa"),
+            ("aaBB", 3, "aaB"),
+        ] {
+            assert_eq!(Vec::from_iter(placed_in(racks, factor)), [expected], "{racks}");
+        }
+        assert_eq!(Vec::from_iter(placed_in("aaBC", 3)), ["aaB", "aaC"]);
+    }
+}

@@ -1,0 +1,274 @@
+//! What brokers ask of the active controller.
+
+use std::collections::BTreeMap;
+
+use chronik_core::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
+use chronik_core::security::users::Change;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
+use serde::{Deserialize, Serialize};
+
+use super::dead_letter_topic;
+use super::{
+    AlterOp, Comparison, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest, LinkChange,
+    MaintenanceRequest, ProducerIdBlock, Registration, TierChange, Withdrawal, acquire_lease,
+    allocate_producer_ids, auto_create_topics, change_isrs, change_link, change_registration, change_tiers,
+    create_internal_topic, elect_longest, give_up, incremental_alter_configs, join, maintain,
+    register_broker, release_lease, undelete_topic, withdraw,
+};
+
+/// A request of a broker. Each may be repeated if its answer was lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BrokerRequest {
+    /// Changes nothing. The answer says how far the metadata is.
+    CatchUp,
+    Join(Join),
+    Register(Registration),
+    /// The broker's address or rack has changed.
+    ChangeRegistration {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+        listeners: Vec<Listener>,
+        rack: Option<String>,
+    },
+    AllocateProducerIds {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
+    /// Changes the in-sync replicas of partitions that the broker leads.
+    ChangeIsrs {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+        changes: Vec<IsrChange>,
+    },
+    /// Takes replicas of the broker out of the ISR and the ELR. From feature level 5 on.
+    Withdraw {
+        broker_id: BrokerId,
+        broker_epoch: BrokerEpoch,
+        replicas: Vec<Withdrawal>,
+    },
+    /// Continues partitions whose records are lost. From feature level 6 on.
+    GiveUp {
+        partitions: Vec<TopicIdPartition>,
+        lost: Option<BrokerId>,
+    },
+    /// Elects the replicas with the longest logs. From feature level 7 on.
+    ElectLongest(Vec<Comparison>),
+    /// Changes the states in the tier of partitions that the broker leads. From feature level 8 on.
+    ChangeTiers {
+        broker_id: BrokerId,
+        changes: Vec<TierChange>,
+    },
+    /// Brings a deleted topic back from the tier, with this name. From feature level 8 on.
+    UndeleteTopic {
+        topic_id: TopicId,
+        name: String,
+    },
+    /// Changes the link of this name. From feature level 9 on.
+    ChangeLink(String, LinkChange),
+    /// Creates an internal topic unless it exists.
+    CreateInternalTopic {
+        name: String,
+    },
+    /// Creates a dead-letter topic unless it exists. From feature level 10 on.
+    CreateDeadLetterTopic {
+        name: String,
+    },
+    /// Creates topics that a client has asked for, if `auto.create.topics.enable` allows it.
+    CreateMissingTopics {
+        names: Vec<String>,
+    },
+    /// Sets fields of WAL profiles, by the names of their settings.
+    SetWalProfiles {
+        fields: BTreeMap<String, String>,
+    },
+    /// Takes or renews the disruption lease.
+    AcquireLease(LeaseRequest),
+    ReleaseLease {
+        number: u64,
+    },
+    /// Drains, cordons or decommissions a broker, or takes that back.
+    Maintain(MaintenanceRequest),
+    /// Sets the passwords that were left in the broker's data directory.
+    SetUsers(Vec<Change>),
+}
+
+/// The answer to a [`BrokerRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BrokerAnswer {
+    Done,
+    Joined {
+        cluster_id: String,
+        generation: u32,
+    },
+    Registered(BrokerEpoch),
+    /// Only a part of what follows is in these records. The controller decides again until it has another answer.
+    Unfinished,
+    ProducerIds(ProducerIdBlock),
+    /// One result per change, in their order. The broker has the new state with its metadata.
+    Isrs(IsrResults),
+    Lease(Lease),
+    /// The topics that were not created, and why.
+    NotCreated(Vec<(String, ControllerError)>),
+}
+
+/// Decides on a request, on the newest committed image. `fresh_id` returns random ids.
+///
+/// # Errors
+/// When the request as a whole is rejected.
+pub fn decide(
+    image: &MetadataImage,
+    request: &BrokerRequest,
+    fresh_id: &mut dyn FnMut() -> TopicId,
+) -> Result<(Vec<MetadataRecord>, BrokerAnswer), ControllerError> {
+    match request {
+        BrokerRequest::CatchUp => Ok((Vec::new(), BrokerAnswer::Done)),
+        BrokerRequest::Join(request) => {
+            let (records, generation) = join(image, request)?;
+            let cluster_id = image.cluster_id().to_string();
+            Ok((records, BrokerAnswer::Joined { cluster_id, generation }))
+        }
+        BrokerRequest::Register(registration) => {
+            let (records, epoch) = register_broker(image, registration)?;
+            Ok((records, epoch.map_or(BrokerAnswer::Unfinished, BrokerAnswer::Registered)))
+        }
+        BrokerRequest::ChangeRegistration { broker_id, broker_epoch, listeners, rack } => {
+            let rack = rack.as_deref();
+            let (records, ()) = change_registration(image, *broker_id, *broker_epoch, listeners, rack)?;
+            Ok((records, BrokerAnswer::Done))
+        }
+        BrokerRequest::AllocateProducerIds { broker_id, broker_epoch } => {
+            let (records, block) = allocate_producer_ids(image, *broker_id, *broker_epoch)?;
+            Ok((records, BrokerAnswer::ProducerIds(block)))
+        }
+        BrokerRequest::ChangeIsrs { broker_id, broker_epoch, changes } => {
+            let (records, results) = change_isrs(image, *broker_id, *broker_epoch, changes)?;
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::Withdraw { broker_id, broker_epoch, replicas } => {
+            let (records, results) = withdraw(image, *broker_id, *broker_epoch, replicas)?;
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::GiveUp { partitions, lost } => {
+            let (records, results) = give_up(image, partitions, *lost);
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::ElectLongest(comparisons) => {
+            let (records, results) = elect_longest(image, comparisons);
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::ChangeTiers { broker_id, changes } => {
+            let (records, results) = change_tiers(image, *broker_id, changes);
+            Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::UndeleteTopic { topic_id, name } => {
+            Ok((undelete_topic(image, *topic_id, name, fresh_id())?, BrokerAnswer::Done))
+        }
+        BrokerRequest::ChangeLink(name, change) => {
+            Ok((change_link(image, name, change)?, BrokerAnswer::Done))
+        }
+        BrokerRequest::CreateInternalTopic { name } => {
+            let (records, created) = create_internal_topic(image, name, fresh_id);
+            created.map(|()| (records, BrokerAnswer::Done))
+        }
+        BrokerRequest::CreateDeadLetterTopic { name } => {
+            let missing =
+                Vec::from_iter(image.topic(name).is_none().then(|| dead_letter_topic::new_topic(name)));
+            let (records, results) = super::create_topics(image, &missing, false, fresh_id);
+            results.into_iter().try_for_each(|(_, created)| created.map(drop))?;
+            Ok((records, BrokerAnswer::Done))
+        }
+        BrokerRequest::CreateMissingTopics { names } => {
+            let (records, topics) = auto_create_topics(image, names, fresh_id);
+            let failed = topics.into_iter().filter_map(|(name, created)| Some((name, created.err()?)));
+            Ok((records, BrokerAnswer::NotCreated(failed.collect())))
+        }
+        BrokerRequest::SetUsers(changes) => {
+            let records = changes.iter().map(|change| change.record(image));
+            Ok((records.collect::<Result<_, _>>()?, BrokerAnswer::Done))
+        }
+        BrokerRequest::AcquireLease(request) => {
+            acquire_lease(image, request).map(|(records, lease)| (records, BrokerAnswer::Lease(lease)))
+        }
+        BrokerRequest::ReleaseLease { number } => Ok((release_lease(image, *number)?, BrokerAnswer::Done)),
+        BrokerRequest::Maintain(request) => Ok((maintain(image, request)?, BrokerAnswer::Done)),
+        BrokerRequest::SetWalProfiles { fields } => {
+            let set = |(name, value): (&String, &String)| ConfigOp {
+                name: name.clone(),
+                op: AlterOp::Set,
+                value: Some(value.clone()),
+            };
+            let change = [(ConfigResource::BrokerDefault, fields.iter().map(set).collect())];
+            let (records, results) = incremental_alter_configs(image, &change, false);
+            results.into_iter().try_for_each(|(_, result)| result)?;
+            Ok((records, BrokerAnswer::Done))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::metadata::image::OFFSETS_TOPIC;
+    use kafka_protocol::error::ResponseError;
+
+    use super::super::testing::{apply, cluster, ids, registration};
+    use super::*;
+
+    #[test]
+    fn requests_may_be_repeated_and_survive_the_wire() {
+        let mut image = cluster(&[(1, None)]);
+        let epoch = image.broker(BrokerId(1)).unwrap().broker_epoch;
+        let fields = BTreeMap::from([("chronik.wal.profile.mine.max.delay.us".into(), "7".into())]);
+        let disk_uuid = chronik_protocol::ids::DiskUuid(chronik_protocol::ids::Uuid::from_u128(7));
+        let join = Join {
+            is_restored: false,
+            cluster_id: None,
+            broker_id: BrokerId(2),
+            disk_uuid,
+            address: "b:1".into(),
+            feature_level: chronik_core::metadata::record::FEATURE_LEVEL,
+        };
+        let partition =
+            chronik_protocol::ids::TopicIdPartition { topic_id: TopicId::default(), partition: 0 };
+        let (leader_epoch, partition_epoch) = Default::default();
+        let change = IsrChange {
+            partition,
+            leader_epoch,
+            partition_epoch,
+            isr: vec![(BrokerId(1), epoch)],
+            acks: None,
+        };
+        for request in [
+            BrokerRequest::CatchUp,
+            BrokerRequest::Join(join),
+            BrokerRequest::AllocateProducerIds { broker_id: BrokerId(1), broker_epoch: epoch },
+            BrokerRequest::ChangeRegistration {
+                broker_id: BrokerId(1),
+                broker_epoch: epoch,
+                listeners: Vec::new(),
+                rack: Some("r".to_string()),
+            },
+            BrokerRequest::ChangeIsrs { broker_id: BrokerId(1), broker_epoch: epoch, changes: vec![change] },
+            BrokerRequest::CreateInternalTopic { name: OFFSETS_TOPIC.to_string() },
+            BrokerRequest::SetWalProfiles { fields },
+            BrokerRequest::Register(registration(1)),
+        ] {
+            for _ in 0..2 {
+                let json = serde_json::to_string(&request).unwrap();
+                assert_eq!(serde_json::from_str::<BrokerRequest>(&json).unwrap(), request);
+                let mut fresh = ids(1 + image.offset() as u128);
+                let (records, answer) = decide(&image, &request, &mut fresh).unwrap();
+                image = apply(&image, &records);
+                let json = serde_json::to_string(&answer).unwrap();
+                assert_eq!(serde_json::from_str::<BrokerAnswer>(&json).unwrap(), answer);
+            }
+        }
+        let names = vec!["t".to_string(), "a b".to_string()];
+        let missing = BrokerRequest::CreateMissingTopics { names };
+        let (_, answer) = decide(&image, &missing, &mut ids(100)).unwrap();
+        let BrokerAnswer::NotCreated(failed) = answer else { panic!("{answer:?}") };
+        assert_eq!(failed.len(), 1);
+        assert_eq!((failed[0].0.as_str(), &failed[0].1.code), ("a b", &ResponseError::InvalidTopicException));
+        let json = serde_json::to_string(&failed[0].1).unwrap();
+        assert_eq!(serde_json::from_str::<ControllerError>(&json).unwrap(), failed[0].1);
+    }
+}

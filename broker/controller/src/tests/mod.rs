@@ -1,0 +1,5 @@
+//! Tests of `chronik-core` that need the controller's decisions.
+
+mod large_decisions;
+mod metadata;
+mod throttles;

@@ -1,0 +1,203 @@
+//! Migration between protocols, as far as `group.consumer.migration.policy` allows it. A classic group of consumers
+//! becomes a group of the consumer protocol when the first member with that protocol joins, and a classic group again
+//! when the last of them has left.
+
+use std::collections::BTreeSet;
+
+use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::TopicId;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::protocol::StrBytes;
+
+use super::super::classic::{self, ClassicGroup};
+use super::super::context::Context;
+use super::super::embedded::{self, Assignment, Subscription};
+use super::super::record::{
+    self, ClassicValue, ConsumerMemberValue, ConsumerRecord, CurrentValue, EpochValue, MemberState,
+    PartitionEpochs, TargetEpochValue,
+};
+use super::super::{Group, GroupRecord, Groups, RecordError};
+use super::update::NewGroup;
+use super::updated_group::UpdatedGroup;
+use super::{ConsumerGroup, Refusal, State, plain};
+
+/// The consumer group that a classic group with members is converted to, with the records for it. The generation
+/// becomes the epoch. The members keep their partitions, and later notice that they must rejoin.
+pub(super) fn upgrade(ctx: &Context<'_>, classic: &ClassicGroup) -> Result<NewGroup, Refusal> {
+    let id = classic.id();
+    let cannot_upgrade = |why: &str| {
+        let message = format!("Cannot upgrade classic group {id} to consumer group because {why}.");
+        Refusal::new(ResponseError::GroupIdNotFound, message)
+    };
+    if !ctx.config.consumer_migration_policy.allows_upgrade() {
+        return Err(cannot_upgrade("online upgrade is disabled"));
+    }
+    if !classic.has_consumer_type() {
+        return Err(cannot_upgrade("the group does not use the consumer embedded protocol"));
+    }
+    if classic.members().len() > ctx.config.consumer_max_size {
+        return Err(cannot_upgrade("the group size exceeds the consumer group maximum size"));
+    }
+    let epoch = classic.generation();
+    let mut taken = BTreeSet::new();
+    let mut members = Vec::with_capacity(classic.members().len());
+    for (member_id, member) in classic.members() {
+        let value = metadata_of(classic, member)
+            .map_err(|_| cannot_upgrade("the embedded consumer protocol is malformed"))?;
+        let assignment = if member.assignment.is_empty() {
+            Assignment::default()
+        } else {
+            Assignment::decode(&member.assignment)
+                .map_err(|_| cannot_upgrade("the embedded consumer protocol is malformed"))?
+        };
+        if assignment.has_user_data {
+            return Err(cannot_upgrade(
+                "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default \
+                 assignor before re-attempting the upgrade",
+            ));
+        }
+        let assigned = assigned(&assignment, epoch, &mut taken, ctx.image);
+        members.push((member_id, value, assigned));
+    }
+    let mut group = ConsumerGroup::new(id.clone());
+    let mut records = Vec::new();
+    for (member_id, value, _) in &members {
+        records.push(ConsumerRecord::Member((*member_id).clone(), Some(value.clone())));
+    }
+    records.iter().cloned().for_each(|record| group.apply(record));
+    let updated = UpdatedGroup { group: &group, without: &[], member: None, regexes: Default::default() };
+    // The member that joins may change no subscription. Without a hash, the group gets a new assignment all the same.
+    let is_settled = classic.state() == classic::State::Stable
+        && updated.subscribed_partitions(ctx.image).all(|partition| taken.contains(&partition));
+    let metadata_hash = if is_settled { updated.metadata_hash(ctx.image) } else { 0 };
+    let mut more = vec![ConsumerRecord::Epoch(Some(EpochValue { epoch, metadata_hash }))];
+    for (member_id, _, assigned) in &members {
+        more.push(ConsumerRecord::Target((*member_id).clone(), Some(plain(assigned))));
+    }
+    let target = TargetEpochValue { epoch, timestamp_ms: 0 };
+    more.push(ConsumerRecord::TargetEpoch(Some(target)));
+    for (member_id, _, assigned) in members {
+        let current = CurrentValue {
+            epoch,
+            previous_epoch: epoch,
+            state: MemberState::Stable,
+            assigned,
+            pending_revocation: PartitionEpochs::new(),
+        };
+        more.push(ConsumerRecord::Current(member_id.clone(), Some(current)));
+    }
+    more.iter().cloned().for_each(|record| group.apply(record));
+    let tombstone = GroupRecord { key: record::group_key(id), value: None };
+    let written = records.iter().chain(&more).map(|record| record.encode(id));
+    Ok(NewGroup { before: [tombstone].into_iter().chain(written).collect(), group })
+}
+
+fn metadata_of(group: &ClassicGroup, member: &classic::Member) -> Result<ConsumerMemberValue, RecordError> {
+    // Before the first generation no protocol is selected. The subscription is the same for all protocols.
+    let first = member.protocols.first().map(|protocol| &protocol.name);
+    let metadata = group.protocol_name().or(first).map(|name| member.metadata(name)).unwrap_or_default();
+    let subscription = Subscription::decode(&metadata)?;
+    Ok(ConsumerMemberValue {
+        instance_id: member.instance_id.clone(),
+        rack_id: subscription.rack_id,
+        client_id: member.client_id.clone(),
+        client_host: member.client_host.clone(),
+        subscribed_topics: subscription.topics.into_iter().collect(),
+        subscribed_regex: StrBytes::new(),
+        rebalance_timeout_ms: member.rebalance_timeout_ms,
+        server_assignor: None,
+        classic: Some(ClassicValue {
+            session_timeout_ms: member.session_timeout_ms,
+            protocols: member.protocols.clone(),
+        }),
+    })
+}
+
+/// The partitions of a member. If the leader has assigned a partition to two members, the first one gets it.
+fn assigned(
+    assignment: &Assignment,
+    epoch: i32,
+    taken: &mut BTreeSet<(TopicId, i32)>,
+    image: &MetadataImage,
+) -> PartitionEpochs {
+    let mut assigned = PartitionEpochs::new();
+    for (topic, partitions) in embedded::by_id(&assignment.partitions, image) {
+        for partition in partitions {
+            if taken.insert((topic, partition)) {
+                assigned.entry(topic).or_default().insert(partition, epoch);
+            }
+        }
+    }
+    assigned
+}
+
+/// Whether the group can become a classic one without these members, because only members of the classic protocol are
+/// left. `joining` is the number of members that replace some of them.
+pub(super) fn can_downgrade(
+    ctx: &Context<'_>,
+    group: &ConsumerGroup,
+    without: &[StrBytes],
+    joining: usize,
+) -> bool {
+    let mut left = group.members.iter().filter(|(id, _)| !without.contains(id));
+    let count = group.members.len() - without.len() + joining;
+    let replaces_classic = joining > 0 && without.iter().all(|id| group.is_of_classic_protocol(id));
+    ctx.config.consumer_migration_policy.allows_downgrade()
+        && !replaces_classic
+        && (1..=ctx.config.max_size).contains(&count)
+        && left.all(|(_, member)| member.metadata.classic.is_some())
+}
+
+/// Converts the group to a classic one, without these members. Returns false if the records would exceed the size
+/// limit.
+pub(super) fn downgrade(
+    ctx: &mut Context<'_>,
+    groups: &mut Groups,
+    id: &StrBytes,
+    without: &[StrBytes],
+    resubscribed: bool,
+) -> bool {
+    let Some(Group::Consumer(group)) = groups.get(id) else { return false };
+    let mut classic = group.as_classic(ctx, without);
+    let mut records = group.tombstones();
+    records.push(classic.record());
+    if !ctx.fits(ctx.step.records.iter().chain(&records)) {
+        return false;
+    }
+    for member_id in group.members.keys() {
+        group.cancel_timers(ctx, member_id);
+    }
+    // The members' assignments may not cover all partitions.
+    let rebalances = !without.is_empty() || resubscribed || group.state() != State::Stable;
+    ctx.step.records.extend(records);
+    classic.loaded(ctx);
+    if rebalances {
+        classic.prepare_rebalance(ctx);
+    }
+    groups.insert(classic.id().clone(), Group::Classic(classic));
+    true
+}
+
+impl ConsumerGroup {
+    fn as_classic(&self, ctx: &Context<'_>, without: &[StrBytes]) -> ClassicGroup {
+        let members =
+            self.members.iter().filter(|(id, _)| !without.contains(id)).filter_map(|(id, member)| {
+                let ClassicValue { session_timeout_ms, protocols } = member.metadata.classic.clone()?;
+                let version = protocols.first().and_then(|p| Subscription::decode(&p.metadata).ok())?.version;
+                let classic = classic::Member {
+                    instance_id: member.metadata.instance_id.clone(),
+                    client_id: member.metadata.client_id.clone(),
+                    client_host: member.metadata.client_host.clone(),
+                    rebalance_timeout_ms: member.metadata.rebalance_timeout_ms,
+                    session_timeout_ms,
+                    protocols,
+                    assignment: embedded::encode_assignment(version, &member.current.assigned, ctx.image),
+                    is_new: false,
+                    awaiting_join: None,
+                    awaiting_sync: None,
+                };
+                Some((id.clone(), classic))
+            });
+        ClassicGroup::with_members(self.id.clone(), self.epoch, ctx.now_ms, members)
+    }
+}

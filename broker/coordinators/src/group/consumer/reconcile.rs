@@ -1,0 +1,144 @@
+//! One step of a member towards its target assignment (Kafka's `CurrentAssignmentBuilder`).
+//!
+//! ```text
+//!           partitions to revoke                    all revoked, and the target is free
+//!     Stable ───────────────────────────> Unrevoked ───────────────────────────┬──────────────────> Stable
+//!        │                                                                     │ others own some of it
+//!        └──────────── others own some of it ────────> Unreleased <───────────┘
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_protocol::ids::{TopicId, TopicIdPartition};
+use kafka_protocol::error::ResponseError;
+
+use super::super::record::{CurrentValue, MemberState, PartitionEpochs, Partitions};
+use super::Refusal;
+
+/// A member's current and target assignment, and what restricts the next step.
+pub(super) struct Reconciling<'a, F> {
+    pub current: &'a CurrentValue,
+    pub target_epoch: i32,
+    pub target: &'a Partitions,
+    pub subscribed_topics: BTreeSet<TopicId>,
+    pub subscription_changed: bool,
+    /// The partitions that the member reports as owned; `None` if it did not send them.
+    pub owned: Option<&'a Partitions>,
+    /// Whether another member owns a partition.
+    pub is_owned_by_others: F,
+}
+
+impl<F: Fn(TopicIdPartition) -> bool> Reconciling<'_, F> {
+    /// The member's new assignment, or `None` if it does not change.
+    pub fn step(&self) -> Result<Option<CurrentValue>, Refusal> {
+        let current = self.current;
+        let is_reconciled = current.state == MemberState::Stable && current.epoch == self.target_epoch;
+        let next = match current.state {
+            MemberState::Stable if is_reconciled => self.revoke_unsubscribed(),
+            MemberState::Stable | MemberState::UnreleasedPartitions => Some(self.advance(current.epoch)),
+            MemberState::UnrevokedPartitions if self.may_own_any(&current.pending_revocation) => {
+                self.revoke_unsubscribed()
+            }
+            MemberState::UnrevokedPartitions => Some(self.advance(current.epoch)),
+            MemberState::Unknown if self.owned.is_none_or(|owned| !owned.is_empty()) => {
+                let message = "The consumer group member is in a unknown state. The member must abandon all its \
+                               partitions and rejoin.";
+                return Err(Refusal::new(ResponseError::FencedMemberEpoch, message));
+            }
+            MemberState::Unknown => Some(self.advance(self.target_epoch)),
+        };
+        Ok(next.filter(|next| next != current))
+    }
+
+    /// Whether the member may still own any of these.
+    fn may_own_any(&self, partitions: &PartitionEpochs) -> bool {
+        let Some(owned) = self.owned else { return true };
+        owned.iter().any(|(topic, owned)| {
+            partitions.get(topic).is_some_and(|partitions| owned.iter().any(|p| partitions.contains_key(p)))
+        })
+    }
+
+    /// Partitions of topics that the member is no longer subscribed to are revoked at once, whatever the target says.
+    fn revoke_unsubscribed(&self) -> Option<CurrentValue> {
+        if !self.subscription_changed {
+            return None;
+        }
+        let mut next = self.current.clone();
+        let (kept, unsubscribed): (PartitionEpochs, PartitionEpochs) = std::mem::take(&mut next.assigned)
+            .into_iter()
+            .partition(|(topic, _)| self.subscribed_topics.contains(topic));
+        next.assigned = kept;
+        if unsubscribed.is_empty() {
+            return None;
+        }
+        next.previous_epoch = next.epoch;
+        let mut pending = next.pending_revocation.clone();
+        for (topic, partitions) in unsubscribed {
+            pending.entry(topic).or_default().extend(partitions);
+        }
+        if self.may_own_any(&pending) {
+            next.state = MemberState::UnrevokedPartitions;
+            next.pending_revocation = pending;
+        }
+        Some(next)
+    }
+
+    /// The next assignment on the way to the target: partitions are revoked first, then free ones are added.
+    fn advance(&self, epoch: i32) -> CurrentValue {
+        let current = self.current;
+        let mut assigned = PartitionEpochs::new();
+        let mut pending_revocation = PartitionEpochs::new();
+        // A new client that replaces a static member gets the partitions in the current epoch, so that commits of the
+        // old client are rejected.
+        let has_joined = current.epoch == 0;
+        let since = |epoch| if has_joined { self.target_epoch } else { epoch };
+        for (topic, partitions) in &current.assigned {
+            let target = self.target_of(topic);
+            let is_in_target = |partition: &i32| target.is_some_and(|target| target.contains(partition));
+            let (kept, revoked): (BTreeMap<_, _>, BTreeMap<_, _>) = partitions
+                .iter()
+                .map(|(partition, epoch)| (*partition, since(*epoch)))
+                .partition(|(p, _)| is_in_target(p));
+            if !kept.is_empty() {
+                assigned.insert(*topic, kept);
+            }
+            if !revoked.is_empty() {
+                pending_revocation.insert(*topic, revoked);
+            }
+        }
+        let previous_epoch = current.epoch;
+        if !pending_revocation.is_empty() && self.may_own_any(&pending_revocation) {
+            let state = MemberState::UnrevokedPartitions;
+            return CurrentValue { epoch, previous_epoch, state, assigned, pending_revocation };
+        }
+        let mut is_waiting = false;
+        for (topic, partition) in self.target_partitions() {
+            if assigned.get(&topic).is_some_and(|partitions| partitions.contains_key(&partition)) {
+                continue;
+            }
+            if (self.is_owned_by_others)(TopicIdPartition { topic_id: topic, partition }) {
+                is_waiting = true;
+            } else {
+                assigned.entry(topic).or_default().insert(partition, self.target_epoch);
+            }
+        }
+        CurrentValue {
+            epoch: self.target_epoch,
+            previous_epoch,
+            state: if is_waiting { MemberState::UnreleasedPartitions } else { MemberState::Stable },
+            assigned,
+            pending_revocation: PartitionEpochs::new(),
+        }
+    }
+
+    /// Topics that the member is no longer subscribed to are ignored, since the target may be older than the
+    /// subscription.
+    fn target_of(&self, topic: &TopicId) -> Option<&BTreeSet<i32>> {
+        self.target.get(topic).filter(|_| self.subscribed_topics.contains(topic))
+    }
+
+    fn target_partitions(&self) -> impl Iterator<Item = (TopicId, i32)> {
+        let topics = self.target.iter().filter(|(topic, _)| self.subscribed_topics.contains(topic));
+        topics.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
+    }
+}

@@ -1,0 +1,69 @@
+//! The context of one call or tick: time, settings, metadata and timers, and the resulting [`Step`].
+
+use std::fmt::Display;
+
+use bytes::Bytes;
+use chronik_core::clock::Now;
+use chronik_core::expired::Expired;
+use chronik_core::metadata::MetadataImage;
+
+use super::timers::{Timer, Timers};
+use super::{Answer, GroupConfig, GroupRecord, Step, Ticket};
+pub(super) use crate::coordinator::own;
+
+pub(super) struct Context<'a> {
+    /// The system clock: for times to store.
+    pub now_ms: i64,
+    /// For the age of stored times, and for deadlines.
+    pub now: Now,
+    pub config: &'a GroupConfig,
+    pub image: &'a MetadataImage,
+    pub timers: &'a mut Timers,
+    pub step: Step,
+}
+
+impl<'a> Context<'a> {
+    pub fn new(
+        now: Now,
+        config: &'a GroupConfig,
+        image: &'a MetadataImage,
+        timers: &'a mut Timers,
+    ) -> Context<'a> {
+        Context { now_ms: now.clock_ms, now, config, image, timers, step: Step::default() }
+    }
+
+    pub fn answer(&mut self, ticket: Ticket, answer: Answer) {
+        self.step.answers.push((ticket, answer));
+    }
+
+    pub fn record(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.step.records.push(GroupRecord { key, value });
+    }
+
+    /// Notes that something was removed because its time was over.
+    pub fn expired(&mut self, what: &'static str, name: impl Display) {
+        Expired::add_to(&mut self.step.expired, what, name);
+    }
+
+    /// The delay is at least one millisecond: clients choose some of these times, and a tick must terminate.
+    pub fn schedule(&mut self, timer: Timer, delay_ms: i32) {
+        let at_ms = self.now.steady_ms.saturating_add(i64::from(delay_ms.max(1)));
+        self.timers.schedule(timer, at_ms);
+    }
+
+    /// Like [`Context::schedule`], but keeps an existing timer.
+    pub fn schedule_if_absent(&mut self, timer: Timer, delay_ms: i32) {
+        let at_ms = self.now.steady_ms.saturating_add(i64::from(delay_ms.max(1)));
+        self.timers.schedule_if_absent(timer, at_ms);
+    }
+
+    /// Whether these records fit into one batch.
+    pub fn fits<'r>(&self, records: impl IntoIterator<Item = &'r GroupRecord>) -> bool {
+        records.into_iter().map(GroupRecord::size).sum::<usize>() <= self.config.max_batch_bytes
+    }
+}
+
+/// Like [`own`], for bytes.
+pub(super) fn own_bytes(bytes: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}

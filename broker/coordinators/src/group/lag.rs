@@ -1,0 +1,194 @@
+//! How far consumer groups are behind. The coordinator knows their offsets, and the leader of each partition what follows them.
+
+use chronik_core::log::AbortedTransaction;
+use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::BatchHeader;
+use serde::{Deserialize, Serialize};
+
+use super::{Group, Shard};
+use crate::share::state::Progress;
+
+/// A group has one series of metrics, and this many for each topic and each partition.
+const SERIES: usize = 2;
+
+/// A group with its committed offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupLag {
+    pub id: String,
+    pub state: &'static str,
+    pub members: usize,
+    /// A share group's offsets come from the share coordinator: see [`GroupLag::add_progress`].
+    pub is_share_group: bool,
+    pub topics: Vec<TopicLag>,
+}
+
+/// The partitions of a topic for which a group has committed offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicLag {
+    pub name: String,
+    pub partitions: Vec<PartitionLag>,
+}
+
+/// A committed offset, and what follows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionLag {
+    pub index: i32,
+    pub committed: Offset,
+    /// In a share group: how many offsets after the committed one are done.
+    pub done: i64,
+    /// `None` unless the leader has answered.
+    pub unread: Option<Unread>,
+}
+
+/// What a partition has from a committed offset on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unread {
+    pub high_watermark: Offset,
+    pub oldest: Oldest,
+}
+
+/// The first batch that a consumer would be given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Oldest {
+    /// There is none.
+    Nothing,
+    /// The answer stays the same until the log begins after `last_offset`.
+    Decided { last_offset: Offset, timestamp_ms: i64 },
+    /// It may still be aborted.
+    Undecided { timestamp_ms: i64 },
+    /// It could not be read in time, or has no timestamp.
+    Unknown,
+}
+
+impl Oldest {
+    /// `None` if no consumer processes this batch. Many commit the offset after their last record, so that a marker or an aborted
+    /// transaction stays unread for as long as nothing else is written.
+    pub fn of(batch: &BatchHeader, last_stable: Offset, aborted: &[AbortedTransaction]) -> Option<Oldest> {
+        let is_aborted = aborted.iter().any(|txn| txn.contains(batch));
+        if batch.is_control() || batch.record_count == 0 || is_aborted {
+            return None;
+        }
+        let (last_offset, timestamp_ms) = (batch.last_offset(), batch.max_timestamp);
+        Some(match timestamp_ms {
+            ..0 => Oldest::Unknown,
+            _ if last_offset < last_stable => Oldest::Decided { last_offset, timestamp_ms },
+            _ => Oldest::Undecided { timestamp_ms },
+        })
+    }
+}
+
+impl PartitionLag {
+    /// Never negative, although a client may commit any offset, and a new leader may not know the high watermark yet.
+    pub fn records(&self) -> Option<i64> {
+        Some(self.unread?.high_watermark.saturating_sub(self.committed).saturating_sub(self.done).max(0))
+    }
+
+    /// The age of the oldest unread record. Never negative, although a producer may give it any timestamp.
+    pub fn age_ms(&self, now_ms: i64) -> Option<i64> {
+        match self.unread?.oldest {
+            Oldest::Nothing => Some(0),
+            Oldest::Decided { timestamp_ms, .. } | Oldest::Undecided { timestamp_ms } => {
+                Some(now_ms.saturating_sub(timestamp_ms).max(0))
+            }
+            Oldest::Unknown => None,
+        }
+    }
+}
+
+impl GroupLag {
+    /// Adds the partitions of a share group, if all fit into the budget.
+    pub fn add_progress(&mut self, image: &MetadataImage, mut all: Vec<Progress>, budget: &mut SeriesBudget) {
+        all.retain(|it| it.start >= 0);
+        let topics = || all.chunk_by(|a, b| a.partition.topic_id == b.partition.topic_id);
+        if !budget.admit(&self.id, SERIES * (topics().count() + all.len())) {
+            return;
+        }
+        self.topics.extend(topics().filter_map(|of_topic| {
+            let name = image.topic_by_id(of_topic.first()?.partition.topic_id)?.name.to_string();
+            let lag = |it: &Progress| PartitionLag {
+                index: it.partition.partition,
+                committed: it.start,
+                done: it.done,
+                unread: None,
+            };
+            Some(TopicLag { name, partitions: of_topic.iter().map(lag).collect() })
+        }));
+    }
+
+    /// The partitions of all its topics.
+    pub fn partitions(&self) -> impl Iterator<Item = &PartitionLag> + Clone {
+        self.topics.iter().flat_map(|topic| &topic.partitions)
+    }
+}
+
+/// The sum of the lags; `None` if one is unknown.
+pub fn records<'a>(mut partitions: impl Iterator<Item = &'a PartitionLag>) -> Option<i64> {
+    partitions.try_fold(0_i64, |sum, p| Some(sum.saturating_add(p.records()?)))
+}
+
+/// The greatest known age, so that an offline partition does not silence an alert. 0 only if all are known.
+pub fn age_ms<'a>(partitions: impl Iterator<Item = &'a PartitionLag> + Clone, now_ms: i64) -> Option<i64> {
+    let mut ages = partitions.map(|p| p.age_ms(now_ms));
+    let greatest = ages.clone().flatten().max().unwrap_or(0);
+    (greatest > 0 || ages.all(|age| age.is_some())).then_some(greatest)
+}
+
+/// How many more series of metrics groups may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SeriesBudget {
+    pub left: usize,
+    /// The groups that did not fit.
+    pub omitted: usize,
+}
+
+impl SeriesBudget {
+    /// Takes series for a group, or counts it as omitted.
+    fn admit(&mut self, id: &str, series: usize) -> bool {
+        // Each series repeats the id, which may have 32 kB.
+        let left = self.left.checked_sub(series * (1 + id.len() / 256));
+        (self.left, self.omitted) = (left.unwrap_or(self.left), self.omitted + usize::from(left.is_none()));
+        left.is_some()
+    }
+}
+
+impl Shard {
+    /// The groups that fit into the budget, with their committed offsets. A group is complete or left out, since a part of it would
+    /// give wrong sums.
+    pub fn lags(&self, budget: &mut SeriesBudget) -> Vec<GroupLag> {
+        let mut lags = Vec::new();
+        for (id, group) in &self.groups {
+            let topics = || self.offsets.of(id).into_iter().flatten();
+            if !budget
+                .admit(id, 1 + topics().map(|(_, partitions)| SERIES * (1 + partitions.len())).sum::<usize>())
+            {
+                continue;
+            }
+            let (state, members) = match group {
+                Group::Classic(group) => (group.state().name(), group.members().len()),
+                Group::Consumer(group) => (group.state().name(), group.members().len()),
+                Group::Share(group) => (group.state(), group.member_count()),
+            };
+            let topics = topics().map(|(name, partitions)| {
+                let partitions = partitions.iter().map(|(index, committed)| PartitionLag {
+                    index: *index,
+                    committed: committed.value.offset,
+                    done: 0,
+                    unread: None,
+                });
+                // Clients commit -1 for a partition in which they have no position.
+                let partitions = partitions.filter(|p| p.committed >= 0).collect();
+                TopicLag { name: name.to_string(), partitions }
+            });
+            let topics = topics.filter(|topic| !topic.partitions.is_empty()).collect();
+            lags.push(GroupLag {
+                id: id.to_string(),
+                state,
+                members,
+                is_share_group: matches!(group, Group::Share(_)),
+                topics,
+            });
+        }
+        lags
+    }
+}

@@ -1,0 +1,486 @@
+//! The group coordinator's state for one partition of `__consumer_offsets`: classic groups, groups of the consumer
+//! protocol (KIP-848), share groups (KIP-932), and committed offsets. It behaves like Apache Kafka's.
+//!
+//! Requests and time go in; records for the log and answers come out ([`Step`]). State changes immediately and is
+//! never rolled back: an answer is sent once the step's records, and those of all previous steps, are durable. If
+//! they cannot be written, the whole [`Shard`] is dropped and loaded again.
+
+mod classic;
+mod config;
+mod configs;
+mod consumer;
+mod context;
+mod describe;
+mod embedded;
+mod expiry;
+pub mod lag;
+mod offsets;
+mod record;
+mod share;
+#[cfg(test)]
+mod tests;
+mod timers;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_core::clock::Now;
+use chronik_core::controller::ControllerError;
+use chronik_core::expired::Expired;
+use chronik_core::metadata::{LocalConfig, MetadataImage};
+use chronik_core::security::acl::Subject;
+use chronik_protocol::ids::{ProducerEpoch, ProducerId, TopicId};
+use chronik_protocol::record_batch::{EndMarker, Verified};
+use classic::ClassicGroup;
+pub use config::{AssignorKind, GroupConfig, MigrationPolicy};
+use consumer::ConsumerGroup;
+use context::Context;
+use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup as DescribedConsumerGroup;
+use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
+use kafka_protocol::messages::describe_groups_response::DescribedGroup;
+use kafka_protocol::messages::list_groups_response::ListedGroup;
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use kafka_protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
+use kafka_protocol::messages::share_group_describe_response::DescribedGroup as DescribedShareGroup;
+use kafka_protocol::messages::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, GroupId, HeartbeatRequest,
+    HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse,
+    OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
+    ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, SyncGroupRequest, SyncGroupResponse,
+    TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use offsets::Offsets;
+use record::{ConsumerRecord, GroupValue, Key, OffsetValue};
+pub use share::ShareChange;
+use share::ShareGroup;
+use timers::{Timer, Timers};
+use uuid::Uuid;
+
+pub use crate::coordinator::{Record as GroupRecord, RecordError, Ticket};
+
+/// The client that sent a JoinGroup or ConsumerGroupHeartbeat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub client_id: String,
+    /// In Kafka's format: `/127.0.0.1`.
+    pub client_host: String,
+    /// Regular expressions match only the topics that it may describe. `None`: all topics.
+    pub subject: Option<Subject>,
+}
+
+/// A decoded request, with its version where behaviour depends on it.
+#[derive(Clone, Debug)]
+pub enum Call {
+    JoinGroup(JoinGroupRequest, i16, Caller),
+    SyncGroup(SyncGroupRequest, i16),
+    Heartbeat(HeartbeatRequest, i16),
+    LeaveGroup(LeaveGroupRequest, i16),
+    ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest, i16, Caller),
+    OffsetCommit(OffsetCommitRequest, i16),
+    /// The offsets of the same group on the source of a link.
+    CopyOffsets(OffsetCommitRequest),
+    /// With the result of the transaction coordinator's verification. The caller must check first that the
+    /// partition's log accepts the batch.
+    TxnOffsetCommit(TxnOffsetCommitRequest, Verified, i16),
+    /// Ends a producer's transaction in this partition. The caller must check first that the partition's log accepts
+    /// the marker.
+    Marker(EndMarker),
+    /// One group of an OffsetFetch, and its `require_stable`.
+    OffsetFetch(OffsetFetchRequestGroup, bool, i16),
+    OffsetDelete(OffsetDeleteRequest),
+    DescribeGroup(GroupId, i16),
+    ConsumerGroupDescribe(GroupId, i16),
+    /// Empty filters match everything.
+    ListGroups {
+        states: Vec<String>,
+        types: Vec<String>,
+    },
+    DeleteGroup(GroupId),
+    ShareGroupHeartbeat(ShareGroupHeartbeatRequest, Caller),
+    ShareGroupDescribe(GroupId),
+    /// Asks whether this is a share group without members.
+    EmptyShareGroup {
+        id: GroupId,
+        change: ShareChange,
+    },
+}
+
+/// The answer to the [`Call`] of the same name.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Answer {
+    JoinGroup(JoinGroupResponse),
+    SyncGroup(SyncGroupResponse),
+    Heartbeat(HeartbeatResponse),
+    LeaveGroup(LeaveGroupResponse),
+    ConsumerGroupHeartbeat(ConsumerGroupHeartbeatResponse),
+    OffsetCommit(OffsetCommitResponse),
+    CopyOffsets(Result<(), kafka_protocol::error::ResponseError>),
+    TxnOffsetCommit(TxnOffsetCommitResponse),
+    Marker,
+    OffsetFetch(OffsetFetchResponseGroup),
+    OffsetDelete(OffsetDeleteResponse),
+    DescribeGroup(DescribedGroup),
+    /// Without the authorized operations.
+    ConsumerGroupDescribe(DescribedConsumerGroup),
+    ListGroups(Vec<ListedGroup>),
+    DeleteGroup(DeletableGroupResult),
+    /// With the topics that the member is assigned.
+    ShareGroupHeartbeat(ShareGroupHeartbeatResponse, Vec<TopicId>),
+    ShareGroupDescribe(DescribedShareGroup),
+    EmptyShareGroup(Result<(), ControllerError>),
+}
+
+/// The result of a call or a tick. The records of a call form one batch. Those of a tick and tombstones may exceed
+/// [`GroupConfig::max_batch_bytes`], and can be split into several batches, in this order.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Step {
+    pub records: Vec<GroupRecord>,
+    /// The producer whose transaction the records belong to.
+    pub producer: Option<(ProducerId, ProducerEpoch)>,
+    /// Written instead of records.
+    pub marker: Option<EndMarker>,
+    pub answers: Vec<(Ticket, Answer)>,
+    /// To be logged.
+    pub expired: Vec<Expired>,
+}
+
+/// The content of a shard: classic groups by state, groups of the consumer protocol, and committed offsets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub empty: usize,
+    pub preparing_rebalance: usize,
+    pub completing_rebalance: usize,
+    pub stable: usize,
+    /// Always 0: unlike Kafka's, dead groups are removed.
+    pub dead: usize,
+    pub consumer: ConsumerCounts,
+    pub empty_share: usize,
+    pub stable_share: usize,
+    pub offsets: usize,
+}
+
+/// The number of groups of the consumer protocol in each state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConsumerCounts {
+    pub empty: usize,
+    pub assigning: usize,
+    pub reconciling: usize,
+    pub stable: usize,
+}
+
+#[derive(Debug)]
+enum Group {
+    Classic(ClassicGroup),
+    Consumer(ConsumerGroup),
+    Share(ShareGroup),
+}
+
+/// All groups, by id.
+type Groups = BTreeMap<StrBytes, Group>;
+
+/// All groups of one partition of `__consumer_offsets`.
+#[derive(Debug)]
+pub struct Shard {
+    config: GroupConfig,
+    image: Arc<MetadataImage>,
+    groups: Groups,
+    offsets: Offsets,
+    timers: Timers,
+}
+
+impl Shard {
+    pub fn new(config: GroupConfig) -> Shard {
+        Shard {
+            config,
+            image: Arc::new(MetadataImage::empty(Arc::new(LocalConfig::default()))),
+            groups: Groups::new(),
+            offsets: Offsets::default(),
+            timers: Timers::default(),
+        }
+    }
+
+    /// Sets the current metadata: topics and group settings. Must be called before anything is replayed, and after each
+    /// change. Removes the offsets of deleted topics.
+    pub fn metadata(&mut self, now: impl Into<Now>, image: Arc<MetadataImage>) -> Step {
+        self.image = image;
+        let mut ctx = Context::new(now.into(), &self.config, &self.image, &mut self.timers);
+        if self.offsets.has_deleted_topics(ctx.image) {
+            self.offsets.delete_topics(&mut ctx);
+        }
+        ctx.step
+    }
+
+    /// Applies a record of this broker while loading. Records must come in offset order. `producer` is set for records of a
+    /// transaction.
+    ///
+    /// # Errors
+    /// When the record cannot be decoded. The state is unchanged then.
+    pub fn replay(
+        &mut self,
+        producer: Option<ProducerId>,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), RecordError> {
+        self.replay_at(None, producer, key, value)
+    }
+
+    /// Like [`Shard::replay`], for a record of any broker. `at_ms` [replaces](chronik_core::terms::Terms) its times.
+    ///
+    /// # Errors
+    /// When the record cannot be decoded. The state is unchanged then.
+    pub fn replay_at(
+        &mut self,
+        at_ms: Option<i64>,
+        producer: Option<ProducerId>,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), RecordError> {
+        match (Key::decode(key)?, value) {
+            (Key::Offset { group, topic, partition }, Some(value)) => {
+                let mut value = OffsetValue::decode(value)?;
+                if let Some(at_ms) = at_ms {
+                    value = value.committed_at(at_ms);
+                }
+                // A record of an earlier version has only the name.
+                let has_id = value.topic_id.is_some();
+                value.topic_id = value.topic_id.or_else(|| self.image.topic(&topic).map(|topic| topic.id));
+                // Groups that only commit offsets have no other record.
+                if !self.groups.contains_key(&group) {
+                    let simple = ClassicGroup::new(group.clone(), value.commit_timestamp_ms);
+                    self.groups.insert(group.clone(), Group::Classic(simple));
+                }
+                self.offsets.put(producer, &group, &topic, partition, value);
+                if !has_id {
+                    self.offsets.note_missing_id();
+                }
+            }
+            (Key::Offset { group, topic, partition }, None) => self.offsets.remove(&group, &topic, partition),
+            (Key::Group(id), Some(value)) => {
+                let mut value = GroupValue::decode(value)?;
+                value.state_since_ms = value.state_since_ms.map(|stored_ms| at_ms.unwrap_or(stored_ms));
+                let group = ClassicGroup::load(id.clone(), value)?;
+                self.groups.insert(id, Group::Classic(group));
+            }
+            (Key::Group(id), None) => {
+                if let Some(Group::Classic(_)) = self.groups.get(&id) {
+                    self.groups.remove(&id);
+                }
+            }
+            (Key::Consumer(id, key), value) => {
+                let is_tombstone = value.is_none();
+                self.replay_consumer(id, ConsumerRecord::decode(key, value)?, is_tombstone);
+            }
+            (Key::Share(id, member), value) => share::replay(&mut self.groups, id, member, value)?,
+        }
+        Ok(())
+    }
+
+    fn replay_consumer(&mut self, id: StrBytes, record: ConsumerRecord, is_tombstone: bool) {
+        match self.groups.get_mut(&id) {
+            Some(Group::Consumer(_)) if record == ConsumerRecord::Epoch(None) => {
+                self.groups.remove(&id);
+            }
+            Some(Group::Consumer(group)) => group.apply(record),
+            // A tombstone for a group that was removed or has become a classic one.
+            _ if is_tombstone => {}
+            // The group has only committed offsets so far.
+            _ => {
+                let mut group = ConsumerGroup::new(id.clone());
+                group.apply(record);
+                self.groups.insert(id, Group::Consumer(group));
+            }
+        }
+    }
+
+    /// Ends a producer's transaction while loading.
+    pub fn replay_end(&mut self, producer: ProducerId, commit: bool) {
+        self.offsets.end(producer, commit);
+    }
+
+    /// While loading: all records so far are from the cluster from which this one was restored.
+    pub fn replayed_restored(&mut self) {
+        self.offsets.clamp_to_restored(&self.image);
+    }
+
+    /// Ends loading. The sessions of all members start again, and the offsets of topics that were deleted meanwhile are removed.
+    pub fn loaded(&mut self, now: impl Into<Now>) -> Step {
+        let mut ctx = Context::new(now.into(), &self.config, &self.image, &mut self.timers);
+        for group in self.groups.values_mut() {
+            match group {
+                Group::Classic(group) => group.loaded(&mut ctx),
+                Group::Consumer(group) => group.loaded(&mut ctx),
+                Group::Share(group) => group.loaded(&mut ctx),
+            }
+        }
+        self.offsets.delete_topics(&mut ctx);
+        self.offsets.store_amended(&mut ctx);
+        schedule_expiry(&mut ctx);
+        ctx.step
+    }
+
+    /// `random` becomes part of a new member's id.
+    pub fn handle(&mut self, now: impl Into<Now>, ticket: Ticket, call: Call, random: Uuid) -> Step {
+        let Shard { config, image, groups, offsets, timers } = self;
+        let mut ctx = Context::new(now.into(), config, image, timers);
+        let answer = match call {
+            Call::JoinGroup(request, version, caller) => {
+                classic::join_group(&mut ctx, groups, (ticket, version), &request, caller, random);
+                return ctx.step;
+            }
+            Call::SyncGroup(request, version) => {
+                classic::sync_group(&mut ctx, groups, ticket, &request, version);
+                return ctx.step;
+            }
+            Call::Heartbeat(request, _) => Answer::Heartbeat(classic::heartbeat(&mut ctx, groups, &request)),
+            Call::LeaveGroup(request, version) => {
+                Answer::LeaveGroup(classic::leave_group(&mut ctx, groups, &request, version))
+            }
+            Call::ConsumerGroupHeartbeat(request, version, caller) => {
+                let heartbeat = (&request, version);
+                let response = consumer::heartbeat(&mut ctx, groups, heartbeat, &caller, random);
+                Answer::ConsumerGroupHeartbeat(response)
+            }
+            Call::OffsetCommit(request, version) => {
+                Answer::OffsetCommit(offsets::commit(&mut ctx, groups, offsets, &request, version))
+            }
+            Call::CopyOffsets(request) => {
+                Answer::CopyOffsets(offsets::copy(&mut ctx, groups, offsets, request))
+            }
+            Call::TxnOffsetCommit(request, _, version) => Answer::TxnOffsetCommit(
+                offsets::commit_in_transaction(&mut ctx, groups, offsets, &request, version),
+            ),
+            Call::Marker(marker) => {
+                offsets.end(marker.producer_id, marker.commit);
+                ctx.step.marker = Some(marker);
+                Answer::Marker
+            }
+            Call::OffsetFetch(request, stable, _) => {
+                Answer::OffsetFetch(offsets::fetch(groups, offsets, &request, stable))
+            }
+            Call::OffsetDelete(request) => {
+                Answer::OffsetDelete(offsets::delete(&mut ctx, groups, offsets, &request))
+            }
+            Call::DescribeGroup(id, version) => {
+                Answer::DescribeGroup(describe::describe(groups, id, version))
+            }
+            Call::ConsumerGroupDescribe(id, version) => {
+                Answer::ConsumerGroupDescribe(consumer::describe(&ctx, groups, id, version))
+            }
+            Call::ListGroups { states, types } => Answer::ListGroups(describe::list(groups, &states, &types)),
+            Call::DeleteGroup(id) => Answer::DeleteGroup(expiry::delete_group(&mut ctx, groups, offsets, id)),
+            Call::ShareGroupHeartbeat(request, caller) => {
+                let (response, topics) = share::heartbeat(&mut ctx, groups, &request, caller);
+                Answer::ShareGroupHeartbeat(response, topics)
+            }
+            Call::ShareGroupDescribe(id) => Answer::ShareGroupDescribe(share::describe(&ctx, groups, id)),
+            Call::EmptyShareGroup { id, change } => {
+                let checked = share::check_empty(&mut ctx, groups, &id, change);
+                Answer::EmptyShareGroup(checked.map_err(|e| ControllerError::new(e.error, e.message)))
+            }
+        };
+        ctx.answer(ticket, answer);
+        ctx.step
+    }
+
+    /// Handles all timers that are due: sessions, joins, syncs, and the expiry of offsets.
+    pub fn tick(&mut self, now: impl Into<Now>) -> Step {
+        let Shard { config, image, groups, offsets, timers } = self;
+        let mut ctx = Context::new(now.into(), config, image, timers);
+        while let Some(timer) = ctx.timers.pop(ctx.now.steady_ms) {
+            match timer {
+                Timer::Join(id) => {
+                    if let Some(Group::Classic(group)) = groups.get_mut(&id) {
+                        group.join_timed_out(&mut ctx);
+                    }
+                }
+                Timer::Sync(id) => {
+                    if let Some(Group::Classic(group)) = groups.get_mut(&id) {
+                        group.sync_timed_out(&mut ctx);
+                    }
+                }
+                Timer::Session(id, member_id) => match groups.get_mut(&id) {
+                    Some(Group::Classic(group)) => group.session_expired(&mut ctx, &member_id),
+                    Some(Group::Consumer(_)) => consumer::fence(&mut ctx, groups, &id, &[member_id]),
+                    Some(Group::Share(group)) => group.remove_member(&mut ctx, &member_id),
+                    None => {}
+                },
+                Timer::Revocation(id, member_id) => {
+                    if let Some(Group::Consumer(group)) = groups.get(&id)
+                        && group.revocation_is_overdue(&member_id)
+                    {
+                        consumer::fence(&mut ctx, groups, &id, &[member_id]);
+                    }
+                }
+                Timer::MemberJoin(id, member_id) | Timer::MemberSync(id, member_id) => {
+                    if let Some(Group::Consumer(group)) = groups.get(&id)
+                        && group.is_of_classic_protocol(&member_id)
+                    {
+                        consumer::fence(&mut ctx, groups, &id, &[member_id]);
+                    }
+                }
+                Timer::OffsetExpiry => {
+                    expiry::expire(&mut ctx, groups, offsets);
+                    schedule_expiry(&mut ctx);
+                }
+            }
+        }
+        ctx.step
+    }
+
+    /// Iterates over all groups.
+    pub fn counts(&self) -> Counts {
+        let mut counts = Counts { offsets: self.offsets.count(), ..Counts::default() };
+        for group in self.groups.values() {
+            let count = match group {
+                Group::Classic(group) => match group.state() {
+                    classic::State::Empty => &mut counts.empty,
+                    classic::State::PreparingRebalance(_) => &mut counts.preparing_rebalance,
+                    classic::State::CompletingRebalance => &mut counts.completing_rebalance,
+                    classic::State::Stable => &mut counts.stable,
+                },
+                Group::Consumer(group) => match group.state() {
+                    consumer::State::Empty => &mut counts.consumer.empty,
+                    consumer::State::Assigning => &mut counts.consumer.assigning,
+                    consumer::State::Reconciling => &mut counts.consumer.reconciling,
+                    consumer::State::Stable => &mut counts.consumer.stable,
+                },
+                Group::Share(group) if group.member_count() == 0 => &mut counts.empty_share,
+                Group::Share(_) => &mut counts.stable_share,
+            };
+            *count += 1;
+        }
+        counts
+    }
+
+    /// When [`Shard::tick`] must be called next, if at all, by [`Now::steady_ms`].
+    pub fn next_tick_ms(&self) -> Option<i64> {
+        self.timers.next_ms()
+    }
+}
+
+fn schedule_expiry(ctx: &mut Context<'_>) {
+    let interval_ms = ctx.config.offsets_retention_check_interval_ms.max(1);
+    let at_ms = ctx.now.steady_ms.saturating_add(interval_ms);
+    ctx.timers.schedule(Timer::OffsetExpiry, at_ms);
+}
+
+/// Operations that all kinds of groups support.
+impl Group {
+    fn is_empty(&self) -> bool {
+        match self {
+            Group::Classic(group) => group.is_empty(),
+            Group::Consumer(group) => group.is_empty(),
+            Group::Share(group) => group.member_count() == 0,
+        }
+    }
+
+    fn is_subscribed_to(&self, topic: &StrBytes) -> bool {
+        match self {
+            Group::Classic(group) => group.is_subscribed_to(topic),
+            Group::Consumer(group) => group.is_subscribed_to(topic),
+            // This is asked for committed offsets, of which it has none.
+            Group::Share(_) => false,
+        }
+    }
+}

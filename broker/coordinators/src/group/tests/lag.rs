@@ -1,0 +1,78 @@
+use chronik_core::log::AbortedTransaction;
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
+use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, EndMarker};
+
+use super::super::lag::*;
+use super::fixture::*;
+
+fn lags(fixture: &Fixture, left: usize) -> (Vec<GroupLag>, SeriesBudget) {
+    let mut budget = SeriesBudget { left, omitted: 0 };
+    (fixture.shard.lags(&mut budget), budget)
+}
+
+fn partition(committed: i64, unread: Option<(i64, Oldest)>) -> PartitionLag {
+    let unread = unread.map(|(high_watermark, oldest)| Unread { high_watermark, oldest });
+    PartitionLag { index: 0, committed, done: 0, unread }
+}
+
+#[test]
+fn only_committed_positions_have_a_lag() {
+    let mut fixture = Fixture::new();
+    fixture.commit_without_member("t", &[(0, 5), (1, -1)]);
+    fixture.commit_without_member("u", &[(0, -1)]);
+    fixture.txn_commit_without_member(7, "t", &[(0, 9), (2, 9)]);
+    let topics = vec![TopicLag { name: "t".into(), partitions: vec![partition(5, None)] }];
+    assert_eq!(
+        lags(&fixture, 100).0,
+        [GroupLag { id: GROUP.into(), state: "Empty", members: 0, is_share_group: false, topics }]
+    );
+}
+
+#[test]
+fn a_group_beyond_the_limit_of_series_is_left_out_as_a_whole() {
+    let mut fixture = Fixture::new();
+    fixture.commit_without_member("t", &[(0, 5), (1, 5), (2, 5)]);
+    fixture.commit(Fixture::commit_request("t", &[(0, 1)]).with_group_id(group_id("small")), 9);
+    for (limit, ids, left, omitted) in
+        [(14, &[GROUP, "small"][..], 0, 0), (13, &[GROUP], 4, 1), (8, &["small"], 3, 1), (0, &[], 0, 2)]
+    {
+        let (groups, budget) = lags(&fixture, limit);
+        assert!(groups.iter().map(|group| &group.id).eq(ids), "{limit}: {groups:?}");
+        assert_eq!(budget, SeriesBudget { left, omitted });
+    }
+}
+
+#[test]
+fn lag_is_never_negative_and_never_guessed() {
+    let at = |timestamp_ms| Oldest::Decided { last_offset: 9, timestamp_ms };
+    let of = |partitions: &[&PartitionLag]| {
+        (records(partitions.iter().copied()), age_ms(partitions.iter().copied(), 1000))
+    };
+    let (behind, offline) = (partition(4, Some((10, at(400)))), partition(4, None));
+    let beyond_the_end = partition(i64::MAX, Some((10, Oldest::Nothing)));
+    let in_the_future = partition(9, Some((10, at(5000))));
+    assert_eq!(of(&[&beyond_the_end]), (Some(0), Some(0)));
+    assert_eq!(of(&[&in_the_future]), (Some(1), Some(0)));
+    assert_eq!(of(&[&behind, &beyond_the_end, &in_the_future]), (Some(7), Some(600)));
+    assert_eq!(of(&[&behind, &offline]), (None, Some(600)));
+    assert_eq!(of(&[&beyond_the_end, &offline]), (None, None));
+    assert_eq!(of(&[&partition(4, Some((10, Oldest::Unknown)))]), (Some(6), None));
+}
+
+#[test]
+fn markers_and_aborted_records_have_no_age() {
+    let (producer_id, producer_epoch) = (ProducerId(7), ProducerEpoch(0));
+    let marker = EndMarker { producer_id, producer_epoch, coordinator_epoch: 0, commit: true };
+    let marker = BatchHeader::parse(&marker.batch(100)).unwrap();
+    let plain = BatchHeader::parse(&BatchBuilder::new().record(100, None, None).build()).unwrap();
+    let of_transaction = |base_offset| BatchHeader { base_offset, producer_id, attributes: 0x10, ..plain };
+    let aborted =
+        [AbortedTransaction { producer_id, first_offset: 2, last_offset: 4, last_stable_offset: 5 }];
+    let oldest = |batch| Oldest::of(&batch, 6, &aborted);
+    assert_eq!(oldest(marker), None);
+    assert_eq!(oldest(of_transaction(3)), None);
+    assert_eq!(oldest(BatchHeader { record_count: 0, ..plain }), None);
+    assert_eq!(oldest(of_transaction(5)), Some(Oldest::Decided { last_offset: 5, timestamp_ms: 100 }));
+    assert_eq!(oldest(of_transaction(6)), Some(Oldest::Undecided { timestamp_ms: 100 }));
+    assert_eq!(oldest(BatchHeader { max_timestamp: -1, ..plain }), Some(Oldest::Unknown));
+}

@@ -1,0 +1,49 @@
+//! The settings of a share group that the leaders of its partitions need.
+
+use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::config::groups::{self, OffsetReset};
+use chronik_core::metadata::record::SHARE_GROUPS_LEVEL;
+
+/// Whether the cluster can have share groups.
+pub fn is_enabled(image: &MetadataImage) -> bool {
+    image.feature_level() >= SHARE_GROUPS_LEVEL
+}
+
+/// The comments give Kafka's names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShareConfig {
+    /// `share.record.lock.duration.ms`
+    pub lock_ms: i32,
+    /// `share.delivery.count.limit`
+    pub deliveries_max: i16,
+    /// `share.partition.max.record.locks`: the size of the window, in offsets.
+    pub window: i64,
+    /// `share.isolation.level`
+    pub reads_committed: bool,
+    /// `share.renew.acknowledge.enable`
+    pub may_renew: bool,
+    /// `share.auto.offset.reset`
+    pub reset: OffsetReset,
+    /// `errors.deadletterqueue.topic.name`
+    pub dead_letter_topic: Option<String>,
+    /// `errors.deadletterqueue.copy.record.enable`
+    pub copies_dead_letters: bool,
+}
+
+impl ShareConfig {
+    pub fn of(image: &MetadataImage, group: &str) -> ShareConfig {
+        let (number, text) =
+            (|name| groups::number(image, group, name), |name| groups::value(image, group, name));
+        ShareConfig {
+            lock_ms: number("share.record.lock.duration.ms"),
+            deliveries_max: i16::try_from(number("share.delivery.count.limit")).unwrap_or(i16::MAX),
+            window: number("share.partition.max.record.locks").into(),
+            reads_committed: text("share.isolation.level") == "read_committed",
+            may_renew: text("share.renew.acknowledge.enable") == "true",
+            reset: OffsetReset::parse(text("share.auto.offset.reset")).unwrap_or(OffsetReset::Latest),
+            dead_letter_topic: Some(text("errors.deadletterqueue.topic.name").to_owned())
+                .filter(|it| !it.is_empty()),
+            copies_dead_letters: text("errors.deadletterqueue.copy.record.enable") == "true",
+        }
+    }
+}

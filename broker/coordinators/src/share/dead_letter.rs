@@ -1,0 +1,83 @@
+//! The records that dead-letter topics get (KIP-1191).
+
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::BatchBuilder;
+
+use super::config::ShareConfig;
+
+/// No fewer than a batch has beside its records, and a record beside its key, its value and the values of its headers.
+const OVERHEAD_BYTES: usize = 256;
+
+/// A batch of dead letters from one share-partition.
+pub struct Letters<'a> {
+    group: &'a str,
+    topic: &'a str,
+    partition: String,
+    deliveries_max: i16,
+    now_ms: i64,
+    bytes_left: usize,
+    builder: BatchBuilder,
+    is_empty: bool,
+}
+
+impl<'a> Letters<'a> {
+    pub fn new(
+        group: &'a str,
+        (topic, partition): (&'a str, i32),
+        config: &ShareConfig,
+        bytes_max: usize,
+        now_ms: i64,
+    ) -> Letters<'a> {
+        Letters {
+            group,
+            topic,
+            partition: partition.to_string(),
+            deliveries_max: config.deliveries_max,
+            now_ms,
+            bytes_left: bytes_max.saturating_sub(OVERHEAD_BYTES),
+            builder: BatchBuilder::new(),
+            is_empty: true,
+        }
+    }
+
+    /// Adds a letter, unless the batch is full. A record that no batch has room for gets a letter without key and value.
+    pub fn add(
+        &mut self,
+        offset: Offset,
+        deliveries: i16,
+        mut key: Option<&[u8]>,
+        mut value: Option<&[u8]>,
+    ) -> bool {
+        // Kafka's words, which applications may compare.
+        let message = match deliveries >= self.deliveries_max {
+            true => "Offset delivery count exceeded the threshold.",
+            false => "Offset rejected by client.",
+        };
+        let (offset, deliveries) = (offset.to_string(), deliveries.to_string());
+        let headers = [
+            ("__dlq.errors.topic", self.topic),
+            ("__dlq.errors.partition", &self.partition),
+            ("__dlq.errors.offset", &offset),
+            ("__dlq.errors.group", self.group),
+            ("__dlq.errors.delivery.count", &deliveries),
+            ("__dlq.errors.message", message),
+        ];
+        let headers = headers.map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
+        let parts = headers.iter().map(|(_, value)| *value).chain([key, value]);
+        let bytes = OVERHEAD_BYTES + parts.flatten().map(<[u8]>::len).sum::<usize>();
+        if bytes > self.bytes_left {
+            if !self.is_empty {
+                return false;
+            }
+            (key, value) = (None, None);
+        }
+        (self.bytes_left, self.is_empty) = (self.bytes_left.saturating_sub(bytes), false);
+        self.builder =
+            std::mem::take(&mut self.builder).record_with_headers(self.now_ms, key, value, &headers);
+        true
+    }
+
+    pub fn finish(self) -> Vec<u8> {
+        self.builder.build()
+    }
+}

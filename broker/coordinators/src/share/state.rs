@@ -1,0 +1,288 @@
+//! The share coordinator's state for one partition of `__share_group_state`: a snapshot for each share-partition of its groups.
+//!
+//! Like the other coordinators, it changes at once, and its answers are sent when its records are committed.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_core::metadata::{LocalConfig, MetadataImage};
+use chronik_core::planted::Bug;
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
+use kafka_protocol::error::ResponseError;
+use serde::{Deserialize, Serialize};
+
+use super::{ShareKey, Snapshot, record};
+use crate::coordinator::{Record, RecordError, writable};
+
+/// The leader epoch of a state that no leader has written.
+pub const NO_WRITER: LeaderEpoch = LeaderEpoch(-1);
+
+/// The state of a share-partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stored {
+    /// Chosen by the leader that has loaded it last. Only that one may write. 0: nobody.
+    pub state_epoch: i32,
+    /// Counts that leader's writes, so that one which arrives late replaces no newer one. It wraps.
+    pub sequence: i32,
+    /// Of the last write.
+    pub leader_epoch: LeaderEpoch,
+    /// Where that epoch began in the writer's log.
+    pub epoch_start: Offset,
+    pub snapshot: Snapshot,
+}
+
+impl Stored {
+    fn at(start: Offset) -> Stored {
+        Stored {
+            state_epoch: 0,
+            sequence: 0,
+            leader_epoch: NO_WRITER,
+            epoch_start: 0,
+            snapshot: Snapshot::at(start),
+        }
+    }
+
+    /// Up to where a log has the same records as the writer's, given its last epoch up to the writer's, and the end of that. After an
+    /// unclean election, other records have the later offsets.
+    pub fn agreed_end(&self, (epoch, end): (LeaderEpoch, Offset)) -> Offset {
+        if epoch == self.leader_epoch { end } else { end.min(self.epoch_start) }
+    }
+}
+
+/// What the coordinator of a group's state is asked.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum StateRequest {
+    /// The group is assigned these topics.
+    Initialize {
+        group: String,
+        topics: Vec<TopicId>,
+    },
+    /// A leader takes over a share-partition. The writes of all earlier ones fail from now on.
+    Load {
+        key: ShareKey,
+        leader_epoch: LeaderEpoch,
+        state_epoch: i32,
+    },
+    Write {
+        key: ShareKey,
+        state: Stored,
+    },
+    List {
+        group: String,
+    },
+    /// Sets start offsets, and forgets the records in flight.
+    Alter {
+        group: String,
+        starts: Vec<(TopicIdPartition, Offset)>,
+    },
+    /// Without topics: all.
+    Delete {
+        group: String,
+        topics: Option<Vec<TopicId>>,
+    },
+}
+
+impl StateRequest {
+    pub fn group(&self) -> &str {
+        use StateRequest::*;
+        match self {
+            Load { key, .. } | Write { key, .. } => &key.group,
+            Initialize { group, .. } | List { group } | Alter { group, .. } | Delete { group, .. } => group,
+        }
+    }
+}
+
+/// The answer to a [`StateRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StateResponse {
+    Done,
+    Loaded(Stored),
+    Listed(Vec<Progress>),
+    /// The topics that had a state.
+    Deleted(Vec<TopicId>),
+    /// With Kafka's error code.
+    Failed(i16),
+}
+
+/// How far a group is in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub partition: TopicIdPartition,
+    pub start: Offset,
+    /// How many offsets from `start` on are done.
+    pub done: i64,
+    pub leader_epoch: LeaderEpoch,
+}
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub struct Shard {
+    image: Arc<MetadataImage>,
+    states: BTreeMap<ShareKey, Stored>,
+    /// The topics that have a state, with how many. After a change of the metadata only these are looked at.
+    topics: BTreeMap<TopicId, usize>,
+    records: Vec<Record>,
+}
+
+impl Default for Shard {
+    fn default() -> Shard {
+        let image = Arc::new(MetadataImage::empty(Arc::new(LocalConfig::default())));
+        Shard { image, states: BTreeMap::new(), topics: BTreeMap::new(), records: Vec::new() }
+    }
+}
+
+impl Shard {
+    /// Applies a record while loading.
+    ///
+    /// # Errors
+    /// When the record cannot be decoded. The state is unchanged then.
+    pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
+        self.apply(record::decode_key(key)?, value.map(record::decode_value).transpose()?);
+        Ok(())
+    }
+
+    /// While loading: all records so far are from the cluster from which this one was restored, whose logs may have been longer.
+    pub fn replayed_restored(&mut self) {
+        for (key, stored) in &mut self.states {
+            stored.snapshot.truncate(self.image.tier().restored_end(key.partition));
+        }
+    }
+
+    /// Sets the current metadata, and removes the states of deleted topics.
+    pub fn metadata(&mut self, image: Arc<MetadataImage>) {
+        self.image = image;
+        self.remove_deleted_topics();
+    }
+
+    /// To be called after loading.
+    pub fn remove_deleted_topics(&mut self) {
+        let is_deleted = |id: &TopicId| self.image.topic_by_id(*id).is_none();
+        if self.topics.keys().any(is_deleted) {
+            let keys =
+                Vec::from_iter(self.states.keys().filter(|key| is_deleted(&key.partition.topic_id)).cloned());
+            keys.into_iter().for_each(|key| self.store(key, None, 0));
+        }
+    }
+
+    /// The records of the changes since the last call.
+    pub fn take_records(&mut self) -> Vec<Record> {
+        std::mem::take(&mut self.records)
+    }
+
+    pub fn handle(&mut self, now_ms: i64, request: StateRequest) -> StateResponse {
+        self.try_handle(now_ms, request).unwrap_or_else(|e| StateResponse::Failed(e.code()))
+    }
+
+    fn try_handle(&mut self, now_ms: i64, request: StateRequest) -> Result<StateResponse, ResponseError> {
+        if !writable(request.group()) {
+            return Err(ResponseError::InvalidGroupId);
+        }
+        match request {
+            StateRequest::Initialize { group, topics } => {
+                topics.into_iter().for_each(|id| self.initialize(&group, id, now_ms))
+            }
+            StateRequest::Load { key, leader_epoch, state_epoch } => {
+                let stored = self.states.get(&key).ok_or(ResponseError::UnknownTopicOrPartition)?;
+                let topic = self.image.topic_by_id(key.partition.topic_id);
+                let current =
+                    topic.and_then(|topic| topic.partition(key.partition.partition)).map(|p| p.leader_epoch);
+                if Some(leader_epoch) < current || leader_epoch < stored.leader_epoch {
+                    return Err(ResponseError::FencedLeaderEpoch);
+                }
+                let stored = Stored { state_epoch, sequence: 0, ..stored.clone() };
+                self.store(key, Some(stored.clone()), now_ms);
+                return Ok(StateResponse::Loaded(stored));
+            }
+            StateRequest::Write { key, state } => {
+                let stored = self.states.get(&key).ok_or(ResponseError::FencedStateEpoch)?;
+                let is_next = stored.state_epoch == state.state_epoch
+                    && state.sequence.wrapping_sub(stored.sequence) > 0;
+                if !is_next && !Bug::DeposedShareWriteAccepted.is_planted() {
+                    return Err(ResponseError::FencedStateEpoch);
+                }
+                self.store(key, Some(state), now_ms);
+            }
+            StateRequest::List { group } => {
+                let all =
+                    self.of_group(&group).map(|(key, Stored { leader_epoch, snapshot, .. })| Progress {
+                        partition: key.partition,
+                        start: snapshot.start,
+                        done: snapshot.done(),
+                        leader_epoch: *leader_epoch,
+                    });
+                return Ok(StateResponse::Listed(all.collect()));
+            }
+            StateRequest::Alter { group, starts } => {
+                let mut topics = Vec::from_iter(starts.iter().map(|(partition, _)| partition.topic_id));
+                topics.dedup();
+                if topics.iter().any(|id| self.image.topic_by_id(*id).is_none()) {
+                    // This broker may not know of it yet.
+                    return Err(ResponseError::CoordinatorNotAvailable);
+                }
+                topics.into_iter().for_each(|id| self.initialize(&group, id, now_ms));
+                for (partition, start) in starts {
+                    self.store(
+                        ShareKey { group: group.clone(), partition },
+                        Some(Stored::at(start.max(-1))),
+                        now_ms,
+                    );
+                }
+            }
+            StateRequest::Delete { group, mut topics } => {
+                topics.iter_mut().for_each(|topics| topics.sort());
+                let is_named = |key: &&ShareKey| {
+                    topics.as_ref().is_none_or(|it| it.binary_search(&key.partition.topic_id).is_ok())
+                };
+                let keys =
+                    Vec::from_iter(self.of_group(&group).map(|(key, _)| key).filter(is_named).cloned());
+                let mut deleted = Vec::from_iter(keys.iter().map(|key| key.partition.topic_id));
+                deleted.dedup();
+                keys.into_iter().for_each(|key| self.store(key, None, now_ms));
+                return Ok(StateResponse::Deleted(deleted));
+            }
+        }
+        Ok(StateResponse::Done)
+    }
+
+    /// Gives each partition of a topic a state. One that was added while the group read the topic is read from its start, since
+    /// producers may find it first.
+    fn initialize(&mut self, group: &str, topic_id: TopicId, now_ms: i64) {
+        let key = |partition: i32| ShareKey {
+            group: group.to_owned(),
+            partition: TopicIdPartition { topic_id, partition },
+        };
+        let count = self.image.topic_by_id(topic_id).map_or(0, |topic| topic.partitions.len() as i32);
+        let last_known =
+            self.states.range(key(0)..key(i32::MAX)).next_back().map(|(key, _)| key.partition.partition);
+        let is_read =
+            || self.states.range(key(0)..key(i32::MAX)).any(|(_, stored)| stored.snapshot.start >= 0);
+        let missing = last_known.map_or(0, |last| last + 1)..count;
+        let start = if !missing.is_empty() && is_read() { 0 } else { -1 };
+        missing.for_each(|partition| self.store(key(partition), Some(Stored::at(start)), now_ms));
+    }
+
+    fn of_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a ShareKey, &'a Stored)> {
+        self.states.range(ShareKey::first_of(group)..).take_while(move |(key, _)| key.group == group)
+    }
+
+    fn store(&mut self, key: ShareKey, stored: Option<Stored>, now_ms: i64) {
+        let value = stored.as_ref().map(|stored| record::value(stored, now_ms));
+        self.records.push(Record { key: record::key(&key), value });
+        self.apply(key, stored);
+    }
+
+    fn apply(&mut self, key: ShareKey, stored: Option<Stored>) {
+        let topic_id = key.partition.topic_id;
+        let count = self.topics.entry(topic_id).or_default();
+        match stored {
+            Some(stored) => *count += usize::from(self.states.insert(key, stored).is_none()),
+            None => *count -= usize::from(self.states.remove(&key).is_some()),
+        }
+        if *count == 0 {
+            self.topics.remove(&topic_id);
+        }
+    }
+}

@@ -1,0 +1,87 @@
+use chronik_controller::testing::{apply, cluster, ids};
+use chronik_controller::{NewTopic, create_topics};
+use chronik_core::metadata::MetadataRecord;
+
+use super::*;
+use crate::share::{StoredRange, StoredState};
+
+/// A shard with the group `g`, which is assigned a topic of two partitions, and the key of the first.
+fn shard() -> (Shard, ShareKey) {
+    let image = cluster(&[(1, None)]);
+    let topic =
+        NewTopic { name: "t".into(), num_partitions: 2, replication_factor: 1, ..NewTopic::default() };
+    let image = apply(&image, &create_topics(&image, &[topic], false, &mut ids(1)).0);
+    let topic_id = image.topic("t").unwrap().id;
+    let mut shard = Shard::default();
+    shard.metadata(Arc::new(image));
+    shard.handle(0, StateRequest::Initialize { group: "g".into(), topics: vec![topic_id] });
+    (shard, ShareKey { group: "g".into(), partition: TopicIdPartition { topic_id, partition: 0 } })
+}
+
+fn load(key: &ShareKey, leader_epoch: i32, state_epoch: i32) -> StateRequest {
+    StateRequest::Load { key: key.clone(), leader_epoch: LeaderEpoch(leader_epoch), state_epoch }
+}
+
+fn write(key: &ShareKey, leader_epoch: i32, state_epoch: i32, sequence: i32) -> StateRequest {
+    let range = StoredRange { first: 9, last: 11, state: StoredState::Done, deliveries: 0 };
+    let snapshot = Snapshot { start: 7, ranges: vec![range] };
+    let state =
+        Stored { state_epoch, sequence, leader_epoch: LeaderEpoch(leader_epoch), epoch_start: 8, snapshot };
+    StateRequest::Write { key: key.clone(), state }
+}
+
+fn starts(shard: &mut Shard) -> Vec<(Offset, i64)> {
+    let StateResponse::Listed(all) = shard.handle(0, StateRequest::List { group: "g".into() }) else {
+        panic!()
+    };
+    all.iter().map(|it| (it.start, it.done)).collect()
+}
+
+#[test]
+fn only_the_newest_write_of_the_last_loader_counts() {
+    let (mut shard, key) = shard();
+    let fenced = StateResponse::Failed(ResponseError::FencedStateEpoch.code());
+    shard.handle(0, load(&key, 0, 5));
+    assert_eq!(shard.handle(0, write(&key, 0, 5, 2)), StateResponse::Done);
+    assert_eq!(shard.handle(0, write(&key, 0, 5, 1)), fenced, "it was overtaken");
+    shard.handle(0, load(&key, 1, 6));
+    assert_eq!(shard.handle(0, write(&key, 0, 5, 3)), fenced);
+    assert_eq!(shard.handle(0, write(&key, 1, 6, 1)), StateResponse::Done);
+    assert_eq!(
+        shard.handle(0, load(&key, 0, 7)),
+        StateResponse::Failed(ResponseError::FencedLeaderEpoch.code())
+    );
+    assert_eq!(starts(&mut shard), [(7, 3), (-1, 0)]);
+
+    let mut reloaded = Shard::default();
+    shard.take_records().iter().for_each(|it| reloaded.replay(&it.key, it.value.as_deref()).unwrap());
+    assert_eq!(reloaded.states, shard.states);
+    shard.handle(0, StateRequest::Alter { group: "g".into(), starts: vec![(key.partition, 1)] });
+    assert_eq!(shard.handle(0, write(&key, 1, 6, 2)), fenced);
+    assert_eq!(starts(&mut shard), [(1, 0), (-1, 0)]);
+}
+
+#[test]
+fn states_follow_restores_and_deletions() {
+    let (mut shard, key) = shard();
+    shard.handle(0, load(&key, 0, 5));
+    shard.handle(0, write(&key, 0, 5, 1));
+    shard.metadata(Arc::new(apply(
+        &shard.image,
+        &[MetadataRecord::RestoredEnd { partition: key.partition, end: 10 }],
+    )));
+    shard.replayed_restored();
+    assert_eq!(starts(&mut shard), [(7, 1), (-1, 0)]);
+    shard.take_records();
+    shard.metadata(Arc::new(cluster(&[(1, None)])));
+    assert_eq!(Vec::from_iter(shard.take_records().into_iter().map(|it| it.value)), [None, None]);
+    assert!(shard.states.is_empty() && shard.topics.is_empty());
+}
+
+#[test]
+fn a_log_without_the_writers_epoch_agrees_only_up_to_its_start() {
+    let stored = Stored { leader_epoch: LeaderEpoch(3), epoch_start: 10, ..Stored::at(25) };
+    assert_eq!(stored.agreed_end((LeaderEpoch(3), 20)), 20);
+    assert_eq!(stored.agreed_end((LeaderEpoch(2), 30)), 10, "it has other records from there on");
+    assert_eq!(stored.agreed_end((LeaderEpoch(2), 5)), 5);
+}

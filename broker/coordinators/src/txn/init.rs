@@ -1,0 +1,93 @@
+//! InitProducerId for producers with a transactional id.
+
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::protocol::StrBytes;
+
+use super::context::Context;
+use super::transaction::{LAST_EPOCH, Partitions, State, Transaction};
+use super::{Producer, Transactions};
+use crate::coordinator::writable;
+
+/// Makes the caller the only producer of its transactional id, by raising the epoch. Fails if the caller names a
+/// producer that has been fenced. `None` if a fresh producer id is needed.
+pub(super) fn init_producer_id(
+    ctx: &mut Context<'_>,
+    transactions: &mut Transactions,
+    id: &StrBytes,
+    timeout_ms: i32,
+    expected: Option<Producer>,
+    fresh: Option<ProducerId>,
+) -> Option<Result<Producer, ResponseError>> {
+    if id.is_empty() || !writable(id) {
+        return Some(Err(ResponseError::InvalidRequest));
+    }
+    if timeout_ms <= 0 || timeout_ms > ctx.config.max_timeout_ms {
+        return Some(Err(ResponseError::InvalidTransactionTimeout));
+    }
+    let mut transaction = match transactions.get(id) {
+        Some(known) => known.clone(),
+        None => Transaction::new(fresh?, timeout_ms, ctx.now_ms),
+    };
+    if transaction.state.pending_outcome().is_some() {
+        return Some(Err(ResponseError::ConcurrentTransactions));
+    }
+    if !expected.is_none_or(|expected| matches_producer(&transaction, expected)) {
+        return Some(Err(ResponseError::ProducerFenced));
+    }
+    if transaction.state == State::Ongoing {
+        // The client retries, and gets a higher epoch then.
+        transaction.fence(ctx.now_ms);
+        let put = ctx.put(transactions, id, transaction);
+        return Some(put.and(Err(ResponseError::ConcurrentTransactions)));
+    }
+    let rotates = expected.is_none_or(|expected| expected.epoch == transaction.producer.epoch);
+    let next = if transaction.epochs_exhausted() && rotates {
+        let last = expected.map(|_| transaction.producer.epoch);
+        Ok((Producer { id: fresh?, epoch: ProducerEpoch(0) }, last))
+    } else {
+        next_producer(&transaction, expected.map(|expected| expected.epoch))
+    };
+    let (producer, last_epoch) = match next {
+        Ok(next) => next,
+        Err(fenced) => return Some(Err(fenced)),
+    };
+    let renewed = Transaction {
+        producer,
+        previous_id: transaction.producer.id,
+        last_epoch,
+        timeout_ms,
+        state: State::Empty,
+        partitions: Partitions::default(),
+        started_ms: None,
+        updated_ms: ctx.now_ms,
+        ..transaction
+    };
+    Some(ctx.put(transactions, id, renewed).map(|()| producer))
+}
+
+/// Whether `expected` can be the producer of this transactional id: the transactional id is new; or the producer id
+/// matches, and the epoch is checked later; or it is the previous producer id, whose epochs were exhausted.
+fn matches_producer(transaction: &Transaction, expected: Producer) -> bool {
+    transaction.producer.epoch.0 == -1
+        || transaction.producer.id == expected.id
+        || transaction.previous_id == expected.id && expected.epoch.0 >= LAST_EPOCH
+}
+
+/// The producer with its next epoch. The second value is the previous epoch, if the request came from the current
+/// producer itself.
+fn next_producer(
+    transaction: &Transaction,
+    expected: Option<ProducerEpoch>,
+) -> Result<(Producer, Option<ProducerEpoch>), ResponseError> {
+    let current = transaction.producer;
+    let next = Producer { epoch: ProducerEpoch(current.epoch.0.saturating_add(1)), ..current };
+    match expected {
+        None => Ok((next, None)),
+        Some(_) if current.epoch.0 == -1 => Ok((next, None)),
+        Some(epoch) if epoch == current.epoch => Ok((next, Some(current.epoch))),
+        // A retry: the answer to the first request was lost.
+        Some(epoch) if Some(epoch) == transaction.last_epoch => Ok((current, transaction.last_epoch)),
+        Some(_) => Err(ResponseError::ProducerFenced),
+    }
+}

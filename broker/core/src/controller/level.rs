@@ -1,0 +1,24 @@
+//! The feature level that an action needs.
+
+use kafka_protocol::error::ResponseError;
+
+use super::ControllerError;
+use crate::metadata::MetadataImage;
+
+/// The level's name among Kafka's features (KIP-584).
+pub const FEATURE_NAME: &str = "chronik.version";
+
+/// Checks that the cluster has the level for an `action`, which begins the message.
+///
+/// # Errors
+/// UNSUPPORTED_VERSION, with the next step.
+pub fn require_level(image: &MetadataImage, level: u16, action: &str) -> Result<(), ControllerError> {
+    let current = image.feature_level();
+    if current >= level {
+        return Ok(());
+    }
+    let why = format!(
+        "{action} needs feature level {level}, but the cluster has level {current}. Run `chronik cluster upgrade` when all brokers have the new version."
+    );
+    Err(ControllerError::new(ResponseError::UnsupportedVersion, why))
+}
