@@ -1,7 +1,7 @@
 //! The files of the WAL directory: names, creation, headers, reading.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -110,7 +110,11 @@ fn fill_with_zeros(
 ) -> io::Result<()> {
     let from = file.seek(SeekFrom::End(0))?;
     let mut writer = pacer.writer(file, pressure);
-    io::copy(&mut io::repeat(0).take(to.saturating_sub(from)), &mut writer)?;
+    // `io::repeat` would produce them byte by byte in a build without optimisation.
+    static ZEROS: [u8; 8192] = [0; 8192];
+    for at in (from..to).step_by(ZEROS.len()) {
+        writer.write_all(&ZEROS[..(to - at).min(ZEROS.len() as u64) as usize])?;
+    }
     writer.flush()
 }
 
