@@ -19,6 +19,7 @@ use chronik_core::setting;
 use chronik_service::panic::ExitOnPanic;
 use chronik_storage::filesystem::needs_space_to_overwrite;
 use chronik_storage::handle::Logs;
+use futures::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -47,7 +48,7 @@ pub fn run(config: Config) -> Result<()> {
     let runtime = runtime(&config)?;
     let result = runtime.block_on(async {
         let mut signals = Signals::new()?;
-        run_until(config, signals.any()).await
+        run_until(config, Box::pin(async move { signals.any().await })).await
     });
     drop(fail_stop);
     // A task that still blocks must not keep the process from ending.
@@ -68,14 +69,17 @@ pub fn runtime(config: &Config) -> Result<Runtime> {
 }
 
 /// Runs a broker until `stop` resolves, or it fails. Its process must end afterwards.
-pub async fn run_until(config: Config, stop: impl Future<Output = ()>) -> Result<()> {
-    let descriptors = Shares::of(&config, descriptors::raise_limit())?;
-    let metrics = Arc::new(Metrics::new(api::names()));
-    let audit = AuditLog::open(&config.audit, config.broker_id, &metrics.audit)
-        .context("cannot open chronik.audit.log")?;
-    let result = serve(config, descriptors, metrics, audit.clone(), stop).await;
-    audit.close();
-    result
+// With `async fn` or a generic `stop`, most of this crate would be compiled again in each caller's.
+pub fn run_until(config: Config, stop: LocalBoxFuture<'static, ()>) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let descriptors = Shares::of(&config, descriptors::raise_limit())?;
+        let metrics = Arc::new(Metrics::new(api::names()));
+        let audit = AuditLog::open(&config.audit, config.broker_id, &metrics.audit)
+            .context("cannot open chronik.audit.log")?;
+        let result = serve(config, descriptors, metrics, audit.clone(), stop).await;
+        audit.close();
+        result
+    })
 }
 
 /// One core is left for the WAL thread, which more workers would only compete with.

@@ -206,7 +206,7 @@ impl Cluster {
                     });
                 }
                 let runtime = runtime(&config).expect("a runtime");
-                let result = runtime.block_on(run_until(config, async { _ = stopped.await }));
+                let result = runtime.block_on(run_until(config, Box::pin(async { _ = stopped.await })));
                 *reported.lock().unwrap_or_else(PoisonError::into_inner) = result.err();
                 os::exit_process();
             });

@@ -35,7 +35,7 @@ pub async fn supervise() {
         os::spawn_process(HOST, move || {
             let runtime = runtime(&config).expect("a runtime");
             runtime
-                .block_on(run_until(config, std::future::pending()))
+                .block_on(run_until(config, Box::pin(std::future::pending())))
                 .expect("a source without faulty disks");
         });
         wait_until_ended(HOST).await;
