@@ -208,16 +208,23 @@ async fn offsets_are_committed_below_the_disks_reserve() -> Result<()> {
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// `None` if this user may not mount one. In CI, the test must not skip itself.
+    /// `None` if this user may not mount one.
     fn mount(mib: u32) -> Result<Option<SmallDisk>> {
         let dir = tempfile::tempdir()?;
         let size = format!("size={mib}m");
+        if !rustix::process::geteuid().is_root() {
+            return chronik_rig::system::skip("only root can mount a small disk").map(|()| None);
+        }
         let mount =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir.path()).output()?;
         if mount.status.success() {
             return Ok(Some(SmallDisk(dir)));
         }
-        ensure!(std::env::var_os("CHRONIK_FAULTFS").is_none(), "{}", String::from_utf8_lossy(&mount.stderr));
+        let said = String::from_utf8_lossy(&mount.stderr);
+        chronik_rig::system::skip(format!(
+            "cannot mount a small disk: {}",
+            said.lines().next().unwrap_or_default()
+        ))?;
         Ok(None)
     }
 }

@@ -3,7 +3,6 @@
 mod acls;
 mod admin_port;
 mod audit;
-#[cfg(feature = "test-switches")]
 mod clocks;
 mod cluster;
 mod common;
@@ -18,10 +17,8 @@ mod logs;
 mod maintenance;
 mod manual;
 mod monitoring;
-#[cfg(feature = "test-switches")]
 mod panics;
 mod placement;
-#[cfg(feature = "test-switches")]
 mod quorum;
 mod quotas;
 mod reassignments;

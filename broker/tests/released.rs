@@ -5,7 +5,7 @@
 //!
 //! ```sh
 //! CHRONIK_RELEASED_PROGRAM=…/chronik CHRONIK_RELEASED_ARCHIVE=broker/tests/released/VERSION.tar.zst \
-//!   cargo test --profile ci -p chronik-broker --test program released::data_that_was_just_written_opens
+//!   cargo test -p chronik-broker --test program released::data_that_was_just_written_opens
 //! ```
 
 use std::fs::File;

@@ -6,8 +6,7 @@ use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
-use chronik_e2e::kubernetes::programs::{self, Programs};
-use chronik_e2e::kubernetes::{Kubernetes, Lock, clean, requirements};
+use chronik_e2e::kubernetes::{Kubernetes, Lock, clean, programs, requirements};
 use chronik_e2e::scenarios;
 use chronik_e2e::stage::{BROKER_IMAGE, CLIENT_IMAGE, FAILED, OPERATOR_IMAGE, Stage};
 use clap::{Args, Parser, Subcommand};
@@ -33,12 +32,6 @@ struct Cli {
 enum Task {
     /// Check whether this machine can run the tests; if not, print why and exit with status 3
     Check,
-    /// Install and build what the Kubernetes needs, if it is missing
-    Prepare {
-        /// The repository
-        #[arg(long, default_value = ".")]
-        root: PathBuf,
-    },
     /// Start Kubernetes, run the scenarios, and stop Kubernetes
     Run(Run),
     /// Run the scenarios in the running Kubernetes cluster
@@ -113,7 +106,6 @@ fn main() -> ExitCode {
                 return ExitCode::from(UNABLE);
             }
         },
-        Task::Prepare { root } => prepare(&root).map(|_| ()),
         Task::Run(args) => run(&args),
         Task::Scenarios(args) => run_scenarios(&args),
         Task::Up(place) => Lock::take().and_then(|_lock| up(&place)).map(|_| ()),
@@ -131,25 +123,19 @@ fn main() -> ExitCode {
     }
 }
 
-fn prepare(root: &Path) -> Result<Programs> {
-    programs::install_packages()?;
-    programs::kubernetes(&root.join("e2e/kubernetes/kubeall"))
-}
-
 fn up(place: &Place) -> Result<Kubernetes> {
-    let begun = Instant::now();
-    let programs = prepare(&place.root)?;
+    let programs = programs::install(&place.root)?;
     let images = images(place)?;
     println!("starting Kubernetes with {NODES} nodes and {} images", images.len());
-    let programs_ready = Instant::now();
-    let kubernetes =
-        Kubernetes::up(&place.dir, &programs, NODES, &images, &place.root.join("e2e/kubernetes/pause.c"))?;
-    let (took, all) = (programs_ready.elapsed(), begun.elapsed());
-    println!(
-        "Kubernetes is running after {:.1} s ({:.1} s including the build of its programs)",
-        took.as_secs_f64(),
-        all.as_secs_f64()
-    );
+    let begun = Instant::now();
+    let kubernetes = Kubernetes::up(
+        &place.dir,
+        &programs,
+        NODES,
+        &images,
+        &place.root.join("e2e/src/kubernetes/pause.c"),
+    )?;
+    println!("Kubernetes is running after {:.1} s", begun.elapsed().as_secs_f64());
     Ok(kubernetes)
 }
 

@@ -1,4 +1,4 @@
-//! `cargo xtask crash`: builds the broker with its test-only switches and the crash test program, and runs the latter.
+//! `cargo xtask crash`: builds the broker and the crash test program, and runs the latter.
 
 use std::path::Path;
 use std::process::Command;
@@ -17,19 +17,14 @@ pub struct Args {
 
 /// Runs the crash tests.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
-    let program = build(root, "ci", "chronik-crash", "chronik-crash")?;
+    let program = build(root, "chronik-crash")?;
     let given = |option: &str| args.rest.iter().any(|arg| arg.starts_with(option));
     let needs_broker = !given("--broker-bin") && !given("--command-line") && !given("--help");
-    if needs_broker {
-        let build =
-            ["build", "--profile", "ci", "--package", "chronik-broker", "--features", "test-switches"];
-        succeed(crate::cargo().current_dir(root).args(build))?;
-    }
     let target = crate::target_dir(root);
     let mut crash = Command::new(program);
     crash.current_dir(root);
     if needs_broker {
-        crash.arg("--broker-bin").arg(target.join("ci/chronik"));
+        crash.arg("--broker-bin").arg(build(root, "chronik")?);
     }
     if !given("--work-dir") {
         // In the target directory: on a real disk, and ignored by git.

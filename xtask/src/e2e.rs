@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
+use chronik_rig::conda::SEAWEEDFS;
+use chronik_rig::system::skip;
 use chronik_rig::workspace::succeed;
 
 use crate::lifecycle::{BROKER, RELEASED, extract, programs_of};
+use crate::programs;
 
-/// The packages whose binaries are in the images, and the tests themselves.
-const PACKAGES: [&str; 6] = ["-p", "chronik-broker", "-p", "chronik-operator", "-p", "chronik-e2e"];
 /// The status by which the tests say that this machine cannot run them.
 const UNABLE: i32 = 3;
 
@@ -25,9 +26,6 @@ pub struct Args {
     /// Leave the Kubernetes up afterwards
     #[arg(long)]
     keep: bool,
-    /// Only install and build what the tests need, if it is missing
-    #[arg(long, conflicts_with_all = ["scenarios", "full", "keep"])]
-    prepare: bool,
     /// The directory of the binaries; built by default
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
@@ -40,20 +38,11 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = std::path::absolute(crate::target_dir(root))?;
     let binaries = match &args.bin_dir {
         Some(dir) => std::path::absolute(dir)?,
-        None => {
-            build(root)?;
-            target.join("ci")
-        }
+        None => programs::build_all(root)?,
     };
     let tests = binaries.join("chronik-e2e");
     if let Some(why) = unable(&tests)? {
-        let required = std::env::var("CHRONIK_E2E").is_ok_and(|value| value == "required");
-        ensure!(!required, "CHRONIK_E2E=required, but this machine cannot run the end-to-end tests: {why}");
-        println!("skipped: this machine cannot run the end-to-end tests: {why}");
-        return Ok(());
-    }
-    if args.prepare {
-        return succeed(Command::new(&tests).arg("prepare").arg("--root").arg(root));
+        return skip(why);
     }
     let this = std::env::current_exe()?;
     let dir = target.join("e2e");
@@ -72,7 +61,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     }
     if args.scenarios.iter().any(|name| name == "restore") || (args.full && args.scenarios.is_empty()) {
         // The tests have no network.
-        chronik_rig::s3::install(root)?;
+        SEAWEEDFS.install(root)?;
     }
     for (given, flag) in [(args.full, "--full"), (args.keep, "--keep")] {
         if given {
@@ -108,8 +97,4 @@ fn unable(tests: &Path) -> Result<Option<String>> {
         Some(UNABLE) => Ok(Some(said)),
         _ => bail!("{} check: {}", tests.display(), check.status),
     }
-}
-
-fn build(root: &Path) -> Result<()> {
-    succeed(crate::cargo().current_dir(root).args(["build", "--quiet", "--profile", "ci"]).args(PACKAGES))
 }

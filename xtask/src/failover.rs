@@ -43,13 +43,13 @@ impl Args {
     /// If it cannot be built, or fails.
     pub fn run(&self, root: &Path, name: &str, mut options: Vec<(&str, PathBuf)>) -> Result<()> {
         let target = crate::target_dir(root);
-        let find = |package, program: &str| match &self.bin_dir {
+        let find = |program: &str| match &self.bin_dir {
             Some(dir) => Ok(dir.join(program)),
-            None => build(root, "ci", package, program),
+            None => build(root, program),
         };
-        let mut test = Command::new(find("chronik-e2e", &format!("chronik-{name}"))?);
+        let mut test = Command::new(find(&format!("chronik-{name}"))?);
         if !self.has("--program") {
-            options.push(("--program", find("chronik-broker", "chronik")?));
+            options.push(("--program", find("chronik")?));
         }
         if !self.has("--dir") {
             options.push(("--dir", target.join(name)));

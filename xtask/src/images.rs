@@ -23,10 +23,10 @@ pub struct Args {
     /// Output directory for the tar files
     #[arg(value_name = "DIR")]
     out: PathBuf,
-    /// Cargo profile for building the programs
-    #[arg(long, default_value = "ci", conflicts_with = "bin_dir")]
-    profile: String,
-    /// The same as --profile release
+    /// Cargo profile for building the programs [default: as for tests]
+    #[arg(long, conflicts_with = "bin_dir")]
+    profile: Option<String>,
+    /// The same as --profile dist
     #[arg(long, conflicts_with_all = ["profile", "bin_dir"])]
     release: bool,
     /// Use programs from this directory instead of building them
@@ -99,10 +99,11 @@ pub struct Written {
 }
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
-    let programs = match (&args.bin_dir, args.release) {
+    let programs = match (&args.bin_dir, &args.profile) {
         (Some(directory), _) => Programs::Directory(directory.clone()),
-        (None, true) => Programs::Build("release".to_owned()),
-        (None, false) => Programs::Build(args.profile.clone()),
+        (None, Some(profile)) => Programs::Build(profile.clone()),
+        (None, None) if args.release => Programs::Build("dist".to_owned()),
+        (None, None) => Programs::Directory(crate::programs::build_all(root)?),
     };
     let only: Vec<&str> = args.only.iter().map(String::as_str).collect();
     for image in write(root, &args.out, &programs, &only)? {

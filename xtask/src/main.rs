@@ -7,9 +7,13 @@ mod failover;
 mod fuzz;
 mod images;
 mod lifecycle;
+mod programs;
 mod release;
+mod seeds;
 mod shapes;
 mod test;
+#[cfg(test)]
+mod workspace_tests;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -58,6 +62,8 @@ enum Task {
     Share(clients::share::Args),
     /// Run the end-to-end tests in a real Kubernetes cluster.
     E2e(e2e::Args),
+    /// Run seeds of the simulator in the background, and keep those that fail.
+    Seeds(seeds::Args),
     /// Generate the table of request schemas for the broker's request guard.
     Shapes(shapes::Args),
     /// Build the container images as OCI tar files, without a container engine.
@@ -104,6 +110,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Share(args) => clients::share::run(&root, args),
         Task::Tier(args) => clients::tier::run(&root, args),
         Task::E2e(args) => e2e::run(&root, args),
+        Task::Seeds(args) => seeds::run(&root, args),
         Task::Shapes(args) => shapes::run(&root, args),
         Task::Images(args) => images::run(&root, args),
         Task::Release(args) => release::run(&root, args),

@@ -2,8 +2,9 @@
 
 mod calibration;
 mod command;
+mod requirements;
 mod schedule;
-mod steps;
+pub mod steps;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -24,17 +25,27 @@ pub struct Args {
     /// Leave these steps out
     #[arg(long, value_name = "STEP", value_parser = PossibleValuesParser::new(STEPS.iter().map(|s| s.name)))]
     skip: Vec<String>,
+    /// Install the Debian packages that are missing; needs root
+    #[arg(long)]
+    install: bool,
+    /// Only check, download and install what the steps need
+    #[arg(long)]
+    prepare: bool,
 }
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let named = |list: &[String], step: &Step| list.iter().any(|n| n == step.name);
     // Other steps start the programs that these compile, and must not find old ones.
-    let compiles = ["build", "unit"].iter().any(|step| args.steps.iter().any(|name| name == step));
+    let compiles = args.steps.iter().any(|name| name == "build");
     let chosen: Vec<&'static Step> = STEPS
         .iter()
         .filter(|s| args.steps.is_empty() || named(&args.steps, s) || (compiles && COMPILE.contains(&s.name)))
         .filter(|s| !named(&args.skip, s))
         .collect();
+    requirements::provide(root, &chosen, args.install)?;
+    if args.prepare {
+        return Ok(());
+    }
     let calibration = Calibration::measure(&crate::target_dir(root));
     let begun = Instant::now();
     let outcomes = run_all(root, &chosen);

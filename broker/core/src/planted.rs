@@ -1,7 +1,6 @@
-//! Deliberate bugs, which prove that the simulator can fail (ADR 0006). Without the feature `planted-bugs`,
+//! Deliberate bugs, which prove that the simulator can fail (ADR 0006). Without debug assertions,
 //! [`Bug::is_planted`] is a constant, and the compiler removes them.
 
-#[cfg(feature = "planted-bugs")]
 static PLANTED: std::sync::OnceLock<Bug> = std::sync::OnceLock::new();
 
 macro_rules! bugs {
@@ -142,16 +141,12 @@ bugs! {
 
 impl Bug {
     /// Switches this bug on for the rest of the process, unless it has one already.
-    #[cfg(feature = "planted-bugs")]
     pub fn plant(self) {
         let _ = PLANTED.set(self);
     }
 
     #[inline]
     pub fn is_planted(self) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        return PLANTED.get() == Some(&self);
-        #[cfg(not(feature = "planted-bugs"))]
-        false
+        cfg!(debug_assertions) && PLANTED.get() == Some(&self)
     }
 }

@@ -1,5 +1,5 @@
 //! The mounted file system, through the calls that a broker makes. Needs root and `/dev/fuse`: elsewhere each
-//! test says that it was skipped, unless `CHRONIK_FAULTFS=required`, which makes that a failure.
+//! test says that it was skipped, unless `CHRONIK_E2E=required`, which makes that a failure.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -18,9 +18,7 @@ struct TestMount {
 impl TestMount {
     fn new() -> Option<Self> {
         if let Some(why) = unavailable() {
-            let required = std::env::var("CHRONIK_FAULTFS").is_ok_and(|value| value == "required");
-            assert!(!required, "CHRONIK_FAULTFS=required, but this machine cannot mount: {why}");
-            eprintln!("skipped: {why}");
+            chronik_rig::system::skip(why).unwrap();
             return None;
         }
         let directory = tempfile::tempdir().unwrap();

@@ -1,13 +1,15 @@
 //! Runs many seeds, each in a process of its own: killed brokers leave their threads and memory behind.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::ops::Range;
+use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use chronik_core::planted::Bug;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
@@ -19,6 +21,8 @@ use crate::run::Plan;
 const SEEDS_FOR_ALL_PAIRS: usize = 1000;
 /// One in this many seeds is run twice.
 const REPEAT_ONE_IN: u64 = 20;
+/// The progress is printed after this many seeds.
+const PROGRESS_EVERY: usize = 100;
 
 impl Plan {
     fn arguments(&self) -> Vec<String> {
@@ -27,21 +31,37 @@ impl Plan {
         [format!("--seed={}", self.seed)].into_iter().chain(planted).chain(mix).collect()
     }
 
-    fn replay(&self) -> String {
-        format!("cargo run --profile ci -p chronik-sim -- {} --trace", self.arguments().join(" "))
+    fn command(&self) -> Result<Command> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(self.arguments());
+        Ok(command)
     }
 
-    fn print_failure(&self, Violation { check, what }: &Violation) {
-        println!("FAILED seed {}, {check}: {what}\n  {}", self.seed, self.replay());
+    /// Prints the command that repeats the failure. With a directory to `keep` it in, that is one for this very program.
+    fn report_failure(&self, Violation { check, what }: &Violation, keep: Option<&Path>) -> Result<()> {
+        let mut program = "cargo run --bin chronik-sim --".to_owned();
+        if let Some(dir) = keep {
+            let trace = File::create(dir.join(format!("seed-{}.log", self.seed)))?;
+            self.command()?.arg("--trace").stdout(trace.try_clone()?).stderr(trace).status()?;
+            program = std::env::current_exe()?.display().to_string();
+        }
+        println!(
+            "FAILED seed {}, {check}: {what}\n  {program} {} --trace",
+            self.seed,
+            self.arguments().join(" ")
+        );
+        Ok(())
     }
 
     fn run(&self) -> Result<Report> {
-        let output = Command::new(std::env::current_exe()?)
-            .args(self.arguments())
-            .stderr(Stdio::inherit())
-            .output()?;
-        serde_json::from_slice(&output.stdout)
-            .with_context(|| format!("no report ({}) of {}", output.status, self.replay()))
+        let output = self.command()?.stderr(Stdio::inherit()).output()?;
+        Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| Report {
+            violation: Some(Violation {
+                check: NO_PANIC.to_owned(),
+                what: format!("the process ended without a report ({})", output.status),
+            }),
+            ..Report::default()
+        }))
     }
 }
 
@@ -77,25 +97,28 @@ fn on_all_processors<J, T: Send>(
     })
 }
 
-/// Runs seeds, and prints failures and what was covered. True if all have passed.
-pub fn check(seeds: Range<u64>) -> Result<bool> {
-    let started = Instant::now();
+/// Runs seeds, and prints failures and what was covered. True if all have passed. The traces of failures go to `keep`.
+pub fn check(seeds: Range<u64>, keep: Option<&Path>) -> Result<bool> {
+    let (started, done, failed) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
     let reports = on_all_processors(seeds, |seed| {
         let plan = Plan { seed, planted: None, mix_of: None };
-        let report = plan.run()?;
-        if let Some(violation) = &report.violation {
-            plan.print_failure(violation);
+        let mut report = plan.run()?;
+        if seed.is_multiple_of(REPEAT_ONE_IN) && plan.run()?.trace_hash != report.trace_hash {
+            let what = "it took another course the second time".to_owned();
+            report.violation.get_or_insert(Violation { check: "determinism".to_owned(), what });
         }
-        if seed.is_multiple_of(REPEAT_ONE_IN) {
-            anyhow::ensure!(
-                plan.run()?.trace_hash == report.trace_hash,
-                "seed {seed} took another course the second time"
-            );
+        if let Some(violation) = &report.violation {
+            failed.fetch_add(1, Ordering::Relaxed);
+            plan.report_failure(violation, keep)?;
+        }
+        let done = done.fetch_add(1, Ordering::Relaxed) + 1;
+        if done.is_multiple_of(PROGRESS_EVERY) {
+            println!("{done} seeds, {} failed so far", failed.load(Ordering::Relaxed));
         }
         Ok(report)
     })?;
     let unmet = print_pairs(&reports);
-    let failed = reports.iter().filter(|report| report.violation.is_some()).count();
+    let failed = failed.into_inner();
     let simulated: f64 = reports.iter().map(|report| report.virtual_time.as_secs_f64()).sum();
     let (seeds, took) = (reports.len(), started.elapsed().as_secs_f64());
     println!(
@@ -139,7 +162,7 @@ pub fn search(bugs: &[Bug], aimed: bool, seeds: Range<u64>) -> Result<bool> {
             if let Some(violation) = violation.filter(|violation| violation.check != NO_PANIC) {
                 let without = Plan { planted: None, ..plan };
                 if let Some(violation) = without.run()?.violation {
-                    without.print_failure(&violation);
+                    without.report_failure(&violation, None)?;
                     return Ok(false);
                 }
                 println!(

@@ -19,6 +19,7 @@ mod run;
 mod source;
 mod store;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use chronik_core::planted::Bug;
@@ -33,6 +34,9 @@ struct Args {
     /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
+    /// Write the trace of each seed that fails into this directory
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["seed", "planted"])]
+    keep: Option<PathBuf>,
     /// Run only this seed, and print its result as JSON
     #[arg(long)]
     seed: Option<u64>,
@@ -51,7 +55,11 @@ struct Args {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let Args { seeds, from, seed, trace, planted, aimed, mix_of } = Args::parse();
+    let Args { seeds, from, keep, seed, trace, planted, aimed, mix_of } = Args::parse();
+    anyhow::ensure!(
+        planted.is_none() || cfg!(debug_assertions),
+        "only a build with debug assertions has planted bugs"
+    );
     let seeds = from..from.saturating_add(seeds);
     let has_passed = match (seed, planted) {
         (Some(seed), planted) => {
@@ -59,7 +67,7 @@ fn main() -> anyhow::Result<ExitCode> {
             run::run(run::Plan { seed, planted, mix_of }, trace.as_deref())?
         }
         (None, Some(bugs)) => batch::search(&bugs, aimed, seeds)?,
-        (None, None) => batch::check(seeds)?,
+        (None, None) => batch::check(seeds, keep.as_deref())?,
     };
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::mix::{Fault, Feature, Mix};
 use crate::os;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub violation: Option<Violation>,
     /// The features that had an effect, and the faults that happened.

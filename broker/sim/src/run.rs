@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Result;
 use chronik_core::planted::Bug;
 use chronik_faultfs::seed::Seed;
+use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 use tracing::Instrument;
@@ -26,6 +27,9 @@ use crate::{clients, faults, os, planted, restore, source};
 
 /// How long anything may take while there is no fault.
 pub const PATIENCE: Duration = Duration::from_secs(120);
+
+/// A run that takes more processor time is in an endless loop, and is killed.
+const PROCESSOR_SECONDS_MAX: u64 = 600;
 
 /// All that determines a run.
 #[derive(Clone, Copy)]
@@ -75,6 +79,9 @@ pub fn run(plan: Plan, trace: Option<&str>) -> Result<bool> {
         let lines = lines.with_ansi(false).with_writer(std::io::stderr);
         tracing_subscriber::registry().with(filter.parse::<Targets>()?).with(lines).init();
     }
+    let limit = Some(PROCESSOR_SECONDS_MAX);
+    // A lower limit may be in force.
+    let _ = setrlimit(Resource::Cpu, Rlimit { current: limit, maximum: limit });
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         os::leave();

@@ -46,14 +46,14 @@ struct Stored {
 /// The time, in milliseconds since 1970.
 pub fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
-    #[cfg(feature = "test-switches")]
+    #[cfg(debug_assertions)]
     let since = since.saturating_add(test_offset_ms()).max(0);
     since
 }
 
 /// By how much a test has set the clock. The file is read each time, so that the clock can step while the broker runs.
 /// With `panic NAME` in it, the thread of that name panics.
-#[cfg(feature = "test-switches")]
+#[cfg(debug_assertions)]
 fn test_offset_ms() -> i64 {
     static FILE: LazyLock<Option<PathBuf>> =
         LazyLock::new(|| std::env::var_os("CHRONIK_TEST_CLOCK").map(PathBuf::from));

@@ -66,6 +66,10 @@ fn start_at(
     std::fs::write(&config, text)?;
     let id = Some(("CHRONIK_BROKER_ID", "3")).filter(|_| !more.contains("broker.id"));
     let clock = Some(dir.join(CLOCK)).filter(|clock| clock.exists());
+    anyhow::ensure!(
+        clock.is_none() || cfg!(debug_assertions),
+        "only a broker with debug assertions has a test clock"
+    );
     program.args(["broker", "--config"]).arg(&config);
     program.env_clear().envs(id).envs(clock.map(|clock| ("CHRONIK_TEST_CLOCK", clock)));
     let run = Run::from(program).limit(TIMEOUT);

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use chronik_rig::system::{KEYTOOL, Missing, OPENSSL, skip};
+
 use super::settings::check;
 use super::*;
 
@@ -19,6 +21,9 @@ pub(super) fn make(ca: &Authority, commands: &[&str]) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn brokers_and_tools_use_the_stores_of_java_and_encrypted_keys() -> Result<()> {
+    if let Some(missing) = Missing::of(&[OPENSSL, KEYTOOL]) {
+        return skip(missing);
+    }
     let ca = Authority::new("ca");
     let [certificate, key] = ca.issue("both", 2200);
     ca.file("tls.crt", &certificate);

@@ -3,6 +3,8 @@
 use chronik_tls::{Role, Settings, Tls};
 use rcgen::{BasicConstraints, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
+use chronik_rig::system::{Missing, OPENSSL, skip};
+
 use super::authority::named;
 use super::*;
 
@@ -96,6 +98,9 @@ async fn a_pinned_certificate_must_be_valid_for_its_host_and_its_use() {
 
 #[tokio::test]
 async fn certificates_that_kafka_accepts_are_accepted_or_refused_with_the_cause() -> Result<()> {
+    if let Some(missing) = Missing::of(&[OPENSSL]) {
+        return skip(missing);
+    }
     let ca = Authority::new("ca");
     let new = |name: &str, curve: &str, more: &str| {
         format!(

@@ -1,5 +1,6 @@
 //! Test support, not a stable interface: all tests and benchmarks start and watch their brokers with this crate.
 
+pub mod conda;
 pub mod dev_cluster;
 pub mod http;
 pub mod kafka;
@@ -10,4 +11,5 @@ pub mod proxy;
 mod running;
 pub mod s3;
 pub mod server;
+pub mod system;
 pub mod workspace;

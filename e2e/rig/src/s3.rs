@@ -1,48 +1,21 @@
-//! A real S3 server on loopback: SeaweedFS, from conda-forge.
+//! A real S3 server on loopback: [SeaweedFS](crate::conda::SEAWEEDFS).
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::http;
 use crate::ports::{address, free_ports};
 use crate::process::{Run, Running, until};
-use crate::workspace::target_dir;
 
-const PACKAGE: &str = "seaweedfs-4.18-hfc2019e_0";
-const SHA256: &str = "9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288";
 const LIMIT: Duration = Duration::from_secs(600);
 
 pub const BUCKET: &str = "chronik";
 /// The only keys that the server accepts, by the names of their variables.
 pub const KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test-id"), ("AWS_SECRET_ACCESS_KEY", "test-s3cr3t")];
-
-/// Downloads the server unless that is done, and returns its program.
-pub fn install(root: &Path) -> Result<PathBuf> {
-    let dir = std::path::absolute(target_dir(root))?.join("tools").join(PACKAGE);
-    let program = dir.join("bin/weed");
-    if program.exists() {
-        return Ok(program);
-    }
-    ensure!(cfg!(target_arch = "x86_64"), "install SeaweedFS as {}", program.display());
-    fs::create_dir_all(dir.join("bin"))?;
-    let download = tempfile::tempdir_in(&dir)?;
-    let run = |program: &str, args: &[&str]| {
-        Run::new(program).args(args).dir(download.path()).limit(LIMIT).output()
-    };
-    let url = format!("https://conda.anaconda.org/conda-forge/linux-64/{PACKAGE}.conda");
-    run("curl", &["-fsSL", "--retry", "3", "-o", "package.zip", &url])
-        .context("cannot download SeaweedFS")?;
-    ensure!(run("sha256sum", &["package.zip"])?.text().starts_with(SHA256), "{url} has another checksum");
-    run("python3", &["-m", "zipfile", "-e", "package.zip", "."])?;
-    let files = fs::File::open(download.path().join(format!("pkg-{PACKAGE}.tar.zst")))?;
-    tar::Archive::new(zstd::Decoder::new(files)?).unpack(download.path())?;
-    fs::rename(download.path().join("bin/weed"), &program)?;
-    Ok(program)
-}
 
 /// Dropping it ends the server.
 pub struct S3 {

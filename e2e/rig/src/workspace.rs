@@ -25,15 +25,37 @@ pub fn cargo() -> Command {
     cargo
 }
 
-/// Builds a package, and returns the path of its program.
-pub fn build(root: &Path, profile: &str, package: &str, program: &str) -> Result<PathBuf> {
-    succeed(cargo().args(["build", "--profile", profile, "--package", package]).current_dir(root))?;
-    Ok(target_dir(root).join(profile).join(program))
+/// The programs that tests keep busy. They are built in the profile `ci`, and all others in `dev`.
+pub const OPTIMISED: [&str; 3] = ["chronik", "chronik-crash", "chronik-sim"];
+
+/// The command that builds programs for tests. With `--workspace`, each of them gets the same features.
+pub fn build_command(profile: &str, programs: &[&str]) -> Command {
+    let mut build = cargo();
+    build.args(["build", "--workspace", "--profile", profile]);
+    build.args(programs.iter().flat_map(|program| ["--bin", program]));
+    build
 }
 
-/// Builds `chronik`: with the profile `ci` for tests, with `release` for benchmarks.
-pub fn build_broker(root: &Path, profile: &str) -> Result<PathBuf> {
-    build(root, profile, "chronik-broker", "chronik")
+/// Where a program of a profile is built.
+pub fn program_path(root: &Path, profile: &str, program: &str) -> PathBuf {
+    target_dir(root).join(if profile == "dev" { "debug" } else { profile }).join(program)
+}
+
+/// The profile in which tests run a program.
+pub fn profile_of(program: &str) -> &'static str {
+    if OPTIMISED.contains(&program) { "ci" } else { "dev" }
+}
+
+/// Builds a program for tests, and returns its path.
+pub fn build(root: &Path, program: &str) -> Result<PathBuf> {
+    succeed(build_command(profile_of(program), &[program]).current_dir(root))?;
+    Ok(program_path(root, profile_of(program), program))
+}
+
+/// Builds `chronik` for benchmarks, as it is in the images, and returns its path.
+pub fn build_dist(root: &Path) -> Result<PathBuf> {
+    succeed(cargo().args(["build", "--profile", "dist", "--package", "chronik-broker"]).current_dir(root))?;
+    Ok(program_path(root, "dist", "chronik"))
 }
 
 /// Runs a command that prints to the terminal.

@@ -22,11 +22,7 @@ pub fn main(name: &str, inside: bool, dir: &Path, test: impl Future<Output = Res
 
 fn enter() -> Result<()> {
     if let Some(why) = net::why_not() {
-        if std::env::var("CHRONIK_E2E").is_ok_and(|value| value == "required") {
-            bail!("CHRONIK_E2E=required, but this machine cannot run the test: {why}");
-        }
-        println!("skipped: this machine cannot run the test: {why}");
-        return Ok(());
+        return chronik_rig::system::skip(why);
     }
     net::enter("--inside")
 }

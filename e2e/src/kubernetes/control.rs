@@ -44,7 +44,7 @@ impl Kubernetes {
         let kubeconfig = self.kubeconfig().display().to_string();
         #[rustfmt::skip]
         self.start("kc", "etcd", &["etcd",
-            "--data-dir", &file("etcd"), "--unsafe-no-fsync", "--log-level", "warn",
+            "--data-dir", &file("etcd"), "--logger", "zap", "--log-level", "warn",
             "--listen-client-urls", "http://127.0.0.1:2379", "--advertise-client-urls", "http://127.0.0.1:2379",
             "--listen-peer-urls", "http://127.0.0.1:2380",
         ])?;

@@ -27,7 +27,6 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use process::{output, run};
-use programs::Programs;
 
 /// Where the control plane and the test programs are.
 pub const CONTROL_ADDRESS: &str = "10.89.0.1";
@@ -51,7 +50,6 @@ pub struct Kubernetes {
     run: PathBuf,
     /// On the disk.
     volumes: PathBuf,
-    kubeall: PathBuf,
     /// What each node loads at its first start.
     images: Vec<PathBuf>,
     /// The machine's own values of [`SYSCTLS`].
@@ -82,7 +80,7 @@ impl Kubernetes {
     /// interrupted run has left is removed first. `pause` is the source of the pause program.
     pub fn up(
         dir: &Path,
-        programs: &Programs,
+        programs: &[PathBuf],
         nodes: u32,
         images: &[PathBuf],
         pause: &Path,
@@ -105,7 +103,7 @@ impl Kubernetes {
     }
 
     /// Directories, the tmpfs, and the pointer by which `down` finds it all.
-    fn prepare(dir: &Path, programs: &Programs, images: &[PathBuf]) -> Result<Kubernetes> {
+    fn prepare(dir: &Path, programs: &[PathBuf], images: &[PathBuf]) -> Result<Kubernetes> {
         let (run_dir, volumes) = (dir.join("run"), dir.join("volumes"));
         std::fs::create_dir_all(&run_dir).with_context(|| run_dir.display().to_string())?;
         std::fs::create_dir_all(&volumes).with_context(|| volumes.display().to_string())?;
@@ -115,14 +113,14 @@ impl Kubernetes {
         for name in ["log", "pid", "bin"] {
             std::fs::create_dir(run_dir.join(name))?;
         }
-        for (name, program) in [("kubectl", &programs.kubeall), ("helm", &programs.helm)] {
+        for program in programs {
+            let name = program.file_name().context("a program without a name")?;
             std::os::unix::fs::symlink(program, run_dir.join("bin").join(name))?;
         }
         let read = |name: &&str| std::fs::read_to_string(Path::new("/proc/sys").join(name));
         let sysctls = SYSCTLS.iter().map(read).collect::<Result<_, _>>()?;
         let images = [&[run_dir.join(PAUSE)], images].concat();
-        let kubernetes =
-            Kubernetes { run: run_dir, volumes, kubeall: programs.kubeall.clone(), images, sysctls };
+        let kubernetes = Kubernetes { run: run_dir, volumes, images, sysctls };
         std::fs::write(kubernetes.run.join(STATE), serde_json::to_string(&kubernetes)?)?;
         Ok(kubernetes)
     }
@@ -148,7 +146,7 @@ impl Kubernetes {
         format!("10.89.0.1{node}")
     }
 
-    /// The directory of `kubectl` and `helm`.
+    /// The directory of its programs, among them `kubectl` and `helm`.
     pub fn bin(&self) -> PathBuf {
         self.run.join("bin")
     }
@@ -261,10 +259,15 @@ impl Kubernetes {
 
     /// Starts one of Kubernetes' programs in a network namespace.
     fn start(&self, namespace: &str, name: &str, args: &[&str]) -> Result<u32> {
-        let net = format!("--net=/run/netns/{namespace}");
-        let mut all = vec![net, self.kubeall.display().to_string()];
-        all.extend(args.iter().map(|arg| (*arg).to_owned()));
-        self.background(name, "nsenter", all)
+        self.start_in(&[&format!("--net=/run/netns/{namespace}")], name, args)
+    }
+
+    /// The same in the namespaces that these options of `nsenter` select. `args` begin with the program.
+    fn start_in(&self, namespaces: &[&str], name: &str, args: &[&str]) -> Result<u32> {
+        let (program, args) = args.split_first().context("no program to start")?;
+        let program = self.bin().join(program).display().to_string();
+        let all = [namespaces, &[&program], args].concat();
+        self.background(name, "nsenter", all.into_iter().map(str::to_owned).collect())
     }
 
     fn wait_for_nodes(&self) -> Result<()> {

@@ -115,22 +115,16 @@ impl Kubernetes {
         let dir = self.node_dir(node);
         let file = |name: &str| dir.join(name).display().to_string();
         let containerd = self.pid(&format!("containerd-{node}")).context("containerd has no process id")?;
-        let inside = |args: &[&str]| {
-            let mut all = vec!["-t".to_owned(), containerd.to_string(), "-m".to_owned(), "-n".to_owned()];
-            all.push(self.kubeall.display().to_string());
-            all.extend(args.iter().map(|arg| (*arg).to_owned()));
-            all
-        };
+        let inside = ["-t", &containerd.to_string(), "-m", "-n"];
         let (name, address) = (format!("n{node}"), self.address(node));
         let label = format!("topology.kubernetes.io/zone=z{node}");
         #[rustfmt::skip]
-        let kubelet = inside(&["kubelet", "--config", &file("kubelet.json"),
+        self.start_in(&inside, &format!("kubelet-{node}"), &["kubelet", "--config", &file("kubelet.json"),
             "--kubeconfig", &self.kubeconfig().display().to_string(), "--hostname-override", &name,
             "--node-ip", &address, "--cert-dir", &file("kubelet/pki"), "--node-labels", &label,
-        ]);
-        self.background(&format!("kubelet-{node}"), "nsenter", kubelet)?;
-        let proxy = inside(&["kube-proxy", "--config", &file("proxy.json"), "--hostname-override", &name]);
-        self.background(&format!("proxy-{node}"), "nsenter", proxy)?;
+        ])?;
+        let proxy = ["kube-proxy", "--config", &file("proxy.json"), "--hostname-override", &name];
+        self.start_in(&inside, &format!("proxy-{node}"), &proxy)?;
         Ok(())
     }
 

@@ -29,15 +29,6 @@ pub fn output(command: &mut Command) -> Result<String> {
     Ok(text)
 }
 
-/// Whether a program is on the search path, or, named whole, a file.
-pub fn is_there(program: &str) -> bool {
-    let path = std::env::var("PATH").unwrap_or_default();
-    // What the system keeps for root is not on everybody's path.
-    std::env::split_paths(&path)
-        .chain(["/usr/sbin".into(), "/sbin".into()])
-        .any(|dir| dir.join(program).is_file())
-}
-
 /// Starts a program in a session of its own, its output in a file, and returns its process id.
 pub fn background(log: &Path, program: &str, args: &[String]) -> Result<u32> {
     let log = File::create(log).with_context(|| log.display().to_string())?;

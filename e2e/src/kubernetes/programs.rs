@@ -1,106 +1,17 @@
-//! What the Kubernetes cluster runs: packages of the system, Kubernetes and Helm built from their Go modules, and a pause image.
-//! Everything is brought only if it is missing.
+//! What the Kubernetes cluster runs: its programs, and a pause image.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use chronik_rig::conda;
 
-use super::process::{is_there, output, run};
+use super::process::output;
 
-/// Programs, and the Debian packages they come from.
-const PACKAGES: [(&str, &str); 9] = [
-    ("containerd", "containerd"),
-    ("runc", "runc"),
-    ("conntrack", "conntrack"),
-    ("iptables", "iptables"),
-    ("ip", "iproute2"),
-    ("nsenter", "util-linux"),
-    ("openssl", "openssl"),
-    ("gcc", "gcc"),
-    ("/usr/lib/cni/bridge", "containernetworking-plugins"),
-];
-
-/// Kubernetes (all its programs in one) and Helm.
-#[derive(Clone, Debug)]
-pub struct Programs {
-    pub kubeall: PathBuf,
-    pub helm: PathBuf,
-}
-
-/// The packages whose programs are missing.
-pub fn missing_packages() -> Vec<&'static str> {
-    let missing = |program: &str| match program.starts_with('/') {
-        true => !Path::new(program).exists(),
-        false => !is_there(program),
-    };
-    PACKAGES.iter().filter(|(program, _)| missing(program)).map(|(_, package)| *package).collect()
-}
-
-/// Installs what is missing of the system's packages.
-pub fn install_packages() -> Result<()> {
-    let missing = missing_packages();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    println!("installing {} with apt-get", missing.join(", "));
-    run("apt-get", &["update", "-qq"])?;
-    let mut install = Command::new("apt-get");
-    install
-        .args(["install", "-y", "-qq", "--no-install-recommends", "-o", "DPkg::Lock::Timeout=600"])
-        .args(&missing);
-    output(install.env("DEBIAN_FRONTEND", "noninteractive"))?;
-    let missing = missing_packages();
-    ensure!(missing.is_empty(), "still missing after apt-get: {}", missing.join(", "));
-    Ok(())
-}
-
-/// Kubernetes and Helm, from the cache or built now. `sources` is the Go module's directory.
-///
-/// The cache is `$CHRONIK_CACHE`, or `~/.cache/chronik/kube`. In it, a directory for each hash of the module's files and
-/// the Go version holds the two programs.
-pub fn kubernetes(sources: &Path) -> Result<Programs> {
-    let cache = match std::env::var_os("CHRONIK_CACHE") {
-        Some(dir) => PathBuf::from(dir),
-        None => PathBuf::from(std::env::var_os("HOME").context("neither CHRONIK_CACHE nor HOME is set")?)
-            .join(".cache/chronik/kube"),
-    };
-    let dir = cache.join(hash(sources)?);
-    let programs = Programs { kubeall: dir.join("kubeall"), helm: dir.join("helm") };
-    if programs.kubeall.is_file() && programs.helm.is_file() {
-        return Ok(programs);
-    }
-    std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
-    println!("building Kubernetes and Helm from their Go modules: some 10 minutes on two cores, once");
-    let mut build = Command::new("bash");
-    build.arg(sources.join("build.sh")).env("OUT", &dir);
-    let mut build = build.spawn().context("cannot start bash")?;
-    let (begun, mut told) = (Instant::now(), Duration::ZERO);
-    let status = loop {
-        if let Some(status) = build.try_wait()? {
-            break status;
-        }
-        if begun.elapsed() >= told + Duration::from_secs(60) {
-            told = begun.elapsed();
-            println!("  … {} minutes", told.as_secs() / 60);
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    };
-    ensure!(status.success(), "{} ended with {status}", sources.join("build.sh").display());
-    ensure!(programs.kubeall.is_file() && programs.helm.is_file(), "{}: nothing was built", dir.display());
-    println!("built in {:.0?}", begun.elapsed());
-    Ok(programs)
-}
-
-/// Of everything that goes into the programs: the module's files in this order, and the Go version.
-fn hash(sources: &Path) -> Result<String> {
-    let files = ["main.go", "pause.go", "go.mod", "go.sum", "build.sh"];
-    let script = format!("{{ cat {}; go version; }} | sha256sum | cut -c1-16", files.join(" "));
-    let hash = output(Command::new("sh").args(["-e", "-c", &script]).current_dir(sources))?;
-    let hash = hash.trim().to_owned();
-    ensure!(hash.len() == 16, "no hash of {}", sources.display());
-    Ok(hash)
+/// The programs of Kubernetes, etcd, CoreDNS and Helm. Downloads those that are missing.
+pub fn install(root: &Path) -> Result<Vec<PathBuf>> {
+    let programs: Result<Vec<_>> = conda::KUBERNETES.iter().map(|package| package.install(root)).collect();
+    Ok(programs?.concat())
 }
 
 /// Packs the program that holds a pod's namespaces as the image `localhost/pause:1` (an OCI archive).

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::process::{is_there, run};
-use super::programs::missing_packages;
+use chronik_rig::system::{Missing, NAMESPACES, NODES, OPENSSL};
+
+use super::process::run;
 
 /// The hierarchies in which a node has a cgroup. The kubelet is told to use cgroups of version 1.
 const HIERARCHIES: [&str; 9] =
@@ -36,12 +37,8 @@ pub fn why_not() -> Option<String> {
     if !std::fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("\toverlay\n")) {
         return Some("the kernel has no overlayfs".to_owned());
     }
-    let missing = missing_packages();
-    if !missing.is_empty() && !is_there("apt-get") {
-        return Some(format!("{} missing, and there is no apt-get to install them", missing.join(", ")));
-    }
-    if !is_there("go") {
-        return Some("there is no Go to build Kubernetes with".to_owned());
+    if let Some(missing) = Missing::of(&[&NODES[..], &NAMESPACES, &[OPENSSL]].concat()) {
+        return Some(missing.to_string());
     }
     let foreign = Path::new("/run/netns/kc").exists() && !Path::new(super::POINTER).exists();
     foreign.then(|| "a network namespace named kc is there, which is not ours".to_owned())

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::CommittedOffset;
+use chronik_rig::conda::SEAWEEDFS;
 use chronik_rig::proxy::Proxy;
-use chronik_rig::s3::{self, BUCKET, KEYS, S3};
+use chronik_rig::s3::{BUCKET, KEYS, S3};
 use k8s_openapi::jiff::Timestamp;
 use rustix::thread::move_into_link_name_space;
 use serde_json::{Value, json};
@@ -28,7 +29,7 @@ const TOPIC: &str = "kept";
 
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let dir = stage.out.join("s3");
-    let store = S3::start(&s3::install(&stage.root)?, &dir, None)?;
+    let store = S3::start(&SEAWEEDFS.program(&stage.root)?, &dir, None)?;
     tokio::select! {
         result = lose_and_restore(stage, figures) => result?,
         result = forward_from_pods(stage, &store) => result?,

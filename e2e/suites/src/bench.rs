@@ -26,7 +26,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use chronik_rig::kafka;
 use chronik_rig::server::{Server, chronik_cluster};
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build_dist, target_dir};
 
 use crate::place::Place;
 use host::{Disk, machine};
@@ -94,7 +94,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     fs::create_dir_all(&out)?;
     let dir = args.place.run_dir(&out.join("run"))?;
     let disk = Disk::below(&dir)?;
-    let program = args.place.program(|| build_broker(root, "release"))?;
+    let program = args.place.program(|| build_dist(root))?;
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read));

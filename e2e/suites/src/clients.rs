@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use chronik_rig::server::Server;
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build, target_dir};
 use clap::builder::PossibleValuesParser;
 
 use cluster::Cluster;
@@ -85,7 +85,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     }
     let bin = match &args.broker_bin {
         Some(bin) => bin.clone(),
-        None => build_broker(root, "ci")?,
+        None => build(root, "chronik")?,
     };
     if !args.cluster {
         let security = Security { places: &places, clients: &chosen, report: &report };

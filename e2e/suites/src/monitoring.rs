@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_rig::process::Run;
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build, target_dir};
 
 use crate::clients::cluster::Cluster;
 use crate::place::Place;
@@ -65,7 +65,7 @@ pub fn alerts(root: &Path, args: &AlertsArgs) -> Result<()> {
 /// When something cannot be built, installed or started, or the page does not show what it should.
 pub fn page(root: &Path, args: &PageArgs) -> Result<()> {
     let target = target_dir(root);
-    let program = args.place.program(|| build_broker(root, "ci"))?;
+    let program = args.place.program(|| build(root, "chronik"))?;
     let installed = target.join("page");
     let dir = args.place.run_dir(&installed)?;
     let install = ["install", "--no-audit", "--no-fund", "--no-save", "--ignore-scripts", "--prefix"];

@@ -13,7 +13,7 @@ use crate::images::cargo;
 /// Returns the directory with the programs.
 pub fn build(root: &Path) -> Result<PathBuf> {
     // Other flags in the usual directory would make cargo compile everything there again.
-    let target = std::path::absolute(crate::target_dir(root))?.join("dist");
+    let target = std::path::absolute(crate::target_dir(root))?.join("published");
     let sysroot = stdout_of(Command::new("rustc").current_dir(root).args(["--print", "sysroot"]))?;
     let mut renamed =
         vec![(root.to_owned(), "chronik"), (target.clone(), "target"), (sysroot.trim().into(), "rust")];
@@ -33,14 +33,14 @@ pub fn build(root: &Path) -> Result<PathBuf> {
     for (package, program) in released().flat_map(|image| image.programs) {
         succeed(
             cargo(root)
-                .args(["build", "--release", "--locked", "--package", package, "--bin", program])
+                .args(["build", "--profile", "dist", "--locked", "--package", package, "--bin", program])
                 .env("CARGO_TARGET_DIR", &target)
                 .env("CARGO_ENCODED_RUSTFLAGS", rust_flags.join("\x1f"))
                 .env("CFLAGS", &c_flags)
                 .env("CC_SHELL_ESCAPED_FLAGS", "1"),
         )?;
     }
-    Ok(target.join("release"))
+    Ok(target.join("dist"))
 }
 
 /// Programs that [`build`] has not built usually name the directory of their crates.

@@ -4,84 +4,48 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, bail};
+use chronik_rig::conda::CARGO_DENY;
+use chronik_rig::workspace::program_path;
 
 use super::command::Shell;
+use super::schedule::Load::{Computes, Waits};
 use super::schedule::{Load, Step};
-use crate::cargo;
+use crate::{cargo, programs};
 
 /// In the order in which they start. Kafka's clients come last of the steps that wait: their sessions and retries go by the
 /// clock, and by then the processors are free.
+#[rustfmt::skip]
 pub static STEPS: [Step; 21] = [
-    step("format", "rustfmt finds nothing to change", Load::Computes, &[], format),
-    step("broker", "builds the broker, in the profile that all tests share", Load::Computes, &[], broker),
-    step("build", "builds all other programs", Load::Computes, &["broker"], build),
-    step("kubernetes", "builds Kubernetes and Helm, once", Load::Computes, &["build"], kubernetes),
-    step(
-        "e2e",
-        "operator, brokers and clients on a real Kubernetes",
-        Load::Waits,
-        &["build", "kubernetes"],
-        e2e,
-    ),
-    step("unit", "unit, property and golden tests", Load::Computes, &["build"], unit),
-    step("crash", "kill, power loss and faults against the real broker", Load::Waits, &["build"], crash),
-    step(
-        "endurance",
-        "1,000 partitions with retention and compaction: nothing grows",
-        Load::Waits,
-        &["broker"],
-        endurance,
-    ),
-    step(
-        "differential",
-        "every request is answered as Kafka answers it",
-        Load::Waits,
-        &["build"],
-        differential,
-    ),
-    step("compare", "compaction keeps what Kafka's own cleaner keeps", Load::Waits, &["broker"], compare),
-    step("bench", "the benchmark runs, and every record is read back", Load::Waits, &["broker"], bench),
-    step(
-        "clients",
-        "Kafka's own clients, over restarts and deaths, theirs and the broker's",
-        Load::Waits,
-        &["build"],
-        clients,
-    ),
-    step("lints", "clippy finds nothing; generated files are up to date", Load::Computes, &[], lints),
-    step("sim", "the simulator: clusters with faults, by seed", Load::Computes, &["build"], sim),
-    step("fuzz", "every decoder under libFuzzer, 5 s each", Load::Computes, &[], fuzz),
-    step("deny", "licences, sources and bans of all dependencies", Load::Computes, &[], deny),
+    step("format", "rustfmt finds nothing to change", Computes, &[], format),
+    step("build", "builds the programs without optimisation", Computes, &[], build),
+    step("broker", "builds the optimised broker, simulator and crash tests", Computes, &[], broker),
+    // These need no optimised broker, and run while it is built.
+    step("differential", "every request is answered as Kafka answers it", Waits, &["build"], differential),
+    step("compare", "compaction keeps what Kafka's own cleaner keeps", Waits, &["build"], compare),
+    step("mirror", "MirrorMaker copies topics from Kafka and back", Waits, &["build"], mirror),
+
+    step("e2e", "operator, brokers and clients on a real Kubernetes", Waits, &["build", "broker"], e2e),
+    step("crash", "kill, power loss and faults against the real broker", Waits, &["broker"], crash),
+    step("endurance", "1,000 partitions with retention and compaction: nothing grows", Waits, &["broker"], endurance),
+    step("bench", "the benchmark runs, and every record is read back", Waits, &["broker"], bench),
+    step("clients", "Kafka's own clients, over restarts and deaths, theirs and the broker's", Waits, &["broker"], clients),
+
+    step("unit", "cargo test", Computes, &["build"], unit),
+    step("harness", "unit tests of the programs that test", Computes, &["build"], harness),
+    step("lints", "clippy finds nothing; generated files are up to date", Computes, &[], lints),
+    step("sim", "the simulator: clusters with faults, by seed", Computes, &["broker"], sim),
+    step("fuzz", "every decoder under libFuzzer, 5 s each", Computes, &[], fuzz),
+    step("deny", "licences, sources and bans of all dependencies", Computes, &[], deny),
     // These mostly wait, but at the end the processors are free, and the steps that wait take longer than the others.
-    step(
-        "failover",
-        "three brokers that are killed, paused and cut off lose nothing",
-        Load::Computes,
-        // Which installs what makes network namespaces.
-        &["build", "kubernetes"],
-        failover,
-    ),
-    step("mirror", "MirrorMaker copies topics from Kafka and back", Load::Computes, &["broker"], mirror),
-    step("link", "a link copies Kafka exactly, and an application moves", Load::Computes, &["broker"], link),
+    step("failover", "three brokers that are killed, paused and cut off lose nothing", Computes, &["build", "broker"], failover),
+    step("link", "a link copies Kafka exactly, and an application moves", Computes, &["broker"], link),
     // After `clients`, which installs them.
-    step(
-        "tier",
-        "real clients read from a real S3 server, over failovers",
-        Load::Computes,
-        &["broker", "clients"],
-        tier,
-    ),
-    step(
-        "share",
-        "real share consumers work through a queue, over failovers",
-        Load::Computes,
-        &["broker", "clients"],
-        share,
-    ),
+    step("tier", "real clients read from a real S3 server, over failovers", Computes, &["broker", "clients"], tier),
+    step("share", "real share consumers work through a queue, over failovers", Computes, &["broker", "clients"], share),
 ];
 
 /// The steps that compile the programs which others start.
-pub const COMPILE: [&str; 2] = ["broker", "build"];
+pub const COMPILE: [&str; 2] = ["build", "broker"];
 
 const fn step(
     name: &'static str,
@@ -93,10 +57,9 @@ const fn step(
     Step { name, what, load, after, run }
 }
 
-/// One set of packages and features for every build, so that nothing is compiled twice.
-const WHOLE: [&str; 5] = ["--profile", "ci", "--workspace", "--features", "chronik-broker/test-switches"];
-/// A small test target. With one, cargo enables the features of development dependencies, as it does for all tests.
-const AS_FOR_TESTS: [&str; 2] = ["--test", "mount"];
+/// The members of the workspace that `cargo test` leaves out.
+pub const HARNESS: [&str; 6] =
+    ["chronik-crash", "chronik-differential", "chronik-e2e", "chronik-rig", "chronik-suites", "xtask"];
 /// The fuzz targets, and the Rust client that the broker is tested with.
 const OTHER_WORKSPACES: [&str; 2] = ["broker/fuzz/Cargo.toml", "e2e/clients/rust/Cargo.toml"];
 
@@ -110,14 +73,21 @@ fn target(shell: &Shell<'_>) -> Result<PathBuf> {
 }
 
 fn binary(shell: &Shell<'_>, name: &str) -> Result<PathBuf> {
-    Ok(target(shell)?.join("ci").join(name))
+    Ok(programs::dir(shell.root)?.join(name))
 }
 
-/// A task that takes the broker's program.
+/// A task that takes a path with its last option.
+fn with_path(shell: &Shell<'_>, args: &[&str], path: &Path) -> Result<()> {
+    shell.run(Command::new(std::env::current_exe()?).args(args).arg(path))
+}
+
+/// A task that takes the optimised broker.
 fn with_broker(shell: &Shell<'_>, task: &str, args: &[&str], option: &str) -> Result<()> {
-    let chronik = binary(shell, "chronik")?;
-    let mut command = Command::new(std::env::current_exe()?);
-    shell.run(command.arg(task).args(args).arg(option).arg(chronik))
+    with_path(shell, &[&[task], args, &[option]].concat(), &binary(shell, "chronik")?)
+}
+
+fn with_unoptimised_broker(shell: &Shell<'_>, task: &str, args: &[&str]) -> Result<()> {
+    with_path(shell, &[&[task], args, &["--program"]].concat(), &program_path(shell.root, "dev", "chronik"))
 }
 
 fn format(shell: &Shell<'_>) -> Result<()> {
@@ -128,9 +98,8 @@ fn format(shell: &Shell<'_>) -> Result<()> {
 }
 
 fn lints(shell: &Shell<'_>) -> Result<()> {
-    let features = ["--features", "chronik-broker/test-switches"];
     let clippy = ["clippy", "--quiet", "--workspace", "--all-targets"];
-    shell.run(cargo().args(clippy).args(features).args(["--", "--deny", "warnings"]))?;
+    shell.run(cargo().args(clippy).args(["--", "--deny", "warnings"]))?;
     // They build late: an incomplete lock file is reported here.
     for other in OTHER_WORKSPACES {
         let tree = ["tree", "--quiet", "--locked", "--depth", "0", "--manifest-path", other];
@@ -142,19 +111,7 @@ fn lints(shell: &Shell<'_>) -> Result<()> {
 
 /// The advisory database is fetched from its repository. Where that cannot be reached, the rest is checked.
 fn deny(shell: &Shell<'_>) -> Result<()> {
-    const VERSION: &str = "0.20.2";
-    let tools = target(shell)?.join("tools");
-    let installed = tools.join("bin/cargo-deny");
-    let program = if installed.is_file() {
-        installed
-    } else if on_path("cargo-deny") {
-        PathBuf::from("cargo-deny")
-    } else {
-        shell.say(&format!("installing cargo-deny {VERSION}, once"));
-        let install = ["install", "--quiet", "--locked", "cargo-deny", "--version", VERSION, "--root"];
-        shell.run(cargo().args(install).arg(&tools).args(["--no-default-features", "--debug"]))?;
-        installed
-    };
+    let program = CARGO_DENY.program(shell.root)?;
     shell.run(Command::new(&program).args(["check", "bans", "licenses", "sources"]))?;
     let advisories = Command::new(&program).current_dir(shell.root).args(["check", "advisories"]).output()?;
     if advisories.status.success() {
@@ -168,28 +125,22 @@ fn deny(shell: &Shell<'_>) -> Result<()> {
     bail!("advisories:\n{said}")
 }
 
-fn on_path(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir: PathBuf| Path::new(&dir).join(program).is_file())
-}
-
-/// The steps that wait need little more than the broker, and begin while the rest is compiled.
-fn broker(shell: &Shell<'_>) -> Result<()> {
-    shell.run(cargo().arg("build").args(WHOLE).args(["--bin", "chronik"]).args(AS_FOR_TESTS))
-}
-
 fn build(shell: &Shell<'_>) -> Result<()> {
-    shell.run(cargo().arg("build").args(WHOLE).arg("--bins").args(AS_FOR_TESTS))
+    shell.run(&mut programs::build_unoptimised())
+}
+
+fn broker(shell: &Shell<'_>) -> Result<()> {
+    shell.run(&mut programs::build_optimised())
 }
 
 fn unit(shell: &Shell<'_>) -> Result<()> {
-    let mut test = cargo();
-    test.env("RUSTC_WRAPPER", shell.root.join("xtask/unoptimised-tests.sh"));
-    if std::env::var_os("CI").is_some() {
-        // CI has FUSE: a test that skips itself has not passed.
-        test.env("CHRONIK_FAULTFS", "required");
-    }
-    shell.run(test.args(["test", "--no-fail-fast"]).args(WHOLE))
+    shell.run(cargo().args(["test", "--no-fail-fast"]))
+}
+
+fn harness(shell: &Shell<'_>) -> Result<()> {
+    shell.run(
+        cargo().args(["test", "--no-fail-fast"]).args(HARNESS.iter().flat_map(|name| ["--package", name])),
+    )
 }
 
 fn sim(shell: &Shell<'_>) -> Result<()> {
@@ -208,7 +159,7 @@ fn crash(shell: &Shell<'_>) -> Result<()> {
 /// nothing else.
 fn failover(shell: &Shell<'_>) -> Result<()> {
     let short = ["--minutes", "0.5", "--saturate", "0"];
-    let programs = target(shell)?.join("ci");
+    let programs = programs::dir(shell.root)?;
     xtask(shell, &[&["failover", "--bin-dir", &programs.to_string_lossy()], &short[..]].concat())
 }
 
@@ -226,11 +177,11 @@ fn endurance(shell: &Shell<'_>) -> Result<()> {
 }
 
 fn compare(shell: &Shell<'_>) -> Result<()> {
-    with_broker(shell, "compare", &[], "--program")
+    with_unoptimised_broker(shell, "compare", &[])
 }
 
 fn mirror(shell: &Shell<'_>) -> Result<()> {
-    with_broker(shell, "mirror", &[], "--program")
+    with_unoptimised_broker(shell, "mirror", &[])
 }
 
 fn link(shell: &Shell<'_>) -> Result<()> {
@@ -247,7 +198,7 @@ fn tier(shell: &Shell<'_>) -> Result<()> {
 
 fn differential(shell: &Shell<'_>) -> Result<()> {
     let judge = binary(shell, "chronik-differential")?;
-    with_broker(shell, "differential", &["--differential", &judge.to_string_lossy()], "--program")
+    with_unoptimised_broker(shell, "differential", &["--differential", &judge.to_string_lossy()])
 }
 
 fn clients(shell: &Shell<'_>) -> Result<()> {
@@ -258,13 +209,9 @@ fn fuzz(shell: &Shell<'_>) -> Result<()> {
     xtask(shell, &["fuzz", "--seconds", "5"])
 }
 
-fn kubernetes(shell: &Shell<'_>) -> Result<()> {
-    xtask(shell, &["e2e", "--prepare", "--bin-dir", &target(shell)?.join("ci").to_string_lossy()])
-}
-
 /// Skips itself where no Kubernetes can run, unless CHRONIK_E2E=required.
 fn e2e(shell: &Shell<'_>) -> Result<()> {
-    xtask(shell, &["e2e", "--bin-dir", &target(shell)?.join("ci").to_string_lossy()])
+    with_path(shell, &["e2e", "--bin-dir"], &programs::dir(shell.root)?)
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ impl WalSetup {
         let (engine, engine_reason) = wal::engine::choose(choice).map_err(anyhow::Error::msg)?;
         let (mode, reason) = starting_mode(config, engine)?;
         let metadata_flush = mode.flush;
-        #[cfg(feature = "test-switches")]
+        #[cfg(debug_assertions)]
         if std::env::var_os("CHRONIK_TEST_NO_FLUSH").is_some() {
             tracing::error!("RECORDS ARE NOT FLUSHED: the test switch CHRONIK_TEST_NO_FLUSH is set");
             let mode = ChosenMode::new(FlushMode::Never, mode.in_flight, "test switch");

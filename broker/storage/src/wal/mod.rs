@@ -45,7 +45,7 @@ pub enum FlushMode {
     /// `fdatasync` after each complete write.
     Fdatasync,
     /// No flush. Only for tests, to prove that the power-loss test can fail.
-    #[cfg(feature = "test-switches")]
+    #[cfg(debug_assertions)]
     Never,
 }
 
@@ -54,7 +54,7 @@ impl fmt::Display for FlushMode {
         f.write_str(match self {
             FlushMode::Dsync => "O_DSYNC",
             FlushMode::Fdatasync => "fdatasync",
-            #[cfg(feature = "test-switches")]
+            #[cfg(debug_assertions)]
             FlushMode::Never => "never (test switch)",
         })
     }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use chronik_rig::kafka;
 use chronik_rig::process::Run;
 use chronik_rig::server::Server;
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build_dist, target_dir};
 
 use crate::bench::host::{Disk, machine, resident_mib};
 use crate::bench::rows;
@@ -106,7 +106,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
     let dir = args.place.run_dir(&target.join("coordinators"))?;
     let disk = Disk::below(&dir)?;
-    let program = args.place.program(|| build_broker(root, "release"))?;
+    let program = args.place.program(|| build_dist(root))?;
     let jars = kafka::fetch_jars(root)?;
     let mut brokers = super::side_by_side(&program, &jars, &dir, &args.place.set, !args.no_kafka)?;
     let tools =

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use chronik_rig::kafka;
 use chronik_rig::server::Server;
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build_dist, target_dir};
 use serde::Deserialize;
 
 use crate::bench::host::{Disk, machine};
@@ -104,7 +104,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
     let dir = args.place.run_dir(&target.join("endurance"))?;
     let disk = Disk::below(&dir)?;
-    let program = args.place.program(|| build_broker(root, "release"))?;
+    let program = args.place.program(|| build_dist(root))?;
     let jars = if args.no_kafka { None } else { Some(kafka::fetch_jars(root)?) };
     let check = check_interval(args);
     let every = [

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_rig::server::{Server, chronik_cluster};
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build_dist, target_dir};
 use serde::Serialize;
 
 use crate::bench::host::{Disk, machine, resident_mib};
@@ -100,7 +100,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     fs::create_dir_all(&out)?;
     let dir = args.place.run_dir(&out)?;
     let disk = Disk::below(&dir)?;
-    let program = args.place.program(|| build_broker(root, "release"))?;
+    let program = args.place.program(|| build_dist(root))?;
     let (partitions, seconds) =
         if args.quick { (args.loaded * 3, 1.0) } else { (args.partitions, args.seconds) };
     ensure!(args.loaded > 0 && partitions > args.loaded, "--partitions must be greater than --loaded");

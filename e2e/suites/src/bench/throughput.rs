@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use chronik_rig::kafka;
 use chronik_rig::process::Run;
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build_dist, target_dir};
 
 use crate::bench::host::{Disk, machine};
 use crate::bench::perf_tools::PerfTools;
@@ -67,7 +67,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
     let dir = args.place.run_dir(&target.join("throughput"))?;
     let disk = Disk::below(&dir)?;
-    let program = args.place.program(|| build_broker(root, "release"))?;
+    let program = args.place.program(|| build_dist(root))?;
     let jars = kafka::fetch_jars(root)?;
     let mut brokers = super::side_by_side(&program, &jars, &dir, &args.place.set, !args.no_kafka)?;
     let mut rows = Vec::new();

@@ -5,21 +5,24 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use chronik_rig::conda;
 use chronik_rig::process::Run;
+use chronik_rig::system::{KCAT, Missing};
 
 /// Registries can be slow on a machine's first day.
 const LIMIT: Duration = Duration::from_secs(600);
 
 /// Where the clients' sources are and where they are installed.
 pub struct Places {
+    root: PathBuf,
     sources: PathBuf,
     installed: PathBuf,
 }
 
 impl Places {
     pub fn new(root: &Path, target: &Path) -> Places {
-        Places { sources: root.join("e2e/clients"), installed: target.join("clients") }
+        Places { root: root.to_owned(), sources: root.join("e2e/clients"), installed: target.join("clients") }
     }
 
     /// A directory of the installed, by its language.
@@ -66,7 +69,7 @@ impl Places {
     /// Installs what one language's programs need, unless that is done already. Returns whether it had to.
     pub fn install(&self, language: &str) -> Result<bool> {
         if language == "kcat" {
-            return install_kcat();
+            return Missing::of(&[KCAT]).map_or(Ok(false), |missing| anyhow::bail!("{missing}"));
         }
         let (sources, installed) = (self.sources(language), self.installed(language));
         let stamp = installed.join("stamp");
@@ -83,7 +86,7 @@ impl Places {
             "java" => install_java(&sources, &installed),
             "python" => install_python(&sources, &installed),
             "node" => install_node(&sources, &installed),
-            "go" => install_go(&sources, &installed),
+            "go" => install_go(&conda::GO.program(&self.root)?, &sources, &installed),
             "rust" => install_rust(&sources, &installed),
             other => anyhow::bail!("nothing is known of the language {other}"),
         }
@@ -113,7 +116,8 @@ fn hash_of_files(dir: &Path) -> Result<String> {
     files.sort();
     let mut hasher = DefaultHasher::new();
     for file in files {
-        file.hash(&mut hasher);
+        // Another checkout of the same files can use what was installed.
+        file.strip_prefix(dir)?.hash(&mut hasher);
         std::fs::read(&file)?.hash(&mut hasher);
     }
     Ok(format!("{:016x}", hasher.finish()))
@@ -154,8 +158,8 @@ fn install_node(sources: &Path, installed: &Path) -> Result<()> {
 }
 
 /// One program for each client.
-fn install_go(sources: &Path, installed: &Path) -> Result<()> {
-    Run::new("go")
+fn install_go(go: &Path, sources: &Path, installed: &Path) -> Result<()> {
+    Run::new(go)
         .args(["build", "-o"])
         .args([installed])
         .args(["./..."])
@@ -167,31 +171,11 @@ fn install_go(sources: &Path, installed: &Path) -> Result<()> {
 
 /// A workspace of its own: nothing of the broker's build knows of it.
 fn install_rust(sources: &Path, installed: &Path) -> Result<()> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    Run::new(cargo)
+    Run::from(chronik_rig::workspace::cargo())
         .args(["build", "--locked", "--release", "--target-dir"])
         .args([installed])
         .dir(sources)
         .limit(LIMIT)
         .output()?;
     Ok(())
-}
-
-fn install_kcat() -> Result<bool> {
-    if Run::new("kcat").args(["-V"]).output().is_ok() {
-        return Ok(false);
-    }
-    ensure!(rustix::process::geteuid().is_root(), "kcat is not installed: apt-get install kcat");
-    for command in [
-        &["update", "-qq"][..],
-        &["install", "-y", "--no-install-recommends", "-o", "DPkg::Lock::Timeout=600", "kcat"],
-    ] {
-        Run::new("apt-get")
-            .args(command)
-            .env("DEBIAN_FRONTEND", "noninteractive")
-            .limit(LIMIT)
-            .output()
-            .context("installing kcat")?;
-    }
-    Ok(true)
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_rig::process::{Running, until};
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build, build_dist, target_dir};
 
 use self::history::History;
 use super::PARTITIONS;
@@ -51,7 +51,8 @@ pub struct Args {
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
-    let program = args.place.program(|| build_broker(root, if args.bench { "release" } else { "ci" }))?;
+    let program =
+        args.place.program(|| if args.bench { build_dist(root) } else { build(root, "chronik") })?;
     let (dir, places) = (args.place.run_dir(&target.join("share"))?, Places::new(root, &target));
     super::install(&places, &Vec::from_iter(CLIENTS.iter().filter(|client| WORKERS.contains(&client.name))))?;
     let result = match args.bench {

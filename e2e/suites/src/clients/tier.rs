@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::conda::SEAWEEDFS;
 use chronik_rig::process::{Run, until};
-use chronik_rig::s3::{self, KEYS, S3};
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::s3::{KEYS, S3};
+use chronik_rig::workspace::{build, build_dist, target_dir};
 use serde_json::Value;
 
 use super::cluster::{BROKERS, Cluster};
@@ -45,9 +46,10 @@ pub struct Args {
 }
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
-    let (target, server) = (target_dir(root), s3::install(root)?);
-    let program =
-        args.place.program(|| build_broker(root, if args.measure.is_some() { "release" } else { "ci" }))?;
+    let (target, server) = (target_dir(root), SEAWEEDFS.program(root)?);
+    let program = args
+        .place
+        .program(|| if args.measure.is_some() { build_dist(root) } else { build(root, "chronik") })?;
     let dir = args.place.run_dir(&target.join("tier"))?;
     let authority = Authority::new(&dir, "store-authority")?;
     let certificate = authority.issue("store", 1)?;

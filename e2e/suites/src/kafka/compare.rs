@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use chronik_rig::kafka;
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build, target_dir};
 
 use crate::place::Place;
 
@@ -30,7 +30,7 @@ const OFTEN: [&str; 3] =
 /// When something cannot be built, fetched or started, and when Chronik's cleaner leaves anything else than Kafka's.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
-    let program = args.place.program(|| build_broker(root, "ci"))?;
+    let program = args.place.program(|| build(root, "chronik"))?;
     let jars = kafka::fetch_jars(root)?;
     let dir = args.place.run_dir(&target.join("compare"))?;
     let often = OFTEN.map(str::to_owned);

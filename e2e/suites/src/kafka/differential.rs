@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use chronik_rig::kafka;
 use chronik_rig::ports::free_addresses;
 use chronik_rig::server::Server;
-use chronik_rig::workspace::{build, build_broker, target_dir};
+use chronik_rig::workspace::{build, target_dir};
 
 use crate::place::Place;
 
@@ -55,10 +55,10 @@ const BOTH: [&str; 12] = [
 /// When something cannot be built, fetched or started, and when Chronik answers otherwise than Kafka.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
-    let program = args.place.program(|| build_broker(root, "ci"))?;
+    let program = args.place.program(|| build(root, "chronik"))?;
     let differential = match &args.differential {
         Some(differential) => differential.canonicalize().context("--differential")?,
-        None => build(root, "ci", "chronik-differential", "chronik-differential")?,
+        None => build(root, "chronik-differential")?,
     };
     let jars = kafka::fetch_jars(root)?;
     compile_receiver(root, &jars)?;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use chronik_rig::kafka;
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build, build_dist, target_dir};
 
 use self::clients::Clients;
 use self::cluster::Cluster;
@@ -44,7 +44,8 @@ pub struct Args {
 /// When something cannot be built, fetched or started, when a copy differs from its source, and when the application
 /// loses or repeats a result.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
-    let program = args.place.program(|| build_broker(root, if args.bench { "release" } else { "ci" }))?;
+    let program =
+        args.place.program(|| if args.bench { build_dist(root) } else { build(root, "chronik") })?;
     let jars = kafka::fetch_jars(root)?;
     let dir = args.place.run_dir(&target_dir(root).join("link"))?;
     let run = if args.bench { bench::run } else { test };

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use chronik_rig::kafka;
-use chronik_rig::workspace::{build_broker, target_dir};
+use chronik_rig::workspace::{build, target_dir};
 
 use crate::place::Place;
 
@@ -26,7 +26,7 @@ const BOTH: [&str; 2] = ["group.initial.rebalance.delay.ms=0", "offsets.topic.nu
 /// When something cannot be built, fetched or started, and when a topic does not arrive as it was.
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
-    let program = args.place.program(|| build_broker(root, "ci"))?;
+    let program = args.place.program(|| build(root, "chronik"))?;
     let jars = kafka::fetch_jars(root)?;
     let dir = args.place.run_dir(&target.join("mirror"))?;
     let both = BOTH.map(str::to_owned);

@@ -1,0 +1,3 @@
+//! Cargo chooses the features of a dependency by the packages that a command selects, and compiles everything again for each
+//! choice. This crate has the dependencies of the whole workspace, and is a development dependency of the others. So
+//! `cargo test -p CRATE` uses what `cargo test` and `cargo run --bin PROGRAM` have compiled. A test of `xtask` checks that.

@@ -1,0 +1,82 @@
+//! What the steps need beyond Rust and a C compiler. All of it is checked before the first step begins.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, bail, ensure};
+use chronik_rig::conda::{CARGO_DENY, GO, KUBERNETES, Package, SEAWEEDFS};
+use chronik_rig::system::{
+    DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, Program, on_path,
+};
+use chronik_rig::workspace::succeed;
+
+use super::schedule::Step;
+
+const NODE_JS: [Program; 2] = [("node", "nodejs"), ("npm", "npm")];
+
+fn programs(step: &Step) -> Vec<Program> {
+    // Without root, these steps skip themselves.
+    let is_root = rustix::process::geteuid().is_root();
+    match step.name {
+        "unit" => vec![OPENSSL, KEYTOOL],
+        "lints" | "differential" | "compare" | "mirror" | "link" => JAVA.to_vec(),
+        "clients" | "tier" | "share" => [&JAVA[..], &NODE_JS, &DOWNLOADS, &[OPENSSL, KCAT]].concat(),
+        "e2e" if is_root => [&NODES[..], &NAMESPACES, &DOWNLOADS, &[OPENSSL]].concat(),
+        "failover" if is_root => NAMESPACES.to_vec(),
+        "fuzz" => vec![("g++", "g++")],
+        "deny" => DOWNLOADS.to_vec(),
+        _ => Vec::new(),
+    }
+}
+
+fn packages(step: &Step) -> &'static [Package] {
+    match step.name {
+        "clients" | "share" => &[GO],
+        "tier" => &[GO, SEAWEEDFS],
+        "e2e" if rustix::process::geteuid().is_root() => &KUBERNETES,
+        "deny" => &[CARGO_DENY],
+        _ => &[],
+    }
+}
+
+/// Names all that is missing for these steps, and downloads what needs no root. With `install`, installs the rest.
+///
+/// # Errors
+/// If something is still missing.
+pub fn provide(root: &Path, steps: &[&Step], install: bool) -> Result<()> {
+    let needed = Vec::from_iter(steps.iter().flat_map(|step| programs(step)));
+    let mut downloads = BTreeMap::from_iter(
+        steps.iter().flat_map(|step| packages(step)).map(|package| (package.name(), package)),
+    );
+    downloads.retain(|_, package| package.find(root).is_none());
+    if !downloads.is_empty() {
+        println!(
+            "not on PATH, and to be downloaded: {}",
+            Vec::from_iter(downloads.keys().copied()).join(", ")
+        );
+    }
+    if let Some(missing) = Missing::of(&needed) {
+        let lacking = steps.iter().filter(|step| Missing::of(&programs(step)).is_some());
+        let lacking = Vec::from_iter(lacking.map(|step| step.name)).join(", ");
+        ensure!(
+            install,
+            "{missing}\nThe steps {lacking} need them. As root, `cargo xtask test --install` installs them; --skip leaves out a step."
+        );
+        println!("{missing}");
+        apt_get_install(&missing.packages())?;
+        if let Some(missing) = Missing::of(&needed) {
+            bail!("after apt-get, still {missing}");
+        }
+    }
+    downloads.values().try_for_each(|package| package.install(root).map(drop))
+}
+
+fn apt_get_install(packages: &[&str]) -> Result<()> {
+    ensure!(on_path("apt-get").is_some(), "--install needs apt-get");
+    ensure!(rustix::process::geteuid().is_root(), "--install needs root");
+    succeed(Command::new("apt-get").args(["update", "-qq"]))?;
+    let mut install = Command::new("apt-get");
+    install.args(["install", "-y", "-qq", "--no-install-recommends", "-o", "DPkg::Lock::Timeout=600"]);
+    succeed(install.args(packages).env("DEBIAN_FRONTEND", "noninteractive"))
+}

@@ -1,0 +1,88 @@
+//! Checks the order of the crates, and that test commands share what they compile.
+
+use std::collections::BTreeSet;
+
+use chronik_rig::process::Run;
+
+use crate::test::steps::HARNESS;
+
+/// The crates of the product, as in ARCHITECTURE.md. Each uses only those of earlier layers.
+const LAYERS: [&[&str]; 7] = [
+    &["protocol", "tls"],
+    &["core", "service"],
+    &["client", "controller", "coordinators", "tier"],
+    &["storage"],
+    &["server", "operator"],
+    &["broker"],
+    &["sim"],
+];
+/// These do no I/O.
+const PURE: [&str; 4] = ["protocol", "core", "controller", "coordinators"];
+const WITHOUT_TESTS: [&str; 2] = ["chronik-service", "chronik-tls"];
+/// Members that `cargo test` builds, but that are no part of the product.
+const FOR_TESTS: [&str; 2] = ["chronik-deps", "chronik-faultfs"];
+
+/// The lines of `cargo tree`: name, version, and what the arguments ask for.
+fn tree(arguments: &str) -> BTreeSet<String> {
+    let tree = Run::from(crate::cargo()).dir(&crate::root().unwrap());
+    let output =
+        tree.args(["tree", "--locked", "--prefix", "none"]).args(arguments.split_whitespace()).output();
+    let text = output.unwrap().text();
+    text.lines()
+        .filter(|line| !line.is_empty())
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
+        .collect()
+}
+
+fn names(arguments: &str) -> BTreeSet<String> {
+    tree(arguments).iter().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
+}
+
+fn layer(package: &str) -> Option<usize> {
+    let name = package.strip_prefix("chronik-")?;
+    LAYERS.iter().position(|layer| layer.contains(&name))
+}
+
+#[test]
+fn a_crate_uses_only_those_of_earlier_layers() {
+    for package in names("--depth 0").iter().filter(|name| !FOR_TESTS.contains(&name.as_str())) {
+        let own = layer(package).unwrap_or_else(|| panic!("{package} has no layer"));
+        for used in names(&format!("--package {package} --edges normal --all-features --depth 1")) {
+            assert!(used == *package || layer(&used) < Some(own), "{package} uses {used}");
+            let is_for_tests = HARNESS.contains(&used.as_str()) || FOR_TESTS.contains(&used.as_str());
+            assert!(!is_for_tests || package == "chronik-sim", "{package} uses {used}");
+        }
+    }
+}
+
+#[test]
+fn decisions_have_no_runtime_and_no_system_calls() {
+    for name in PURE {
+        let used = names(&format!("--package chronik-{name} --edges normal --depth 1"));
+        for io in ["tokio", "tracing", "rustix", "libc", "getrandom"] {
+            assert!(!used.contains(io), "{name} uses {io}");
+        }
+    }
+}
+
+#[test]
+fn every_member_is_tested_by_one_step() {
+    let others = Vec::from_iter(&names("--workspace --depth 0") - &names("--depth 0"));
+    assert_eq!(others, HARNESS);
+}
+
+#[test]
+fn all_test_commands_use_the_same_features() {
+    let with_features = |selection: &str| tree(&format!("{selection} --format {{p}}/{{f}}"));
+    let all = with_features("--workspace");
+    let members = names("--depth 0").into_iter().filter(|name| !WITHOUT_TESTS.contains(&name.as_str()));
+    let commands = members.map(|name| format!("--package {name}"));
+    let harness = HARNESS.map(|name| format!("--package {name}")).join(" ");
+    for selection in commands.chain([harness, "--edges no-dev".into(), "--workspace --edges no-dev".into()]) {
+        let mut different = &with_features(&selection) - &all;
+        // Its unit tests do not use its library.
+        different
+            .retain(|line| selection != "--package chronik-storage" || !line.starts_with("chronik-storage "));
+        assert!(different.is_empty(), "add to xtask/deps what {selection} lacks: {different:#?}");
+    }
+}
