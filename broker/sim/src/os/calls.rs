@@ -18,7 +18,8 @@ use chronik_faultfs::state::{BLOCK_BYTES, Ino};
 use libc::{AT_FDCWD, DIR, epoll_event, pthread_attr_t, pthread_t, sockaddr_in, socklen_t, timespec};
 
 use super::files::{self, Place};
-use super::threads::{self, Turn};
+use super::threads;
+use super::turn::Turn;
 use super::{Errno, FIRST_FD, IS_SIMULATED, Nanos, Object, outside, poll, world};
 
 /// What a function returns when it sets `errno`.

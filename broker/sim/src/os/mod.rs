@@ -5,10 +5,14 @@
 //! the simulation, including tokio and openraft, takes the same course each time.
 
 mod calls;
+#[cfg(target_arch = "x86_64")]
+mod context;
 mod files;
+mod memory;
 mod net;
 mod poll;
 mod threads;
+mod turn;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::RandomState;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use chronik_faultfs::seed::Seed;
-use rustix::thread::futex;
 
+use super::turn::Turn;
 use super::{Event, Host, HostId, IS_SIMULATED, Nanos, World, outside, world};
 
 pub(super) type ThreadId = usize;
@@ -16,23 +14,6 @@ pub(super) type ThreadId = usize;
 const TURN: Nanos = 2000;
 /// One in this many calls that wake another thread also let others run first.
 const PREEMPT_ONE_IN: u64 = 16;
-
-/// Lets a real thread run.
-#[derive(Clone, Default)]
-pub(super) struct Turn(Arc<AtomicU32>);
-
-impl Turn {
-    fn give(&self) {
-        self.0.store(1, Ordering::Release);
-        let _ = outside(|| futex::wake(&self.0, futex::Flags::PRIVATE, 1));
-    }
-
-    fn wait(&self) {
-        while self.0.swap(0, Ordering::Acquire) == 0 {
-            let _ = outside(|| futex::wait(&self.0, futex::Flags::PRIVATE, 0, None));
-        }
-    }
-}
 
 struct Thread {
     host: HostId,
@@ -131,8 +112,7 @@ fn switch(prepare: impl FnOnce(&mut World, ThreadId)) {
         (next != me).then(|| [me, next].map(|id| world.scheduler.threads[id].turn.clone()))
     });
     if let Some([mine, next]) = turns {
-        next.give();
-        mine.wait();
+        mine.pass_to(&next);
     }
 }
 
@@ -219,17 +199,16 @@ impl Drop for Ending {
         if !IS_SIMULATED.get() {
             return;
         }
-        let next = world(|world| {
+        let [mine, next] = world(|world| {
             let me = world.running();
             world.scheduler.threads[me].has_ended = true;
             if let Some(joiner) = world.scheduler.threads[me].joiner {
                 world.wake(joiner);
             }
-            let next = world.choose();
-            world.scheduler.threads[next].turn.clone()
+            [me, world.choose()].map(|id| world.scheduler.threads[id].turn.clone())
         });
         IS_SIMULATED.set(false);
-        next.give();
+        mine.leave_to(&next);
     }
 }
 
@@ -239,7 +218,7 @@ pub(super) fn begin(turn: &Turn) {
         /// The first thread-local value is dropped last, so that the destructors of all others are simulated.
         static ENDING: Ending = const { Ending };
     }
-    turn.wait();
+    turn.wait_for_first();
     IS_SIMULATED.set(true);
     ENDING.with(|_| ());
     // A thread draws the keys of its hash maps once. That must not happen outside the simulation.
