@@ -23,6 +23,8 @@ const SEEDS_FOR_ALL_PAIRS: usize = 1000;
 const REPEAT_ONE_IN: u64 = 20;
 /// The progress is printed after this many seeds.
 const PROGRESS_EVERY: usize = 100;
+/// The check that a run fails if it ends without a report.
+const NO_CRASH: &str = "no crash";
 
 impl Plan {
     fn arguments(&self) -> Vec<String> {
@@ -39,17 +41,20 @@ impl Plan {
 
     /// Prints the command that repeats the failure. With a directory to `keep` it in, that is one for this very program.
     fn report_failure(&self, Violation { check, what }: &Violation, keep: Option<&Path>) -> Result<()> {
-        let mut program = "cargo run --bin chronik-sim --".to_owned();
-        if let Some(dir) = keep {
-            let trace = File::create(dir.join(format!("seed-{}.log", self.seed)))?;
-            self.command()?.arg("--trace").stdout(trace.try_clone()?).stderr(trace).status()?;
-            program = std::env::current_exe()?.display().to_string();
-        }
+        let program = match keep {
+            Some(_) => std::env::current_exe()?.display().to_string(),
+            None => "cargo run --bin chronik-sim --".to_owned(),
+        };
         println!(
             "FAILED seed {}, {check}: {what}\n  {program} {} --trace",
             self.seed,
             self.arguments().join(" ")
         );
+        if let Some(dir) = keep {
+            std::fs::create_dir_all(dir)?;
+            let trace = File::create(dir.join(format!("seed-{}.log", self.seed)))?;
+            self.command()?.arg("--trace").stdout(trace.try_clone()?).stderr(trace).status()?;
+        }
         Ok(())
     }
 
@@ -57,7 +62,7 @@ impl Plan {
         let output = self.command()?.stderr(Stdio::inherit()).output()?;
         Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| Report {
             violation: Some(Violation {
-                check: NO_PANIC.to_owned(),
+                check: NO_CRASH.to_owned(),
                 what: format!("the process ended without a report ({})", output.status),
             }),
             ..Report::default()
@@ -65,7 +70,7 @@ impl Plan {
     }
 }
 
-/// Calls `work` for all jobs, with one thread on each processor. Processes inherit that processor: handing the turn to a thread on
+/// Calls `work` for all jobs, with one thread on each processor. Processes inherit that processor: waking a thread on
 /// another one takes several times as long.
 fn on_all_processors<J, T: Send>(
     jobs: impl Iterator<Item = J> + Send,
@@ -159,6 +164,10 @@ pub fn search(bugs: &[Bug], aimed: bool, seeds: Range<u64>) -> Result<bool> {
             // A panic does not count: clients must be able to see the bug.
             let plan = Plan { seed, planted: Some(*bug), mix_of: aimed.then_some(*bug) };
             let violation = plan.run()?.violation;
+            if let Some(crash) = violation.as_ref().filter(|violation| violation.check == NO_CRASH) {
+                plan.report_failure(crash, None)?;
+                return Ok(false);
+            }
             if let Some(violation) = violation.filter(|violation| violation.check != NO_PANIC) {
                 let without = Plan { planted: None, ..plan };
                 if let Some(violation) = without.run()?.violation {

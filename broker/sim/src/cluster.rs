@@ -194,8 +194,7 @@ impl Cluster {
             let reported = failure.clone();
             tracing::info!("broker {id} starts");
             os::spawn_process(id, move || {
-                // If the disk refuses it, operators use another broker.
-                let _ = std::fs::write(TOKEN_FILE, TOKEN);
+                provide_token();
                 if config.tier.location.is_some() {
                     provide_keys();
                     std::thread::spawn(|| {
@@ -310,6 +309,18 @@ impl Cluster {
             }
         }
         Ok(metadata)
+    }
+}
+
+/// Writes the admin token, and continues to try while the disk refuses it. A single broker could not be managed otherwise.
+fn provide_token() {
+    let is_written = || std::fs::write(TOKEN_FILE, TOKEN).is_ok();
+    if !is_written() {
+        std::thread::spawn(move || {
+            while !is_written() {
+                std::thread::sleep(Duration::from_secs(5));
+            }
+        });
     }
 }
 
