@@ -23,12 +23,12 @@ pub struct Args {
     /// Output directory for the tar files
     #[arg(value_name = "DIR")]
     out: PathBuf,
-    /// Cargo profile for building the programs [default: as for tests]
-    #[arg(long, conflicts_with = "bin_dir")]
-    profile: Option<String>,
-    /// The same as --profile dist
-    #[arg(long, conflicts_with_all = ["profile", "bin_dir"])]
-    release: bool,
+    /// Cargo profile for building the programs
+    #[arg(long, default_value = "dist", conflicts_with = "bin_dir")]
+    profile: String,
+    /// Accepted for older scripts; `dist` is the default
+    #[arg(long = "release", hide = true, conflicts_with_all = ["profile", "bin_dir"])]
+    _release: bool,
     /// Use programs from this directory instead of building them
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
@@ -99,11 +99,9 @@ pub struct Written {
 }
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
-    let programs = match (&args.bin_dir, &args.profile) {
-        (Some(directory), _) => Programs::Directory(directory.clone()),
-        (None, Some(profile)) => Programs::Build(profile.clone()),
-        (None, None) if args.release => Programs::Build("dist".to_owned()),
-        (None, None) => Programs::Directory(crate::programs::build_all(root)?),
+    let programs = match &args.bin_dir {
+        Some(directory) => Programs::Directory(directory.clone()),
+        None => Programs::Build(args.profile.clone()),
     };
     let only: Vec<&str> = args.only.iter().map(String::as_str).collect();
     for image in write(root, &args.out, &programs, &only)? {

@@ -64,7 +64,7 @@ fn write(root: &Path, args: &Args, out: &Path) -> Result<()> {
     for image in released() {
         let (file, reference) = (out.join(image.file_name()), reference(image, args));
         let libraries = images::pack(image, &reference, &programs, &file)?;
-        programs::warn_of_local_paths(&file)?;
+        programs::warn_of_other_builds(&file)?;
         sbom.add_file("container", &reference, &file)?;
         for (package, _) in image.programs {
             sbom.add_crates(&reference, &sbom::linked_crates(root, package)?)?;

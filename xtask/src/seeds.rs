@@ -68,7 +68,8 @@ fn process(dir: &Path) -> Option<Pid> {
 }
 
 fn failures(log: &str) -> impl Iterator<Item = &str> {
-    log.lines().filter(|line| line.starts_with("FAILED") || line.contains(" --trace"))
+    log.lines()
+        .filter(|line| line.starts_with("FAILED") || line.starts_with("Error") || line.contains(" --trace"))
 }
 
 fn start(root: &Path, home: &Path, args: &Args) -> Result<()> {

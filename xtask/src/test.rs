@@ -42,6 +42,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         .filter(|s| args.steps.is_empty() || named(&args.steps, s) || (compiles && COMPILE.contains(&s.name)))
         .filter(|s| !named(&args.skip, s))
         .collect();
+    let chosen = requirements::possible(chosen)?;
     requirements::provide(root, &chosen, args.install)?;
     if args.prepare {
         return Ok(());

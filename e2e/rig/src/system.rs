@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 
+use crate::process::Run;
+
 /// A program, by its name or its path, and the Debian package that has it.
 pub type Program = (&'static str, &'static str);
 
@@ -13,7 +15,9 @@ pub const OPENSSL: Program = ("openssl", "openssl");
 pub const KCAT: Program = ("kcat", "kcat");
 pub const KEYTOOL: Program = ("keytool", "default-jdk-headless");
 /// For [`crate::conda`].
-pub const DOWNLOADS: [Program; 2] = [("curl", "curl"), ("python3", "python3-venv")];
+pub const DOWNLOADS: [Program; 2] = [("curl", "curl"), ("python3", "python3")];
+/// Debian's Python comes without this module, and cannot make virtual environments then.
+pub const PYTHON_VENV: Program = ("ensurepip", "python3-venv");
 pub const NAMESPACES: [Program; 2] = [("ip", "iproute2"), ("nsenter", "util-linux")];
 /// For the nodes of a Kubernetes cluster.
 pub const NODES: [Program; 6] = [
@@ -33,6 +37,13 @@ pub fn on_path(program: &str) -> Option<PathBuf> {
     dirs.map(|dir| dir.join(program)).find(|path| path.is_file())
 }
 
+fn is_installed(program: &Program) -> bool {
+    match *program {
+        PYTHON_VENV => Run::new("python3").args(["-c", "import ensurepip"]).output().is_ok(),
+        (name, _) => on_path(name).is_some(),
+    }
+}
+
 /// Those of these programs that are not installed.
 #[derive(Debug)]
 pub struct Missing(Vec<Program>);
@@ -40,8 +51,7 @@ pub struct Missing(Vec<Program>);
 impl Missing {
     /// `None` if all are installed.
     pub fn of(programs: &[Program]) -> Option<Missing> {
-        let mut missing =
-            Vec::from_iter(programs.iter().copied().filter(|(name, _)| on_path(name).is_none()));
+        let mut missing = Vec::from_iter(programs.iter().copied().filter(|program| !is_installed(program)));
         missing.sort_unstable();
         missing.dedup();
         (!missing.is_empty()).then_some(Missing(missing))
@@ -61,19 +71,19 @@ impl std::fmt::Display for Missing {
     }
 }
 
-/// Whether a test that cannot run has failed.
-pub fn is_everything_required() -> bool {
-    std::env::var("CHRONIK_E2E").is_ok_and(|value| value == "required")
-}
-
 /// Reports that the calling test cannot run on this machine.
 ///
 /// # Errors
 /// With `CHRONIK_E2E=required`.
 pub fn skip(reason: impl std::fmt::Display) -> Result<()> {
     let thread = std::thread::current();
-    let test = thread.name().filter(|name| *name != "main").unwrap_or("this test");
-    ensure!(!is_everything_required(), "CHRONIK_E2E=required, but {test} cannot run: {reason}");
+    skip_named(thread.name().filter(|name| *name != "main").unwrap_or("this test"), reason)
+}
+
+/// The same for a test that is not the calling one.
+pub fn skip_named(test: &str, reason: impl std::fmt::Display) -> Result<()> {
+    let is_required = std::env::var("CHRONIK_E2E").is_ok_and(|value| value == "required");
+    ensure!(!is_required, "CHRONIK_E2E=required, but {test} cannot run: {reason}");
     // The test harness would hide the output of `eprintln!`.
     Ok(std::io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes())?)
 }

@@ -43,11 +43,17 @@ pub fn build(root: &Path) -> Result<PathBuf> {
     Ok(target.join("dist"))
 }
 
-/// Programs that [`build`] has not built usually name the directory of their crates.
-pub fn warn_of_local_paths(image: &Path) -> Result<()> {
-    let sources = crate_sources()?.display().to_string();
-    if String::from_utf8_lossy(&std::fs::read(image)?).contains(&sources) {
-        let name = image.file_name().unwrap_or_default().display();
+/// Programs that [`build`] has not built usually name the directory of their crates, and may have the test switches.
+pub fn warn_of_other_builds(image: &Path) -> Result<()> {
+    let (sources, name) =
+        (crate_sources()?.display().to_string(), image.file_name().unwrap_or_default().display());
+    let content = String::from_utf8_lossy(&std::fs::read(image)?).into_owned();
+    if content.contains("CHRONIK_TEST_NO_FLUSH") {
+        eprintln!(
+            "Warning: the program in {name} has test switches; to publish a release, build it without --bin-dir"
+        );
+    }
+    if content.contains(&sources) {
         eprintln!(
             "Warning: the program in {name} contains the path {sources}; to publish a release, build it without --bin-dir"
         );

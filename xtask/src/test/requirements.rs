@@ -7,7 +7,8 @@ use std::process::Command;
 use anyhow::{Result, bail, ensure};
 use chronik_rig::conda::{CARGO_DENY, GO, KUBERNETES, Package, SEAWEEDFS};
 use chronik_rig::system::{
-    DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, Program, on_path,
+    DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, on_path,
+    skip_named,
 };
 use chronik_rig::workspace::succeed;
 
@@ -15,15 +16,36 @@ use super::schedule::Step;
 
 const NODE_JS: [Program; 2] = [("node", "nodejs"), ("npm", "npm")];
 
+/// Why a step cannot run on this machine, whatever is installed.
+fn obstacle(step: &Step) -> Option<String> {
+    match step.name {
+        "crash" => chronik_faultfs::mount::unavailable(),
+        "e2e" | "failover" => (!rustix::process::geteuid().is_root()).then(|| "needs root".to_owned()),
+        _ => None,
+    }
+}
+
+/// The steps that can run on this machine. Names the others.
+pub fn possible(steps: Vec<&'static Step>) -> Result<Vec<&'static Step>> {
+    let mut possible = Vec::new();
+    for step in steps {
+        match obstacle(step) {
+            Some(why) => skip_named(&format!("the step {}", step.name), why)?,
+            None => possible.push(step),
+        }
+    }
+    Ok(possible)
+}
+
 fn programs(step: &Step) -> Vec<Program> {
-    // Without root, these steps skip themselves.
-    let is_root = rustix::process::geteuid().is_root();
     match step.name {
         "unit" => vec![OPENSSL, KEYTOOL],
         "lints" | "differential" | "compare" | "mirror" | "link" => JAVA.to_vec(),
-        "clients" | "tier" | "share" => [&JAVA[..], &NODE_JS, &DOWNLOADS, &[OPENSSL, KCAT]].concat(),
-        "e2e" if is_root => [&NODES[..], &NAMESPACES, &DOWNLOADS, &[OPENSSL]].concat(),
-        "failover" if is_root => NAMESPACES.to_vec(),
+        "clients" | "tier" | "share" => {
+            [&JAVA[..], &NODE_JS, &DOWNLOADS, &[OPENSSL, KCAT, PYTHON_VENV]].concat()
+        }
+        "e2e" => [&NODES[..], &NAMESPACES, &DOWNLOADS, &[OPENSSL]].concat(),
+        "failover" => NAMESPACES.to_vec(),
         "fuzz" => vec![("g++", "g++")],
         "deny" => DOWNLOADS.to_vec(),
         _ => Vec::new(),
@@ -34,7 +56,7 @@ fn packages(step: &Step) -> &'static [Package] {
     match step.name {
         "clients" | "share" => &[GO],
         "tier" => &[GO, SEAWEEDFS],
-        "e2e" if rustix::process::geteuid().is_root() => &KUBERNETES,
+        "e2e" => &KUBERNETES,
         "deny" => &[CARGO_DENY],
         _ => &[],
     }

@@ -160,6 +160,7 @@ fn install_node(sources: &Path, installed: &Path) -> Result<()> {
 /// One program for each client.
 fn install_go(go: &Path, sources: &Path, installed: &Path) -> Result<()> {
     Run::new(go)
+        .env("CGO_ENABLED", "0")
         .args(["build", "-o"])
         .args([installed])
         .args(["./..."])
