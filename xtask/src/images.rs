@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use chronik_rig::workspace::succeed;
+use chronik_rig::workspace::{profile_dir, succeed};
 
 pub use oci::sha256_of_file;
 use rootfs::RootFs;
@@ -149,9 +149,7 @@ fn build(root: &Path, profile: &str, images: &[&Image]) -> Result<PathBuf> {
         cargo.args(["--package", package, "--bin", program]);
     }
     succeed(&mut cargo)?;
-    // The target directory of the profile `dev` is named `debug`.
-    let directory = if profile == "dev" { "debug" } else { profile };
-    Ok(std::path::absolute(crate::target_dir(root))?.join(directory))
+    Ok(std::path::absolute(profile_dir(root, profile))?)
 }
 
 /// Writes one image with the name `reference`, and returns the shared libraries in it.

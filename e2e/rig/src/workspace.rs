@@ -36,9 +36,14 @@ pub fn build_command(profile: &str, programs: &[&str]) -> Command {
     build
 }
 
-/// Where a program of a profile is built.
+/// Where the programs of a profile are built.
+pub fn profile_dir(root: &Path, profile: &str) -> PathBuf {
+    target_dir(root).join(if profile == "dev" { "debug" } else { profile })
+}
+
+/// Where one of them is built.
 pub fn program_path(root: &Path, profile: &str, program: &str) -> PathBuf {
-    target_dir(root).join(if profile == "dev" { "debug" } else { profile }).join(program)
+    profile_dir(root, profile).join(program)
 }
 
 /// The profile in which tests run a program.
