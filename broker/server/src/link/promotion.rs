@@ -128,7 +128,10 @@ impl Promotion {
                 format!("Checking that the members of {reading} on the source have stopped."),
             ),
         };
-        if !self.stands_still(now, began, time) {
+        // Each copy must have heard from the source since it stands still. One that waits on a dead connection
+        // has not seen a truncation, after which the source may have grown to the same end.
+        let unheard_ms = complete.keys().filter_map(|id| Some(progress.partitions.get(id)?.lag.ms)).max();
+        if !self.stands_still(now, began, time.max(Duration::from_millis(unheard_ms.unwrap_or(0)))) {
             waiting.splice(0..0, self.activity.clone());
             waiting.extend(waiting.is_empty().then_some(check));
         }
