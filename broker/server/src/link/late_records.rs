@@ -153,10 +153,11 @@ impl LinkService {
             for ((partition, p), own) in (0..).zip(&topic.partitions).zip(&linked.own_epochs) {
                 let id = TopicIdPartition { topic_id: topic.id, partition };
                 let led = self.logs.get(id).filter(|log| log.bounds(p.leader_epoch).is_some());
-                ends.extend(
-                    led.and_then(|log| log.end_offset_for_epoch(LeaderEpoch(own.0 - 1)))
-                        .map(|(_, end)| (id, end)),
-                );
+                ends.extend(led.and_then(|log| {
+                    let (_, end) = log.end_offset_for_epoch(LeaderEpoch(own.0 - 1))?;
+                    // The next leader may lack what is not committed.
+                    (end <= log.high_watermark()).then_some((id, end))
+                }));
             }
         }
         ends
