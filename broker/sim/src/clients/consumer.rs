@@ -17,7 +17,7 @@ use super::producer::produce_as_new_producer;
 use super::set_aside::check_set_aside;
 use super::{Route, name_of};
 use crate::cluster::partitions_of;
-use crate::mix::Feature;
+use crate::mix::{Fault, Feature};
 use crate::oracle::{Partition, Read, RecordId, Topic};
 use crate::os::HostId;
 use crate::random::{number, one_in, pause, pick};
@@ -160,11 +160,25 @@ async fn log_start(run: &Run, partition: Partition) -> i64 {
     list_offset(&mut Route::new(run), name_of(partition.0), partition.1, EARLIEST).await
 }
 
+/// A leader that was replaced without knowing it may have applied retention. With another clock, its successor keeps those records longer.
+fn may_start_later(run: &Run, partition: Partition) -> bool {
+    partition.0 == Topic::Mixed
+        && run.mix.has(Feature::Retention)
+        && run.mix.faults.contains(&Fault::ClockStep)
+}
+
 /// Reads a whole replica with `read_committed`. An error if it lacks something so far, or has an undecided transaction.
 async fn read_whole(run: &Run, broker: HostId, partition: Partition, known: i64) -> Result<Read, String> {
-    let (start, mut route) = (log_start(run, partition).await, Route::to(broker));
+    let (mut start, mut route) = (log_start(run, partition).await, Route::to(broker));
     route.fetch_wait_ms = if run.mix.has(Feature::Tier) { 2000 } else { 0 };
-    let mut whole = read(run, &mut route, partition, start, true).await?;
+    let mut whole = loop {
+        match read(run, &mut route, partition, start, true).await {
+            Err(why) if why == "OffsetOutOfRange" && may_start_later(run, partition) && start < known => {
+                start += 1
+            }
+            first => break first?,
+        }
+    };
     let end = whole.high_watermark;
     if whole.last_stable < end || end < known {
         return Err(format!(
@@ -196,7 +210,11 @@ async fn read_replicas(run: &Run, partition: Partition, end: i64) -> Result<Vec<
             .await
             .map_err(|why| format!("{partition} on broker {broker}: {why}"))?;
         let bounds = |read: &Read| (read.broker, read.log_start..read.high_watermark);
-        if let Some(first) = reads.first().filter(|first| bounds(first).1 != bounds(&read).1) {
+        let differs = |first: &&Read| {
+            first.high_watermark != read.high_watermark
+                || first.log_start != read.log_start && !may_start_later(run, partition)
+        };
+        if let Some(first) = reads.first().filter(differs) {
             return Err(format!(
                 "the replicas of {partition} have the offsets {:?} and {:?}",
                 bounds(first),
