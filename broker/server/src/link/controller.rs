@@ -139,6 +139,7 @@ impl Rounds {
             (source.problems.clone(), findings.problems, findings.notes);
         report.notes.extend(service.access_notes(&mut self.source, &source, false).await);
 
+        let progress_requested = Instant::now();
         let progress = service.progress(name).await;
         let mut offsets = self.source.group_offsets(&topology, &filters, is_promoting).await?;
         let problem =
@@ -156,6 +157,7 @@ impl Rounds {
                 name,
                 topology: &topology,
                 progress: &progress,
+                progress_requested,
                 offsets: &offsets,
                 report,
             };

@@ -27,6 +27,7 @@ pub(super) struct Round<'a> {
     pub name: &'a str,
     pub topology: &'a Topology,
     pub progress: &'a Progress,
+    pub progress_requested: Instant,
     pub offsets: &'a SourceOffsets,
     pub report: &'a ControllerReport,
 }
@@ -55,7 +56,7 @@ impl Promotion {
         source: &mut SourceClient,
         round: Round<'_>,
     ) -> Result<Vec<String>> {
-        let Round { name, topology, progress, offsets, report } = round;
+        let Round { name, topology, progress, progress_requested, offsets, report } = round;
         let (image, began) = (service.metadata.image(), Instant::now());
         let (topics, others): (Vec<_>, Vec<_>) =
             image.topics_of_link(name).partition(|(_, it)| it.state == State::Promoting);
@@ -128,10 +129,11 @@ impl Promotion {
                 format!("Checking that the members of {reading} on the source have stopped."),
             ),
         };
-        // Each copy must have heard from the source since it stands still. One that waits on a dead connection
+        // Each copy must have had a response since the source last changed. One that waits on a dead connection
         // has not seen a truncation, after which the source may have grown to the same end.
-        let unheard_ms = complete.keys().filter_map(|id| Some(progress.partitions.get(id)?.lag.ms)).max();
-        if !self.stands_still(now, began, time.max(Duration::from_millis(unheard_ms.unwrap_or(0)))) {
+        let lag_ms = complete.keys().filter_map(|id| Some(progress.partitions.get(id)?.lag.ms)).max();
+        let response_age = Duration::from_millis(lag_ms.unwrap_or(0)) + (began - progress_requested);
+        if !self.stands_still(now, began, time.max(response_age)) {
             waiting.splice(0..0, self.activity.clone());
             waiting.extend(waiting.is_empty().then_some(check));
         }
