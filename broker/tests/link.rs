@@ -281,8 +281,16 @@ async fn a_batch_with_a_shared_id_is_a_retry_only_if_it_has_the_same_records() -
         ensure!(refused.contains("OUT_OF_ORDER_SEQUENCE_NUMBER"), "{topic}: {refused}");
         has(&target, topic, "0:local").await?;
         new.delete_records(topic, 0, 1).await?;
-        ensure!(send(&mut new, topic, time + 7, "moved").await.is_err(), "{topic}");
+        for time in [time, time + 7] {
+            ensure!(send(&mut new, topic, time, "moved").await.is_err(), "{topic}");
+        }
     }
+    // The checksum of a deleted batch is still known, even if the broker has changed its bytes.
+    topic(&mut new, "short", &[("message.timestamp.type", "LogAppendTime")]).await?;
+    eventually(async || send(&mut new, "short", time, "local").await).await?;
+    new.delete_records("short", 0, 1).await?;
+    ensure!(send(&mut new, "short", time, "local").await? == Some(0));
+    ensure!(send(&mut new, "short", time, "moved").await.is_err());
     Ok(())
 }
 

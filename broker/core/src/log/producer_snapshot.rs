@@ -64,6 +64,7 @@ pub(super) fn read_batch(reader: &mut Reader<'_>) -> Result<Batch, SnapshotError
         base_offset: reader.i64()?,
         last_offset: reader.i64()?,
         append_time_ms: reader.i64()?,
+        crc: Default::default(),
     })
 }
 

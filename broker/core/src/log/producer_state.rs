@@ -85,6 +85,17 @@ pub(super) struct Batch {
     pub last_offset: Offset,
     /// The stored batch's latest timestamp, which Kafka returns for a duplicate.
     pub append_time_ms: i64,
+    pub crc: KnownCrc,
+}
+
+/// The checksum of a batch that this process has seen. It is not stored, so states are equal with and without it.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+pub(super) struct KnownCrc(Option<u32>);
+
+impl PartialEq for KnownCrc {
+    fn eq(&self, _: &KnownCrc) -> bool {
+        true
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -275,6 +286,12 @@ impl ProducerStateMap {
         self.producers.get(&id).is_some_and(|known| known.ongoing.is_some() && known.epoch == epoch)
     }
 
+    /// Whether a batch is known to have the same bytes as the one whose sequence it repeats.
+    pub fn is_exact_retry(&self, header: &BatchHeader) -> bool {
+        let original = self.producers.get(&header.producer_id).and_then(|known| known.duplicate_of(header));
+        original.is_some_and(|original| original.crc.0 == Some(header.crc))
+    }
+
     /// The offset of a producer's last marker; -1 for none.
     pub fn marker_offset(&self, id: ProducerId) -> Offset {
         self.producers.get(&id).map_or(-1, |known| known.marker_offset)
@@ -403,6 +420,7 @@ impl ProducerStateMap {
                 base_offset: stored.base_offset,
                 last_offset: stored.last_offset(),
                 append_time_ms: stored.max_timestamp,
+                crc: KnownCrc(Some(stored.crc)),
             });
             if stored.is_transactional() && producer.ongoing.is_none() {
                 producer.ongoing = Some(stored.base_offset);

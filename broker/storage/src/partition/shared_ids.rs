@@ -1,7 +1,7 @@
 //! Tells a retry from the batch of another producer with the same id (ADR 0014).
 //!
-//! A producer that has moved here from a link's source may have an id that this cluster gave out before its first link. So the records of
-//! a duplicate are compared with the stored ones. Duplicates are rare, and the producers' state needs no checksums.
+//! A producer that has moved here from a link's source may have an id that this cluster gave out before its first link. So a duplicate
+//! is acknowledged only if it has the checksum of its original, or else the same records.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::log::{AppendError, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, BatchSummary, NO_TIMESTAMP};
+use chronik_protocol::record_batch::{BatchHeader, BatchSummary};
 
 use super::{Accepted, Partition, Refused, check_open};
 use crate::handle::ReadError;
@@ -52,21 +52,19 @@ impl Partition {
         body: Bytes,
         duplicate: Accepted,
     ) -> Result<Accepted, Refused> {
+        if self.state().log.producers().is_exact_retry(&batch.header) {
+            return Ok(duplicate);
+        }
         let end = duplicate.base_offset + i64::from(batch.record_count);
         if let Some(durable) = self.until_durable(end)? {
             durable.await.map_err(|_| AppendError::NotLeader)?;
         }
-        // Without the original, only its timestamp is known.
-        let has_same_time =
-            batch.log_append_time_ms() == NO_TIMESTAMP && batch.max_timestamp == duplicate.append_time_ms;
-        match (self.has_same_records(batch.header, body, duplicate.base_offset, end).await, has_same_time) {
-            (Ok(Some(true)), _) | (Ok(None) | Err(_), true) => Ok(duplicate),
-            (Ok(_), _) => {
+        match self.has_same_records(batch.header, body, duplicate.base_offset, end).await {
+            Ok(true) => Ok(duplicate),
+            Ok(false) => {
                 Err(AppendError::from(ProducerError::SharedId { id: batch.header.producer_id }).into())
             }
-            (Err(e), false) => {
-                Err(Refused::Storage(format!("the batch cannot be compared with its original: {e}")))
-            }
+            Err(e) => Err(Refused::Storage(format!("the batch cannot be compared with its original: {e}"))),
         }
     }
 
@@ -82,19 +80,19 @@ impl Partition {
         }))
     }
 
-    /// Whether `body` has all records that compaction has left of the original. `None` if none is left.
+    /// Whether `body` has all records that compaction has left of the original. False if none is left.
     async fn has_same_records(
         self: &Arc<Self>,
         header: BatchHeader,
         body: Bytes,
         base: Offset,
         end: Offset,
-    ) -> Result<Option<bool>, ReadError> {
+    ) -> Result<bool, ReadError> {
         // From its last offset, since the log may start within it.
         let read =
             tokio::time::timeout(READ_LIMIT, self.clone().read_for_client(end - 1, end, 1, true, false));
         let stored = match read.await.unwrap_or(Err(ReadError::TierUnavailable)) {
-            Err(ReadError::OutOfRange { .. }) => return Ok(None),
+            Err(ReadError::OutOfRange { .. }) => return Ok(false),
             read => read?.pieces.into_iter().next().unwrap_or_default(),
         };
         let is_original = |it: &BatchHeader| {
@@ -102,10 +100,10 @@ impl Partition {
                 == (base, header.producer_id, header.base_sequence)
                 && it.record_count > 0
         };
-        let Some(original) = BatchHeader::parse(&stored).ok().filter(is_original) else { return Ok(None) };
+        let Some(original) = BatchHeader::parse(&stored).ok().filter(is_original) else { return Ok(false) };
         let compare = move || {
             let mut sent = record_hashes(&header, &body)?.into_iter();
-            Ok(Some(record_hashes(&original, &stored)?.into_iter().all(|left| sent.any(|hash| hash == left))))
+            Ok(record_hashes(&original, &stored)?.into_iter().all(|left| sent.any(|hash| hash == left)))
         };
         self.disk.readers.run(compare).await
     }
