@@ -154,9 +154,14 @@ impl Responder {
     /// Every response passes through here. Records the request's duration, and closes the connection if the
     /// response cannot be encoded.
     pub fn finish(&self, encoded: Result<Frame, FrameError>) -> Result<Frame, Close> {
+        self.finish_after(self.received.elapsed().as_micros() as u64, encoded)
+    }
+
+    /// The same for a caller that has already measured the duration.
+    pub fn finish_after(&self, took_us: u64, encoded: Result<Frame, FrameError>) -> Result<Frame, Close> {
         let RequestHead { api_key, version, .. } = self.head;
         if let Some(metrics) = self.broker.metrics.api(api_key) {
-            metrics.time.observe_since(self.received);
+            metrics.time.observe(took_us);
         }
         encoded.map_err(|e| Close(format!("no response to API key {api_key} version {version}: {e}")))
     }

@@ -441,7 +441,7 @@ impl Reader<'_> {
     async fn admit(&mut self, cost: u64) -> Share {
         let mut share = self.split_held(cost);
         let rest = cost - share.bytes;
-        let budget = self.budget.requests.clone();
+        let budget = &self.budget.requests;
         share.overcommit = self.overcommit.take();
         if budget.try_admit(1, rest) {
             share.overcommit = None;

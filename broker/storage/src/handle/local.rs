@@ -34,7 +34,7 @@ async fn produce(
         Some(room) => (room, None),
         None => {
             let began = Instant::now();
-            (partition.find_room(profile, records, bytes).await, Some(began.elapsed()))
+            (Box::pin(partition.find_room(profile, records, bytes)).await, Some(began.elapsed()))
         }
     };
     // In `buffered` mode, acks=1 does not wait for the flush. Idempotent producers and acks=all always wait, and so does

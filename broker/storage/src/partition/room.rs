@@ -40,7 +40,8 @@ impl Drop for Room {
 impl Partition {
     /// How long producers have to wait for other replicas, if at all.
     fn pause(&self) -> Option<Duration> {
-        let pause_ms = self.paused_until_ms.load(Ordering::Relaxed) - steady_ms();
+        let until_ms = Some(self.paused_until_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0)?;
+        let pause_ms = until_ms - steady_ms();
         u64::try_from(pause_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 

@@ -37,7 +37,11 @@ pub fn check_header(frame: &[u8]) -> Result<HeaderFacts<'_>, GuardError> {
     // The client id keeps its int16 length in flexible versions.
     let field = "RequestHeader.ClientId";
     let client_id = match input.length16(field)? {
-        Some(length) => Some(String::from_utf8_lossy(input.take(length, field)?)),
+        Some(length) => {
+            let bytes = input.take(length, field)?;
+            // The strict conversion is several times as fast.
+            Some(str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Into::into))
+        }
         None => None,
     };
 

@@ -6,14 +6,15 @@
 
 mod rejection;
 mod repack;
+mod response;
 mod transaction;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_core::metadata::TopicImage;
 use chronik_core::metadata::config::TimestampType;
-use chronik_core::metadata::{MetadataImage, TopicImage};
 use chronik_protocol::ids::TopicId;
 use chronik_protocol::record_batch::{
     BatchError, BatchHeader, BatchLimits, BatchSummary, Compression, Origin,
@@ -26,14 +27,10 @@ use chronik_storage::partition::{Accepted, Acknowledge};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use kafka_protocol::messages::produce_response::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
-};
 use rejection::Rejection;
 use tokio::sync::SemaphorePermit;
 use transaction::Verifications;
 
-use super::leader_hint::{current_leader, endpoints};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::by_topic::group_by_topic;
 use crate::api::{Api, Close, Reply, Request, RequestHead, Responder, Serve};
@@ -46,8 +43,6 @@ pub const API: Api =
 
 /// From this version on, requests contain topic ids instead of names (KIP-516).
 const BY_ID: i16 = 13;
-/// From this version on, responses name the current leader (KIP-951).
-const HINTS_FROM: i16 = 10;
 /// From this version on, batches may be compressed with zstd (KIP-110).
 const ZSTD_FROM: i16 = 7;
 
@@ -64,11 +59,14 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
     let refused = check_transactional_id(&access, &produce).err();
     let (verifications, append_start) = match &produce.transactional_id {
         Some(id) if refused.is_none() => {
-            (transaction::verify(&broker, &access, id, &produce, request.head.version).await, Instant::now())
+            // Boxed, so that the future of every other request stays small.
+            let verify = Box::pin(transaction::verify(&broker, &access, id, &produce, request.head.version));
+            (verify.await, Instant::now())
         }
         _ => (Verifications::default(), decoded),
     };
-    let mut outcomes: Vec<Vec<Outcome>> = Vec::with_capacity(produce.topic_data.len());
+    let mut outcomes: Vec<Outcome> =
+        Vec::with_capacity(produce.topic_data.iter().map(|it| it.partition_data.len()).sum());
     let mut profile: Option<Arc<ProfileMetrics>> = None;
     let mut waited = None;
     for (topic_index, topic_data) in produce.topic_data.iter().enumerate() {
@@ -77,7 +75,6 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
             Some(refused) => Err(refused.clone()),
             None => writable_topic(&broker, &access, topic_data, request.head.version),
         };
-        let mut partitions = Vec::with_capacity(topic_data.partition_data.len());
         for (partition_index, data) in topic_data.partition_data.iter().enumerate() {
             let checked = match &topic {
                 Ok(topic) => check(&broker, topic, data, &request.head, acks, now_ms),
@@ -90,16 +87,15 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
                 Ok(checked)
             });
             let checked = match checked {
-                Ok(checked) => repack::as_stored(checked).await,
-                Err(rejected) => Err(rejected),
+                Ok(checked) if repack::is_needed(&checked) => Box::pin(repack::as_stored(checked)).await,
+                checked => checked,
             };
             let outcome = match checked {
                 Ok(checked) => append(checked, acks, now_ms, &mut profile, &mut waited).await,
                 Err(rejected) => Err(rejected),
             };
-            partitions.push(outcome);
+            outcomes.push(outcome);
         }
-        outcomes.push(partitions);
     }
     if let Some(profile) = &profile {
         let stages = &profile.stages;
@@ -111,13 +107,12 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
     }
     // The bytes are in the log's queue now, which has its own limits.
     drop(std::mem::take(&mut request.permit));
-    for outcome in outcomes.iter().flatten() {
-        if let Err(rejected) = outcome {
-            broker.metrics.error(ApiKey::Produce as i16, rejected.error.code());
-        }
+    produce.topic_data.iter_mut().flat_map(|it| &mut it.partition_data).for_each(|it| it.records = None);
+    for rejected in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
+        broker.metrics.error(ApiKey::Produce as i16, rejected.error.code());
     }
     if acks == 0 {
-        let rejected = outcomes.iter().flatten().find_map(|o| o.as_ref().err());
+        let rejected = outcomes.iter().find_map(|o| o.as_ref().err());
         return match rejected {
             // The client expects no response. As in Kafka, closing the connection is the only way to report
             // an error.
@@ -128,119 +123,35 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
     let conn = request.conn.clone();
     let timeout = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0));
     let until = request.received + timeout;
-    Ok(respond_when_stored(request.into_responder().0, conn, produce, outcomes, profile, until))
+    Ok(respond_when_stored(request.into_responder().0, conn, produce.topic_data, outcomes, profile, until))
 }
 
 /// Responds when the records are durable or, with `acks=all`, committed.
 fn respond_when_stored(
     responder: Responder,
     conn: Arc<ConnectionInfo>,
-    produce: ProduceRequest,
-    mut outcomes: Vec<Vec<Outcome>>,
+    topics: Vec<TopicProduceData>,
+    mut outcomes: Vec<Outcome>,
     profile: Option<Arc<ProfileMetrics>>,
     until: Instant,
 ) -> Reply {
-    let names: Vec<_> = produce.topic_data.into_iter().map(names_of).collect();
     Reply::Later(Box::pin(async move {
-        for outcome in outcomes.iter_mut().flatten() {
+        for outcome in &mut outcomes {
             let Ok(Accepted { acknowledge: Acknowledge::When(stored), .. }) = outcome else { continue };
             if let Err(why) = stored.until(until).await {
                 *outcome = Err(Rejection::of_request(why.response_error(), why.to_string()));
             }
         }
         let durable = Instant::now();
-        let has_errors = outcomes.iter().flatten().any(Result::is_err);
-        let mut response = response(responder.head.version, names, outcomes);
-        if has_errors {
-            let image = responder.broker.metadata.image();
-            report_missing_replicas(&mut response, &image);
-            if responder.head.version >= HINTS_FROM {
-                add_leader_hints(&mut response, &image, &conn.listener);
-            }
-        }
-        let encoded = responder.head.frame(&response);
+        let encoded = response::encode(&responder, &conn.listener, topics, outcomes);
+        let now = Instant::now();
+        let took_us = (now - responder.received).as_micros() as u64;
         if let Some(profile) = &profile {
-            let now = Instant::now();
             profile.stages.respond.observe((now - durable).as_micros() as u64);
-            profile.produce.observe((now - responder.received).as_micros() as u64);
+            profile.produce.observe(took_us);
         }
-        responder.finish(encoded)
+        responder.finish_after(took_us, encoded)
     }))
-}
-
-struct Names {
-    name: kafka_protocol::messages::TopicName,
-    topic_id: uuid::Uuid,
-    partitions: Vec<i32>,
-}
-
-fn names_of(topic: TopicProduceData) -> Names {
-    let partitions = topic.partition_data.iter().map(|p| p.index).collect();
-    Names { name: topic.name, topic_id: topic.topic_id, partitions }
-}
-
-fn response(version: i16, names: Vec<Names>, outcomes: Vec<Vec<Outcome>>) -> ProduceResponse {
-    let responses = names
-        .into_iter()
-        .zip(outcomes)
-        .map(|(names, outcomes)| {
-            let partitions = names.partitions.into_iter().zip(outcomes).map(|(index, outcome)| {
-                let response = PartitionProduceResponse::default().with_index(index);
-                match outcome {
-                    Ok(accepted) => response
-                        .with_base_offset(accepted.base_offset)
-                        .with_log_append_time_ms(accepted.append_time_ms)
-                        .with_log_start_offset(accepted.log_start),
-                    Err(rejected) => rejected.fill(response),
-                }
-            });
-            let topic = TopicProduceResponse::default().with_partition_responses(partitions.collect());
-            if version >= BY_ID { topic.with_topic_id(names.topic_id) } else { topic.with_name(names.name) }
-        })
-        .collect();
-    ProduceResponse::default().with_responses(responses)
-}
-
-/// Records that were not committed in time may be waiting for `min.insync.replicas`.
-fn report_missing_replicas(response: &mut ProduceResponse, image: &MetadataImage) {
-    for data in &mut response.responses {
-        let late = |p: &&mut PartitionProduceResponse| p.error_code == ResponseError::RequestTimedOut.code();
-        for late in data.partition_responses.iter_mut().filter(late) {
-            let topic = image.topic(&data.name).or_else(|| image.topic_by_id(TopicId(data.topic_id)));
-            let partition = topic.and_then(|topic| Some((topic, topic.partition(late.index)?)));
-            if partition.is_some_and(|(topic, p)| p.isr.len() < topic.min_in_sync(p)) {
-                late.error_code = ResponseError::NotEnoughReplicasAfterAppend.code();
-            }
-        }
-    }
-}
-
-/// Tells the client who leads the partitions that this broker does not.
-fn add_leader_hints(response: &mut ProduceResponse, image: &MetadataImage, listener: &str) {
-    let not_leader = ResponseError::NotLeaderOrFollower;
-    let mut leaders = Vec::new();
-    for data in &mut response.responses {
-        for partition in data.partition_responses.iter_mut().filter(|p| p.error_code == not_leader.code()) {
-            let topic = image.topic(&data.name).or_else(|| image.topic_by_id(TopicId(data.topic_id)));
-            let Some(leader) = current_leader(topic.map(|t| &**t), partition.index, not_leader) else {
-                continue;
-            };
-            partition.current_leader =
-                LeaderIdAndEpoch::default().with_leader_id(leader.0.into()).with_leader_epoch(leader.1);
-            leaders.push(leader);
-        }
-    }
-    if leaders.is_empty() {
-        return;
-    }
-    let endpoints = endpoints(image, listener, leaders.into_iter()).into_iter().map(|endpoint| {
-        NodeEndpoint::default()
-            .with_node_id(endpoint.node_id.into())
-            .with_host(endpoint.host)
-            .with_port(endpoint.port)
-            .with_rack(endpoint.rack)
-    });
-    response.node_endpoints = endpoints.collect();
 }
 
 /// Transactional batches need a transactional id, and the right to use it.

@@ -18,16 +18,20 @@ use super::{Checked, Rejection};
 const SHARES: u32 = 8;
 static FREE_SHARES: Semaphore = Semaphore::const_new(SHARES as usize);
 
+/// Whether the batch has to pass through [`as_stored`].
+pub fn is_needed(checked: &Checked) -> bool {
+    let (config, codec) = (checked.partition.config(), checked.summary.compression);
+    let needs_records = config.cleanup.compact || config.max_decompressed_bytes.is_some();
+    config.compression.is_some_and(|wanted| wanted.codec != codec)
+        || codec != Compression::None && needs_records
+}
+
 /// Returns the batch as the topic stores it. The work is done outside of the async workers.
 pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
     let config = &checked.partition.config();
     let codec = checked.summary.compression;
     let wanted = config.compression.filter(|wanted| wanted.codec != codec);
     let record_bytes_max = config.max_decompressed_bytes;
-    let needs_records = config.cleanup.compact || record_bytes_max.is_some();
-    if wanted.is_none() && (codec == Compression::None || !needs_records) {
-        return Ok(checked);
-    }
     for shares in [1, SHARES] {
         let share = FREE_SHARES.acquire_many(shares).await;
         let bytes_max = DECOMPRESSED_BYTES_MAX / u64::from(SHARES) * u64::from(shares);

@@ -8,8 +8,12 @@ use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchBuilder, Compression};
 use chronik_storage::testing::TestStorage;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::produce_response::{
+    PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
+};
 use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
 
+use super::response::report_missing_replicas;
 use super::*;
 use crate::api::testing::Fixture;
 use crate::api::text;
