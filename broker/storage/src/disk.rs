@@ -28,6 +28,9 @@ use crate::tier::Tier;
 use crate::trash::Trash;
 use crate::wal::{GroupFacts, LoggedRun, Wal, WalObserver};
 
+/// At a high rate, records would leave the cache before the segment writer wakes up by itself.
+const WAKE_WRITER_BYTES: u64 = 16 << 20;
+
 /// Broker settings that can change while the broker runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LiveSettings {
@@ -201,6 +204,8 @@ pub(super) struct Tasks {
     pub urgent: bool,
     /// A checkpoint should be written soon, because it releases files or stores which segments are damaged.
     pub checkpoint_soon: bool,
+    /// The write-ahead log has passed a multiple of [`WAKE_WRITER_BYTES`].
+    pub wal_has_grown: bool,
     pub stop: bool,
 }
 
@@ -225,7 +230,11 @@ impl Work {
     pub fn wait(&self, timeout: Duration) {
         let tasks = self.lock();
         let idle = |tasks: &mut Tasks| {
-            !tasks.urgent && !tasks.stop && tasks.removed.is_empty() && tasks.truncations.is_empty()
+            !tasks.urgent
+                && !tasks.stop
+                && !tasks.wal_has_grown
+                && tasks.removed.is_empty()
+                && tasks.truncations.is_empty()
         };
         let _ = self.wake.wait_timeout_while(tasks, timeout, idle);
     }
@@ -272,6 +281,9 @@ impl WalObserver for DataObserver {
             });
         }
         self.queue.release(records, bytes);
+        if facts.end.0 % WAKE_WRITER_BYTES < facts.bytes as u64 {
+            self.work.request(|tasks| tasks.wal_has_grown = true);
+        }
         observe_group(&self.metrics, facts, records);
     }
 

@@ -5,6 +5,7 @@
 //! grown by most of the memory for recent records, so that nothing has to be read back from it. A checkpoint follows. It is also due
 //! when half of the WAL files are in use.
 
+mod helpers;
 mod turns;
 
 use std::collections::{HashMap, HashSet};
@@ -21,17 +22,22 @@ use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
 use chronik_core::wal::pacing::{Pressure, Rate, copy_lag};
 use chronik_protocol::ids::{TopicIdPartition, WalPosition};
 
+use self::helpers::Helpers;
 use crate::checkpoints::CheckpointWriter;
 use crate::disk::Disk;
 use crate::logs::PartitionMap;
 use crate::partition::Partition;
 
-/// A partition is copied without waiting for a checkpoint once it has this many bytes that are only in the WAL.
+/// A partition is copied without waiting for a checkpoint once it has this many bytes that are only in the WAL, or this part of
+/// a larger cache.
 const COPY_EARLY_BYTES: u64 = 4 << 20;
+const COPY_EARLY_PART: u64 = 32;
 /// With a smaller cache, records are read back from the log rather than producers slowed down.
 const COPY_RANGE_BYTES_MIN: u64 = 64 << 20;
 /// Unless WAL files are needed, the log grows by this multiple of a checkpoint's size before the next one.
 const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
+/// With a large cache, copying all partitions takes seconds. A follower that has to truncate its log waits for at most this much.
+const YIELD_AFTER_BYTES: usize = 128 << 20;
 const TICK: Duration = Duration::from_millis(100);
 /// The first retention check happens at most this long after the start, so that it also happens if the broker is restarted
 /// often (Kafka's `log.initial.task.delay.ms`).
@@ -73,6 +79,7 @@ pub struct SegmentWriter {
     released_to: WalPosition,
     copy_rate: Rate,
     checkpoints: CheckpointWriter,
+    helpers: Helpers,
 }
 
 impl SegmentWriter {
@@ -103,6 +110,7 @@ impl SegmentWriter {
             released_to: WalPosition(0),
             copy_rate: Rate::default(),
             checkpoints: CheckpointWriter::default(),
+            helpers: Helpers::default(),
         }
     }
 
@@ -116,6 +124,7 @@ impl SegmentWriter {
             self.disk.space.check_regularly();
             let (stop, urgent, truncates, removed) = {
                 let mut tasks = self.disk.work.lock();
+                tasks.wal_has_grown = false;
                 let urgent = std::mem::take(&mut tasks.urgent);
                 (tasks.stop, urgent, !tasks.truncations.is_empty(), std::mem::take(&mut tasks.removed))
             };
@@ -286,12 +295,13 @@ impl SegmentWriter {
                 written_ms.is_none_or(|at| now_ms.saturating_sub(at) > age_ms)
             })
         };
+        let early_bytes = COPY_EARLY_BYTES.max(self.copy_range_bytes() / COPY_EARLY_PART);
         let is_due = |partition: &&Arc<Partition>| match partition.uncopied_bytes() {
             0 => false,
-            bytes => bytes >= COPY_EARLY_BYTES || is_awaited(partition),
+            bytes => bytes >= early_bytes || is_awaited(partition),
         };
         let due: Vec<Arc<Partition>> = listed.iter().filter(is_due).cloned().collect();
-        self.copy(&due, self.disk.wal.delivered())
+        self.copy(&due, self.disk.wal.delivered(), YIELD_AFTER_BYTES).map(drop)
     }
 
     /// Copies all data that is only in the WAL into segments, writes a checkpoint, and releases WAL files. Without `copy`,
@@ -325,7 +335,7 @@ impl SegmentWriter {
         truncated.dedup_by_key(|partition| partition.id);
         // Nothing is appended to a log while it is being truncated.
         truncated.retain(|partition| partition.state().log.is_truncating());
-        let copied = self.copy(&truncated, WalPosition(u64::MAX));
+        let copied = self.copy(&truncated, WalPosition(u64::MAX), usize::MAX).map(drop);
         if copied.is_err() {
             self.truncated = truncated;
         }
@@ -334,12 +344,15 @@ impl SegmentWriter {
 
     fn copy_all(&mut self) -> io::Result<()> {
         // Before the list is taken: whoever is added later has only later records.
-        self.copied_to = self.disk.wal.delivered();
+        let end = self.disk.wal.delivered();
         let mut listed = std::mem::take(&mut self.disk.work.lock().listed);
-        let copied = self.copy(&listed, self.copied_to);
+        let copied = self.copy(&listed, end, YIELD_AFTER_BYTES);
+        if !matches!(copied, Ok(false)) {
+            self.copied_to = end;
+        }
         listed.retain(|partition| !partition.is_deleted() && partition.unlist());
         self.disk.work.lock().listed.append(&mut listed);
-        copied
+        copied.map(drop)
     }
 
     fn write_checkpoint(&mut self) -> io::Result<()> {
@@ -361,7 +374,7 @@ impl SegmentWriter {
             self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path));
         }
         // Read the positions before the states: if data is copied meanwhile, the position is only lower than necessary.
-        let is_wal_short = self.is_wal_short();
+        let is_wal_short = self.disk.wal.is_short();
         let needed = all.values().filter_map(|partition| {
             // The entry that replaces such a log may be waiting for the very files that its unreadable records hold.
             let log = &partition.state().log;
@@ -401,17 +414,16 @@ impl SegmentWriter {
             tasks.stop || tasks.urgent || !tasks.truncations.is_empty() || !tasks.removed.is_empty()
         };
         let is_awaited = is_awaited || self.disk.space.refuses_produce().is_some();
-        if is_awaited || self.truncating || self.is_wal_short() { Pressure::FULL } else { Pressure::NONE }
+        if is_awaited || self.truncating || self.disk.wal.is_short() {
+            Pressure::FULL
+        } else {
+            Pressure::NONE
+        }
     }
 
     /// The pressure on work that keeps the writer from copying.
     fn upkeep_pressure(&self) -> Pressure {
         if self.is_behind() { Pressure::FULL } else { self.urgency() }
-    }
-
-    fn is_wal_short(&self) -> bool {
-        let (used, total) = self.disk.wal.fill();
-        used * 4 >= total * 3
     }
 }
 

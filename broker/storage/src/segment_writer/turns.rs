@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io;
 use std::sync::Arc;
-use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use chronik_core::metadata::record::INTEGRITY_LEVEL;
@@ -42,11 +41,23 @@ struct Copied {
 impl SegmentWriter {
     /// Gives each partition turns until its records before `end` are in segments. Returns the first error. An error of one partition must not hold up the
     /// others, but a full disk concerns them all.
-    pub(super) fn copy(&mut self, partitions: &[Arc<Partition>], end: WalPosition) -> io::Result<()> {
+    ///
+    /// A truncation that waits for its checkpoint ends the work once `yield_after_bytes` are copied. Then the result is false.
+    pub(super) fn copy(
+        &mut self,
+        partitions: &[Arc<Partition>],
+        end: WalPosition,
+        yield_after_bytes: usize,
+    ) -> io::Result<bool> {
         let waiting = |index: usize| Some(Reverse((partitions[index].oldest_needed()?, index)));
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
-        let mut first_error = None;
+        let (mut first_error, mut copied_bytes) = (None, 0);
         while let Some(&Reverse((oldest, _))) = queue.peek() {
+            if copied_bytes >= yield_after_bytes
+                && (self.truncating || !self.disk.work.lock().truncations.is_empty())
+            {
+                break;
+            }
             let lag = Pressure::of_lag(
                 self.disk.wal.delivered().0.saturating_sub(oldest.0),
                 self.copy_range_bytes(),
@@ -57,6 +68,7 @@ impl SegmentWriter {
                 (0..count).map_while(|_| queue.pop()).map(|Reverse((_, index))| index).collect();
             let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
             self.disk.wal.pacer().slow_log(lag.time_per_mib(&self.copy_rate));
+            copied_bytes += results.iter().flatten().map(|copied| copied.bytes).sum::<usize>();
             for (index, result) in next.into_iter().zip(results) {
                 match result {
                     Ok(Copied { bytes: 0, .. }) => {}
@@ -66,7 +78,7 @@ impl SegmentWriter {
                 }
             }
         }
-        first_error.map_or(Ok(()), Err)
+        first_error.map_or(Ok(queue.is_empty()), Err)
     }
 
     /// Copies a part of each of these partitions at the same time.
@@ -80,29 +92,23 @@ impl SegmentWriter {
         let bytes =
             if pressure.is_high() { TURN_BYTES / partitions.len() } else { TURN_BYTES.min(8 * piece_bytes) };
         let turn = Turn { bytes, piece_bytes: piece_bytes.min(bytes), pressure };
-        let this = &*self;
-        let results: Vec<io::Result<Copied>> = std::thread::scope(|scope| {
-            let Some((first, others)) = partitions.split_first() else { return Vec::new() };
-            let spawn = |other| Builder::new().spawn_scoped(scope, move || this.take_turn(other, turn));
-            let threads: Vec<_> = others.iter().map(|other| (*other, spawn(*other))).collect();
-            let mut results = vec![this.take_turn(first, turn)];
-            results.extend(threads.into_iter().map(|(other, thread)| match thread {
-                Ok(thread) => thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked"))),
-                // The process may have no more threads.
-                Err(_) => this.take_turn(other, turn),
-            }));
-            results
-        });
+        let job = |partition: &Arc<Partition>| {
+            let partition = partition.clone();
+            move || turn.take(&partition)
+        };
+        let results = self.helpers.run(partitions.into_iter().map(job).collect());
         let copied = || results.iter().flatten();
         let worked = copied().map(|copied| copied.worked).max().unwrap_or_default();
         self.copy_rate.add(copied().map(|copied| copied.bytes as u64).sum(), worked);
         results
     }
+}
 
+impl Turn {
     /// Takes a partition's turn. Records that cannot be copied keep the write-ahead log of all partitions from being reused. So
     /// after a while it gets a new file, and more is done if the log runs short.
-    fn take_turn(&self, partition: &Arc<Partition>, turn: Turn) -> io::Result<Copied> {
-        let copied = self.copy_pieces(partition, turn);
+    fn take(self, partition: &Arc<Partition>) -> io::Result<Copied> {
+        let copied = self.copy_pieces(partition);
         let mut on_disk = partition.on_disk();
         let Err(e) = copied else {
             on_disk.failing_since = None;
@@ -112,7 +118,7 @@ impl SegmentWriter {
         if is_full(&e) {
             drop(on_disk);
             // Otherwise producers would be admitted by the last estimate until after the retry.
-            self.disk.space.check_now();
+            partition.disk.space.check_now();
         } else if on_disk.failing_since.is_some()
             && e.get_ref().is_some_and(|cause| cause.is::<UnreadableWal>())
         {
@@ -122,46 +128,46 @@ impl SegmentWriter {
         } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
             on_disk.segments.seal();
             drop(on_disk);
-            if self.is_wal_short() && !Bug::CheckpointBlocked.is_planted() {
-                self.free_wal_of(partition, &e);
+            if partition.disk.wal.is_short() && !Bug::CheckpointBlocked.is_planted() {
+                free_wal_of(partition, &e);
             }
         }
         Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
     }
 
-    /// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
-    /// if that does not help either, by copying the replica anew.
-    fn free_wal_of(&self, partition: &Partition, cause: &io::Error) {
-        if self.disk.live.load().feature_level >= INTEGRITY_LEVEL
-            && let Some(dir) = partition.on_disk().segments.use_fallback()
-        {
-            return tracing::error!(
-                partition = partition.name(),
-                "new segments are written to {}, since the partition cannot write to its directory: {cause}",
-                dir.display()
-            );
-        }
-        copy_anew(partition, cause);
-    }
-
-    fn copy_pieces(&self, partition: &Arc<Partition>, turn: Turn) -> io::Result<Copied> {
+    fn copy_pieces(self, partition: &Arc<Partition>) -> io::Result<Copied> {
         let (mut copied, mut started) = (Copied::default(), Instant::now());
         let mut copying = (!partition.is_deleted()).then(|| Copying::begin(partition));
         while let Some(mut unfinished) = copying.take() {
-            self.disk.space.check_regularly();
-            copied.bytes += unfinished.chunk(turn.piece_bytes, self.disk.now_ms())?;
-            if copied.bytes < turn.bytes && unfinished.has_more() {
+            partition.disk.space.check_regularly();
+            copied.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
+            if copied.bytes < self.bytes && unfinished.has_more() {
                 partition.on_disk().segments.flush()?;
                 copying = Some(unfinished);
             } else {
                 unfinished.finish()?;
             }
             copied.worked += started.elapsed();
-            self.disk.wal.pacer().rest(started, turn.pressure);
+            partition.disk.wal.pacer().rest(started, self.pressure);
             started = Instant::now();
         }
         Ok(copied)
     }
+}
+
+/// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
+/// if that does not help either, by copying the replica anew.
+fn free_wal_of(partition: &Partition, cause: &io::Error) {
+    if partition.disk.live.load().feature_level >= INTEGRITY_LEVEL
+        && let Some(dir) = partition.on_disk().segments.use_fallback()
+    {
+        return tracing::error!(
+            partition = partition.name(),
+            "new segments are written to {}, since the partition cannot write to its directory: {cause}",
+            dir.display()
+        );
+    }
+    copy_anew(partition, cause);
 }
 
 /// The replica is served until the controller has another leader for it.

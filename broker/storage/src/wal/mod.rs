@@ -311,6 +311,12 @@ impl Wal {
         self.shared.pool().fill()
     }
 
+    /// Whether three quarters of the files are in use.
+    pub fn is_short(&self) -> bool {
+        let (used, total) = self.fill();
+        used * 4 >= total * 3
+    }
+
     /// Whether no file is free, and three quarters of the one being written are used.
     pub fn is_in_last_quarter(&self) -> bool {
         let pool = self.shared.pool();
