@@ -71,6 +71,15 @@ impl Pool {
         (0..).find(|n| !self.slots.contains_key(n))
     }
 
+    /// Forgets the free files beyond the limit, and returns their slots. The one that [`Pool::free_slot`] returns stays.
+    pub fn remove_surplus(&mut self) -> Vec<u32> {
+        let free = self.slots.iter().filter(|(_, state)| **state == Slot::Free).map(|(slot, _)| *slot);
+        let mut surplus: Vec<u32> = free.skip(1).collect();
+        surplus.drain(..surplus.len().saturating_sub(self.slots.len().saturating_sub(self.max_files)));
+        surplus.iter().for_each(|slot| _ = self.slots.remove(slot));
+        surplus
+    }
+
     /// The generation of the next file to be opened.
     pub fn next_generation(&self) -> u64 {
         self.generation + 1
@@ -144,6 +153,20 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lower_limit_removes_only_free_files() {
+        let mut pool = Pool::new(3);
+        for slot in 0..7 {
+            let base = 100 * u64::from(slot);
+            pool.add_found(slot, u64::from(slot) + 1, WalPosition(base), WalPosition(base + 100));
+        }
+        pool.recycle(WalPosition(300));
+        assert_eq!((pool.remove_surplus(), pool.free_slot()), (vec![1, 2], Some(0)));
+        pool.recycle(WalPosition(700));
+        assert_eq!((pool.remove_surplus(), pool.files()), (vec![5, 6], 3));
+        assert!(pool.remove_surplus().is_empty());
+    }
 
     #[test]
     fn files_are_recycled_only_below_the_checkpoint() {

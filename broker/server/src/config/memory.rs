@@ -1,4 +1,4 @@
-//! Fits the large buffers into the memory limit of the broker's container.
+//! Sizes the large buffers by the memory limit of the broker's container, and the write-ahead log by its cache and its disk.
 
 use std::fs;
 use std::path::Path;
@@ -16,29 +16,66 @@ const SHARES: [(&str, u64); 6] = [
     ("chronik.producer.memory.bytes", 4),
 ];
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
+/// The buffers that grow beyond their defaults, and by what the limit is divided for each. Most memory is left to the page cache.
+const LARGE_SHARES: [(&str, u64); 3] = [(SHARES[0].0, 16), (SHARES[1].0, 32), (SHARES[2].0, 12)];
+/// A start after a crash replays about as much as the cache holds.
+const BUFFER_BYTES_MAX: u64 = 2 << 30;
+const WAL_SIZE: &str = "chronik.wal.size.bytes";
+/// The segment writer waits with copying for at most a quarter of the write-ahead log.
+const WAL_PER_CACHE: u64 = 4;
+/// Unless it is set, the write-ahead log grows to at most this part of its file system.
+const WAL_DISK_PART: u64 = 32;
+/// Each file takes a file descriptor.
+const WAL_FILES_MAX: u64 = 128;
 
-/// The lowest memory limit of this process's control group and those above it, in bytes. `root` is that of the file system.
+/// The lowest memory limit of this process's control group and those above it, in bytes, if that is less than the machine has. `root`
+/// is that of the file system.
 pub(super) fn limit(root: &Path) -> Option<u64> {
     let mount = root.join("sys/fs/cgroup");
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default());
     let version_2 = own.ancestors().map(|group| mount.join(group).join("memory.max"));
     let files = version_2.chain([mount.join("memory/memory.limit_in_bytes")]);
-    files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+    let limit = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()?;
+    let info = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
+    let total_kib: Option<u64> =
+        info.strip_prefix("MemTotal:").and_then(|rest| rest.split_whitespace().next()?.parse().ok());
+    // Version 1 has a huge number instead of none.
+    (limit >> 10 < total_kib.unwrap_or(1 << 50)).then_some(limit)
 }
 
-/// Lowers the buffers that were not set to their shares of `limit`.
+/// The size of the file system in which a directory is, or will be created.
+pub(super) fn disk_bytes(dir: &Path) -> Option<u64> {
+    let disk = std::path::absolute(dir).ok()?.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok())?;
+    Some(disk.f_blocks.saturating_mul(disk.f_frsize))
+}
+
+/// Gives the buffers that were not set their shares of `limit`.
 pub(super) fn fit(config: &mut Config, values: &mut Values, limit: u64) {
     let has_tier = config.tier.location.is_some();
     for (name, divisor) in SHARES.into_iter().filter(|(name, _)| has_tier || *name != SHARES[4].0) {
         let Some(key) = find(name).filter(|_| !values.set.contains_key(name)) else { continue };
+        let Ok(default) = key.default.parse::<u64>() else { continue };
         let least = if name == SHARES[0].0 { config.request_bytes_max as u64 } else { 0 };
-        let share = (limit / divisor).max(least).max(BUFFER_BYTES_MIN);
-        if key.default.parse().is_ok_and(|default: u64| share < default)
-            && key.apply(config, &share.to_string()).is_ok()
-        {
+        let large =
+            LARGE_SHARES.iter().find(|(large, _)| *large == name).map_or(0, |(_, divisor)| limit / divisor);
+        let most = default.max(large.min(BUFFER_BYTES_MAX) & !(BUFFER_BYTES_MIN - 1));
+        let share = (limit / divisor).max(least).max(BUFFER_BYTES_MIN).min(most);
+        if share != default && key.apply(config, &share.to_string()).is_ok() {
             values.set.insert(name.to_string(), (share.to_string(), Source::MemoryLimit));
         }
+    }
+}
+
+/// Enlarges a write-ahead log whose size was not set, so that records stay in it for as long as they are in the cache.
+pub(super) fn fit_wal(config: &mut Config, values: &mut Values, disk_bytes: u64) {
+    let wanted = WAL_PER_CACHE * (config.tail_cache_bytes as u64).min(BUFFER_BYTES_MAX);
+    let files = wanted.min(disk_bytes / WAL_DISK_PART) / config.wal_file_bytes.max(1);
+    let bytes = files.min(WAL_FILES_MAX) * config.wal_file_bytes;
+    let is_set = values.set.get(WAL_SIZE).is_some_and(|(_, source)| !matches!(source, Source::Raised(_)));
+    if !is_set && bytes > config.wal_size_bytes {
+        config.wal_size_bytes = bytes;
+        values.set.insert(WAL_SIZE.to_string(), (bytes.to_string(), Source::Raised(SHARES[2].0)));
     }
 }
 
@@ -61,10 +98,12 @@ mod tests {
         assert_eq!(write("sys/fs/cgroup/memory.max", "3000\n"), Some(3000));
         assert_eq!(write("sys/fs/cgroup/slice/memory.max", "2000\n"), Some(2000));
         assert_eq!(write("sys/fs/cgroup/memory/memory.limit_in_bytes", "1000\n"), Some(1000));
+        assert_eq!(write("proc/meminfo", "MemTotal:   1 kB\n"), Some(1000));
+        assert_eq!(write("proc/meminfo", "MemTotal:   0 kB\n"), None, "more than the machine has");
     }
 
     #[test]
-    fn buffers_that_are_not_set_shrink_with_the_limit() {
+    fn buffers_that_are_not_set_follow_the_limit() {
         let buffers = |limit_mib: u64, set: &[&str]| {
             let args =
                 BrokerArgs { set: set.iter().map(ToString::to_string).collect(), ..BrokerArgs::default() };
@@ -80,8 +119,34 @@ mod tests {
             [config.request_memory_bytes, config.fetch_memory_bytes, config.tail_cache_bytes, keys, producers]
                 .map(|bytes| bytes >> 20)
         };
-        assert_eq!(buffers(8192, &[]), [256, 128, 128, 128, 2048]);
+        assert_eq!(buffers(256 << 10, &[]), [2048, 2048, 2048, 128, 2048]);
+        assert_eq!(buffers(8192, &[]), [512, 256, 682, 128, 2048]);
+        assert_eq!(buffers(1024, &[]), [256, 128, 128, 128, 256]);
         assert_eq!(buffers(512, &[]), [128, 64, 64, 64, 128]);
         assert_eq!(buffers(256, &["chronik.tail.cache.bytes=134217728"]), [100, 32, 128, 32, 64]);
+    }
+
+    #[test]
+    fn the_wal_grows_with_the_cache_as_far_as_its_disk_allows() {
+        let wal_mib = |limit_gib: Option<u64>, disk_bytes: fn(&Path) -> Option<u64>, set: &[&str]| {
+            let args =
+                BrokerArgs { set: set.iter().map(ToString::to_string).collect(), ..BrokerArgs::default() };
+            let memory_limit = limit_gib.map(|gib| gib << 30);
+            let process = ProcessContext {
+                is_root: true,
+                memory_limit,
+                disk_bytes: Some(disk_bytes),
+                ..ProcessContext::default()
+            };
+            Config::load(&args, &process).unwrap().wal_size_bytes >> 20
+        };
+        let large = |_: &Path| Some(1 << 40);
+        assert_eq!(wal_mib(None, large, &[]), 512);
+        assert_eq!(wal_mib(Some(16), large, &[]), 5440);
+        assert_eq!(wal_mib(None, large, &["chronik.tail.cache.bytes=17179869184"]), 8192);
+        assert_eq!(wal_mib(Some(16), large, &["chronik.wal.size.bytes=268435456"]), 256);
+        assert_eq!(wal_mib(Some(16), large, &["chronik.wal.file.bytes=16777216"]), 2048);
+        assert_eq!(wal_mib(Some(16), |_| Some(64 << 30), &[]), 2048);
+        assert_eq!(wal_mib(Some(16), |_| Some(1 << 30), &[]), 512);
     }
 }

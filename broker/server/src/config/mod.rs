@@ -160,7 +160,7 @@ pub enum Source {
     Default,
     /// Not set, and raised because this key needs more than the default.
     Raised(&'static str),
-    /// Lowered to fit into the memory limit of the container.
+    /// Derived from the memory limit of the container.
     MemoryLimit,
     /// Taken from the running broker, when a configuration is only checked ([`Config::check`]).
     RunningBroker,
@@ -175,7 +175,7 @@ impl fmt::Display for Source {
         match self {
             Source::Default => f.write_str("the default"),
             Source::Raised(key) => write!(f, "raised for {key}"),
-            Source::MemoryLimit => f.write_str("lowered for the memory limit"),
+            Source::MemoryLimit => f.write_str("derived from the memory limit"),
             Source::RunningBroker => f.write_str("the running broker"),
             Source::File(path) => write!(f, "file {}", path.display()),
             Source::Environment(name) => write!(f, "environment variable {name}"),
@@ -232,6 +232,8 @@ pub struct ProcessContext {
     pub host_name: Option<String>,
     /// That of its container, in bytes.
     pub memory_limit: Option<u64>,
+    /// The size of a directory's file system, in bytes.
+    pub disk_bytes: Option<fn(&Path) -> Option<u64>>,
 }
 
 impl ProcessContext {
@@ -251,6 +253,7 @@ impl ProcessContext {
             is_root: rustix::process::geteuid().is_root(),
             host_name: optional(host_name.trim()),
             memory_limit: memory::limit(Path::new("/")),
+            disk_bytes: Some(memory::disk_bytes),
         }
     }
 }
@@ -372,6 +375,9 @@ impl Config {
             memory::fit(config, &mut values, limit);
         }
         config.resolve(&values, process, &mut errors);
+        if let Some(disk_bytes) = process.disk_bytes.and_then(|disk_bytes| disk_bytes(&config.wal_dir)) {
+            memory::fit_wal(config, &mut values, disk_bytes);
+        }
         tier::check(config, &mut values, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
         config.warnings.extend(tls::open_peer_port(config));

@@ -230,6 +230,13 @@ impl Recovering {
         let dir = options.dir.clone();
         let file_bytes = options.file_bytes;
         let thread = committer::start(options, recovered.end, shared.clone(), inbox.clone(), observer)?;
+        // The limit may have been lowered. Only now does a newer header than theirs record where the log continues.
+        let surplus = shared.pool().remove_surplus();
+        for path in surplus.into_iter().map(|slot| files::path_of(&dir, slot)) {
+            if let Err(e) = std::fs::remove_file(&path) {
+                tracing::warn!(file = %path.display(), "cannot remove a WAL file beyond chronik.wal.size.bytes: {e}");
+            }
+        }
         Ok(Wal { dir, file_bytes, shared, inbox, thread: Mutex::new(Some(thread)) })
     }
 }

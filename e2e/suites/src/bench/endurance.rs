@@ -113,7 +113,9 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     ];
     let mut courses = Vec::new();
     let at = dir.join("chronik");
-    let settings = [&every[..], &args.place.set].concat();
+    // The default, which a memory limit would raise, and the size of the WAL with it.
+    let cache = ["chronik.tail.cache.bytes=134217728".to_owned()];
+    let settings = [&every[..], &cache, &args.place.set].concat();
     courses.push(course("Chronik", args, &program, Server::chronik(&program, &at, &settings)?, &at)?);
     if let Some(jars) = &jars {
         let at = dir.join("kafka");
