@@ -11,6 +11,7 @@ pub mod health;
 pub mod logging;
 pub mod metrics;
 pub mod time;
+mod vectored;
 
 pub mod audit;
 pub mod peer;

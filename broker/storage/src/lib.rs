@@ -13,6 +13,7 @@ pub mod clock;
 mod copying;
 pub mod disk;
 pub mod durable;
+pub mod fetchers;
 pub mod filesystem;
 mod free_space;
 pub mod handle;

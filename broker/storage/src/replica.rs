@@ -37,6 +37,7 @@ pub use withdrawal::{CopyRefused, OwnRecords};
 use self::set_aside::{Divergence, may_have_lost_records};
 use crate::changed::ChangedPartitions;
 use crate::clock::{now_ms, steady_ms};
+use crate::fetchers::FetcherQueues;
 use crate::free_space;
 use crate::partition::{Partition, State};
 use crate::waiting::{Unconfirmed, Waiter};
@@ -48,11 +49,11 @@ pub struct Links {
     pub me: BrokerId,
     /// By the leader that this broker follows: partitions that have something to ask or to report, unless they are
     /// [behind](Links::behind).
-    leaders: Mutex<HashMap<BrokerId, Arc<ChangedPartitions>>>,
+    leaders: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
     /// By follower: partitions led here that have new records, or a new high watermark.
-    followers: Mutex<HashMap<BrokerId, Arc<ChangedPartitions>>>,
-    /// By the leader that this broker follows: partitions that are behind.
-    behind: Mutex<HashMap<BrokerId, Arc<ChangedPartitions>>>,
+    followers: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
+    /// By the leader that this broker follows: partitions that are behind. They have a single fetcher.
+    behind: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
     /// Partitions that have a change of their in-sync replicas to ask for.
     pub controller: Arc<ChangedPartitions>,
     /// Partitions that have records to [set aside](Partition::set_aside).
@@ -70,32 +71,29 @@ impl Links {
         Links { me, ..Links::default() }
     }
 
-    pub fn leader(&self, id: BrokerId) -> Arc<ChangedPartitions> {
+    pub fn leader(&self, id: BrokerId) -> Arc<FetcherQueues> {
         changes_for(&self.leaders, id)
     }
 
-    pub fn follower(&self, id: BrokerId) -> Arc<ChangedPartitions> {
+    pub fn follower(&self, id: BrokerId) -> Arc<FetcherQueues> {
         changes_for(&self.followers, id)
     }
 
-    fn followers_of(&self, image: &PartitionImage) -> Vec<Arc<ChangedPartitions>> {
+    fn followers_of(&self, image: &PartitionImage) -> Vec<Arc<FetcherQueues>> {
         image.replicas.iter().filter(|id| **id != self.me).map(|id| self.follower(*id)).collect()
     }
 
-    pub fn behind(&self, leader: BrokerId) -> Arc<ChangedPartitions> {
+    pub fn behind(&self, leader: BrokerId) -> Arc<FetcherQueues> {
         changes_for(&self.behind, leader)
     }
 
     /// Where a follower of `leader` says that it has a request to send.
-    fn fetcher(&self, leader: BrokerId, is_behind: bool) -> Arc<ChangedPartitions> {
+    fn fetcher(&self, leader: BrokerId, is_behind: bool) -> Arc<FetcherQueues> {
         if is_behind { self.behind(leader) } else { self.leader(leader) }
     }
 }
 
-fn changes_for(
-    all: &Mutex<HashMap<BrokerId, Arc<ChangedPartitions>>>,
-    id: BrokerId,
-) -> Arc<ChangedPartitions> {
+fn changes_for(all: &Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>, id: BrokerId) -> Arc<FetcherQueues> {
     all.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().clone()
 }
 
@@ -137,7 +135,7 @@ pub(super) struct Assignment {
     /// The last epoch in which this replica has led, or has found that the leader has all its records, or they were saved or given up.
     matched_in: Option<LeaderEpoch>,
     /// The queues of the brokers that are notified when records become durable.
-    subscribers: Vec<Arc<ChangedPartitions>>,
+    subscribers: Vec<Arc<FetcherQueues>>,
 }
 
 /// What a follower did with its leader's answer.
@@ -293,7 +291,7 @@ impl Partition {
     }
 
     /// The leader has learned something that may commit records.
-    fn commit(&self, state: &mut State, role: &Role, subscribers: &[Arc<ChangedPartitions>]) {
+    fn commit(&self, state: &mut State, role: &Role, subscribers: &[Arc<FetcherQueues>]) {
         let Role::Leader { leader, .. } = role else { return };
         self.has_full_replica.store(leader.full_replica().is_some(), Ordering::Relaxed);
         let committed = state.log.high_watermark();

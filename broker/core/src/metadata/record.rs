@@ -82,6 +82,9 @@ pub const LINK_DETAILS_LEVEL: u16 = 11;
 /// From this feature level on, share coordinators remind other brokers of waiting dead letters.
 pub const REMINDERS_LEVEL: u16 = 11;
 
+/// A follower may have several replication sessions with one leader (`num.replica.fetchers`).
+pub const FETCHERS_LEVEL: u16 = 11;
+
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SecurityProtocol {

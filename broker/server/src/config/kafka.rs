@@ -309,7 +309,7 @@ const TABLE: &[(&str, Meaning)] = &[
         metadata.log.segment.ms metadata.max.idle.interval.ms metadata.max.retention.bytes
         metadata.max.retention.ms metric.reporters metrics.num.samples metrics.recording.level
         metrics.sample.window.ms num.io.threads num.network.threads num.recovery.threads.per.data.dir
-        num.replica.alter.log.dirs.threads num.replica.fetchers offsets.commit.required.acks
+        num.replica.alter.log.dirs.threads offsets.commit.required.acks
         offsets.load.buffer.size offsets.topic.compression.codec
         password.encoder.cipher.algorithm password.encoder.iterations password.encoder.key.length
         password.encoder.keyfactory.algorithm password.encoder.old.secret password.encoder.secret

@@ -9,6 +9,7 @@ use chronik_core::metadata::config::{
     BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting, Update,
 };
 use chronik_protocol::ids::BrokerId;
+use chronik_storage::fetchers::FETCHERS_MAX;
 use chronik_storage::wal::FlushMode;
 
 use super::{Config, EngineChoice, authorizer, kafka, listeners::HostPort, tier};
@@ -348,6 +349,12 @@ static OWN: &[Key] = &[
         "10000",
         int(0, i64::MAX, |c, n| c.replica_lag_max_ms = n),
         "How long a replica may lack records that the leader of its partition has, until it is no longer in sync, in milliseconds. Until then, producers with acks=all wait for it.",
+    ),
+    key(
+        "num.replica.fetchers",
+        "1",
+        int(1, i32::MAX as i64, |c, n| c.replica_fetchers = n.min(FETCHERS_MAX.into()) as u8),
+        "The number of connections on which this broker replicates the partitions of each leader. Raise it if the network limits each connection. At most 16 are used, and one below feature level 11.",
     ),
     key(
         "authorizer.class.name",

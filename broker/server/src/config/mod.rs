@@ -114,6 +114,7 @@ pub struct Config {
     pub session_timeout_ms: i64,
     pub disk_stall_timeout_ms: i64,
     pub replica_lag_max_ms: i64,
+    pub replica_fetchers: u8,
     /// Whether consumers are sent to followers in their rack.
     pub selects_by_rack: bool,
     pub admin_listen: Option<HostPort>,

@@ -416,7 +416,7 @@ mod tests {
         high.stages.queue.observe(20);
         high.buffered_acks.inc();
         metrics.peers.sent("replication");
-        metrics.peers.sent("catch-up").count(b"four");
+        metrics.peers.sent("catch-up").count(4);
         assert!(Arc::ptr_eq(&high, &metrics.storage.profile("high")));
         let text = metrics.encode().unwrap();
         for line in [

@@ -47,8 +47,8 @@ impl PeerMetrics {
 
 impl Sent {
     /// Counts a message.
-    pub fn count(&self, frame: &[u8]) {
+    pub fn count(&self, bytes: usize) {
         self.messages.inc();
-        self.bytes.inc_by(frame.len() as u64);
+        self.bytes.inc_by(bytes as u64);
     }
 }

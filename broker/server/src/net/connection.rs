@@ -29,6 +29,7 @@ use super::authentication::{self, Session};
 use crate::api::quota::Account;
 use crate::api::{self, Close, Frame, Reply, Request, RequestHead, RequestPermit};
 use crate::broker::{Broker, ConnectionInfo};
+use crate::vectored;
 
 /// How long a connection that is being closed may take to receive its remaining responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,8 +39,6 @@ const MUTE_CHECK: Duration = Duration::from_millis(500);
 const CHARGE_STEP: usize = 256 << 10;
 /// The most buffers in one batch of writes.
 const BUFFERS_MAX: usize = 256;
-/// The most bytes in one write call.
-const WRITE_BYTES: usize = 256 << 10;
 
 type ReadHalf<'a> = &'a mut (dyn AsyncRead + Send + Sync + Unpin);
 type WriteHalf<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
@@ -554,7 +553,7 @@ fn name_of(head: &RequestHead) -> String {
 
 /// Writes responses in the order of their requests. Responses that are ready are written together.
 async fn write_responses(
-    mut write: WriteHalf<'_>,
+    write: WriteHalf<'_>,
     responses: &Responses,
     broker: &Broker,
     conn: &ConnectionInfo,
@@ -569,53 +568,9 @@ async fn write_responses(
             return Ok(());
         }
         let total: usize = out.iter().map(Bytes::len).sum();
-        write_all(&mut write, &mut out).await?;
-        write.flush().await?;
+        vectored::write_all(write, &mut out).await?;
         broker.metrics.network.bytes_sent.inc_by(total as u64);
     }
-}
-
-/// Writes all buffers. A large response is written in parts, and yields to other tasks in between: the kernel
-/// copies the bytes on this thread, which serves other connections, too.
-async fn write_all(write: &mut WriteHalf<'_>, out: &mut Vec<Bytes>) -> io::Result<()> {
-    if let [one] = &out[..]
-        && one.len() <= WRITE_BYTES
-    {
-        write.write_all(one).await?;
-        out.clear();
-        return Ok(());
-    }
-    let mut from = 0;
-    let mut since_yield = 0;
-    while from < out.len() {
-        let mut room = WRITE_BYTES;
-        let slices: Vec<io::IoSlice<'_>> = out[from..]
-            .iter()
-            .map_while(|piece| {
-                let part = piece.get(..piece.len().min(room))?;
-                room -= part.len();
-                (room > 0 || !part.is_empty()).then(|| io::IoSlice::new(part))
-            })
-            .collect();
-        let mut written = write.write_vectored(&slices).await?;
-        if written == 0 && out[from..].iter().any(|b| !b.is_empty()) {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        since_yield += written;
-        while from < out.len() && written >= out[from].len() {
-            written -= out[from].len();
-            from += 1;
-        }
-        if from < out.len() {
-            out[from].advance(written);
-            if since_yield >= WRITE_BYTES {
-                since_yield = 0;
-                tokio::task::yield_now().await;
-            }
-        }
-    }
-    out.clear();
-    Ok(())
 }
 
 #[cfg(test)]

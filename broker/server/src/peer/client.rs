@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use chronik_protocol::ids::{BrokerId, Uuid};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -15,9 +14,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use super::frame::{Messages, encode, send};
+use super::frame::{Frame, Messages, encode, send};
 use super::server::{Answer, Numbered};
-use super::{Introduction, PeerError, PeerRequest, PeerResponse, Peers, Purpose, Route, handshake, lock};
+use super::{
+    Channel, Introduction, PeerError, PeerRequest, PeerResponse, Peers, Purpose, Route, handshake, lock,
+};
 
 /// How long connecting may take.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -31,10 +32,10 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 /// Requests that may wait to be sent.
 const QUEUE: usize = 64;
 
-/// The connection to one broker for one purpose, opened again whenever it is needed.
+/// The connection to one broker for one channel, opened again whenever it is needed.
 pub struct Link {
     to: BrokerId,
-    purpose: Purpose,
+    channel: Channel,
     state: Arc<tokio::sync::Mutex<State>>,
 }
 
@@ -48,8 +49,8 @@ struct State {
 }
 
 impl Link {
-    pub fn new(to: BrokerId, purpose: Purpose) -> Link {
-        Link { to, purpose, state: Arc::default() }
+    pub fn new(to: BrokerId, channel: Channel) -> Link {
+        Link { to, channel, state: Arc::default() }
     }
 
     pub async fn call(
@@ -86,13 +87,13 @@ impl Link {
         {
             return Err(why.clone());
         }
-        let (peers, to, purpose) = (peers.clone(), self.to, self.purpose);
-        let attempt = peers.clone().runtime(purpose).spawn(async move {
+        let (peers, to, channel) = (peers.clone(), self.to, self.channel);
+        let attempt = peers.clone().runtime(channel.purpose).spawn(async move {
             let opened = loop {
                 state.tried = *process.borrow_and_update();
                 tokio::select! {
                     biased;
-                    opened = open_any(&peers, to, purpose) => break opened,
+                    opened = open_any(&peers, to, channel) => break opened,
                     // It may be somewhere else now.
                     Ok(()) = process.changed() => {}
                 }
@@ -123,7 +124,7 @@ impl Link {
 
 /// Connects on the first route that leads to the broker; otherwise the error is that of its likeliest address. Handshakes are
 /// made one at a time, because a broker closes the earlier of two connections.
-async fn open_any(peers: &Peers, to: BrokerId, purpose: Purpose) -> Result<Connection, PeerError> {
+async fn open_any(peers: &Peers, to: BrokerId, channel: Channel) -> Result<Connection, PeerError> {
     let mut dialing = FuturesUnordered::new();
     for (rank, Route { address, target }) in (0_u32..).zip(peers.routes_to(to)) {
         dialing.push(async move {
@@ -133,7 +134,7 @@ async fn open_any(peers: &Peers, to: BrokerId, purpose: Purpose) -> Result<Conne
     }
     let mut error = PeerError::NoAddress(to);
     while let Some((rank, address, dialed)) = dialing.next().await {
-        match Connection::open(peers, &address, dialed, Some(to), purpose).await {
+        match Connection::open(peers, &address, dialed, Some(to), channel).await {
             Ok((connection, _)) => return Ok(connection),
             Err(why) if rank == 0 => error = why,
             Err(_) => {}
@@ -151,7 +152,8 @@ pub async fn ask(
 ) -> Result<(Introduction, PeerResponse), PeerError> {
     let call = async {
         let dialed = peers.dialer.connect(address, CONNECT_LIMIT).await;
-        let (connection, other) = Connection::open(peers, address, dialed, None, Purpose::Single).await?;
+        let (connection, other) =
+            Connection::open(peers, address, dialed, None, Purpose::Single.into()).await?;
         Ok((other, connection.call(request, limit).await?))
     };
     let address = address.to_string();
@@ -162,7 +164,7 @@ pub async fn ask(
 struct Connection {
     address: String,
     next: AtomicU64,
-    queue: mpsc::Sender<Bytes>,
+    queue: mpsc::Sender<Frame>,
     waiting: Arc<Mutex<Waiting>>,
     reader: AbortHandle,
 }
@@ -183,7 +185,7 @@ impl Connection {
         address: &str,
         dialed: io::Result<TcpStream>,
         to: Option<BrokerId>,
-        purpose: Purpose,
+        channel: Channel,
     ) -> Result<(Connection, Introduction), PeerError> {
         let failed =
             |e: io::Error| PeerError::Unreachable { address: address.to_string(), why: e.to_string() };
@@ -196,14 +198,14 @@ impl Connection {
         let (read, mut write) =
             super::stream::connect(peers.tls.as_ref(), address, stream).await.map_err(failed)?;
         let mut messages = Messages::new(read);
-        let other = handshake::connect(peers, address, to, purpose, &mut messages, &mut write).await?;
+        let other = handshake::connect(peers, address, to, channel, &mut messages, &mut write).await?;
         messages.accept_large();
         peers.met(&other, seen);
         let replaced = replaced(peers.process_of(other.broker_id), other.process);
 
-        let (queue, mut queued) = mpsc::channel::<Bytes>(QUEUE);
+        let (queue, mut queued) = mpsc::channel::<Frame>(QUEUE);
         let waiting = Arc::new(Mutex::new(Waiting::default()));
-        let sent = peers.metrics.sent(purpose.name());
+        let sent = peers.metrics.sent(channel.purpose.name());
         let reader = tokio::spawn({
             let waiting = waiting.clone();
             async move {
@@ -219,8 +221,8 @@ impl Connection {
             // Ends with the connection, whose queue it empties. Dropping `write` then tells the other side.
             async move {
                 while let Some(frame) = queued.recv().await {
-                    sent.count(&frame);
-                    if let Err(e) = send(&mut write, &frame).await {
+                    sent.count(frame.bytes);
+                    if let Err(e) = send(&mut write, frame).await {
                         return close(&waiting, e.to_string());
                     }
                 }

@@ -18,6 +18,11 @@ pub const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 /// How long a connection may stand still in the middle of a message.
 const STALL_LIMIT: Duration = Duration::from_secs(30);
 
+/// Enough for the JSON of most messages.
+const HEAD_BYTES: usize = 1 << 10;
+/// If attachments are smaller on average, copying them costs less than writing each from its own memory.
+const PIECE_BYTES_MIN: usize = 4 << 10;
+
 fn invalid(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
@@ -51,21 +56,31 @@ pub trait Message: Serialize + DeserializeOwned {
     }
 }
 
+/// An encoded message. It shares the memory of large attachments.
+pub struct Frame {
+    pieces: Vec<Bytes>,
+    /// The size of all pieces.
+    pub bytes: usize,
+}
+
 /// Encodes a message as a frame.
-pub fn encode(message: &impl Message) -> io::Result<Bytes> {
-    let mut frame = BytesMut::new();
-    frame.put_i32(0);
-    let mut writer = frame.writer();
-    serde_json::to_writer(&mut writer, message)?;
-    let mut frame = writer.into_inner();
-    message.attached().iter().for_each(|bytes| frame.extend_from_slice(bytes));
-    let size = frame.len() - 4;
+pub fn encode(message: &impl Message) -> io::Result<Frame> {
+    let mut head = Vec::with_capacity(HEAD_BYTES);
+    head.put_i32(0);
+    serde_json::to_writer(&mut head, message)?;
+    let mut pieces = message.attached();
+    let bytes = head.len() + pieces.iter().map(Bytes::len).sum::<usize>();
+    let size = bytes - 4;
     if size > MESSAGE_BYTES_MAX {
         return Err(invalid(format!("a message of {size} bytes is over the limit of {MESSAGE_BYTES_MAX}")));
     }
-    let size = i32::try_from(size).map_err(invalid)?;
-    frame[..4].copy_from_slice(&size.to_be_bytes());
-    Ok(frame.freeze())
+    head[..4].copy_from_slice(&i32::try_from(size).map_err(invalid)?.to_be_bytes());
+    if bytes < (1 + pieces.len()) * PIECE_BYTES_MIN {
+        head.reserve(bytes - head.len());
+        pieces.drain(..).for_each(|piece| head.extend_from_slice(&piece));
+    }
+    pieces.insert(0, head.into());
+    Ok(Frame { pieces, bytes })
 }
 
 fn decode<T: Message>(frame: &Bytes) -> Result<T, DecodeError> {
@@ -76,8 +91,8 @@ fn decode<T: Message>(frame: &Bytes) -> Result<T, DecodeError> {
 }
 
 /// Sends a frame.
-pub async fn send(write: &mut Writer, frame: &Bytes) -> io::Result<()> {
-    timeout(STALL_LIMIT, write.write_all(frame))
+pub async fn send(write: &mut Writer, mut frame: Frame) -> io::Result<()> {
+    timeout(STALL_LIMIT, write.write_all(&mut frame.pieces))
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }

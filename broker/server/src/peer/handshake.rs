@@ -41,6 +41,21 @@ pub enum Purpose {
     Control,
 }
 
+/// Tells the connections of one broker to another apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Channel {
+    pub purpose: Purpose,
+    /// The index of the replica fetcher; 0 for other purposes.
+    #[serde(default)]
+    pub fetcher: u8,
+}
+
+impl From<Purpose> for Channel {
+    fn from(purpose: Purpose) -> Channel {
+        Channel { purpose, fetcher: 0 }
+    }
+}
+
 impl Purpose {
     pub(super) const ALL: [Purpose; 7] = [
         Purpose::Quorum,
@@ -122,7 +137,8 @@ impl fmt::Display for Introduction {
 #[derive(Debug, Serialize, Deserialize)]
 struct Hello {
     versions: (u16, u16),
-    purpose: Purpose,
+    #[serde(flatten)]
+    channel: Channel,
     /// The broker that is expected at this address.
     to: Option<BrokerId>,
     from: Introduction,
@@ -198,7 +214,7 @@ pub async fn connect(
     peers: &Peers,
     address: &str,
     to: Option<BrokerId>,
-    purpose: Purpose,
+    channel: Channel,
     messages: &mut Messages,
     write: &mut Writer,
 ) -> Result<Introduction, PeerError> {
@@ -211,9 +227,9 @@ pub async fn connect(
         },
     };
     let me = peers.me();
-    let hello = Hello { versions: VERSIONS, purpose, to, from: Introduction::clone(&me) };
+    let hello = Hello { versions: VERSIONS, channel, to, from: Introduction::clone(&me) };
     let exchange = async {
-        send(write, &encode(&hello)?).await?;
+        send(write, encode(&hello)?).await?;
         messages.next::<Reply>().await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     };
     let reply = timeout(LIMIT, exchange).await.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?;
@@ -243,7 +259,7 @@ pub async fn connect(
             }
             // One line for each pair of brokers is enough.
             let wrong_clock =
-                clock_ms.filter(|_| purpose == Purpose::Quorum || purpose == Purpose::Heartbeat);
+                clock_ms.filter(|_| matches!(channel.purpose, Purpose::Quorum | Purpose::Heartbeat));
             if let Some(error) = wrong_clock.and_then(|theirs| clock_error(&from, theirs, clock::now_ms())) {
                 tracing::warn!("{error}");
             }
@@ -261,13 +277,13 @@ pub async fn accept(
     peers: &Peers,
     messages: &mut Messages,
     write: &mut Writer,
-) -> io::Result<Option<(Introduction, Purpose)>> {
+) -> io::Result<Option<(Introduction, Channel)>> {
     let greet = async {
         let Some(hello) = messages.next::<Hello>().await? else { return Ok(None) };
-        let Hello { versions, purpose, to, from } = hello;
+        let Hello { versions, channel, to, from } = hello;
         let me = peers.me();
         if from.disk_uuid == me.disk_uuid {
-            send(write, &encode(&Reply::Itself)?).await?;
+            send(write, encode(&Reply::Itself)?).await?;
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it is this broker itself"));
         }
         let version = versions.1.min(VERSIONS.1);
@@ -281,12 +297,12 @@ pub async fn accept(
             objection(&me, &from).or_else(admitted)
         };
         if let Some((why, reason)) = refusal {
-            send(write, &encode(&Reply::Refused { why: why.clone(), reason })?).await?;
+            send(write, encode(&Reply::Refused { why: why.clone(), reason })?).await?;
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
         let (from_me, clock_ms) = (Introduction::clone(&me), Some(clock::now_ms()));
-        send(write, &encode(&Reply::Welcome { version, from: from_me, clock_ms })?).await?;
-        Ok(Some((from, purpose)))
+        send(write, encode(&Reply::Welcome { version, from: from_me, clock_ms })?).await?;
+        Ok(Some((from, channel)))
     };
     timeout(LIMIT, greet).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }

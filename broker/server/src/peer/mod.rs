@@ -2,7 +2,7 @@
 //!
 //! A connection begins with a [handshake](handshake), in which both sides say who they are, and check it. Then one side
 //! sends requests, as many at once as it likes, and the other answers each as soon as it can. There is one connection for
-//! each [`Purpose`] and pair of brokers, so that nothing large delays the heartbeats of the quorum. Connections for records and
+//! each [`Channel`] and pair of brokers, so that nothing large delays the heartbeats of the quorum. Connections for records and
 //! for clients' requests are served by the workers, all others by [the control thread](crate::control).
 //!
 //! To add a request: a variant of [`PeerRequest`] (and of [`PeerResponse`], unless the answer is
@@ -31,7 +31,7 @@ use chronik_protocol::ids::{BrokerId, Uuid};
 use chronik_storage::lock;
 use client::Link;
 use dial::Dialer;
-pub use handshake::{Introduction, Purpose, Reason};
+pub use handshake::{Channel, Introduction, Purpose, Reason};
 pub use message::{PeerRequest, PeerResponse};
 pub use services::{Part, Service, ServiceError, Services};
 pub use stream::{PeerTls, TlsMode};
@@ -106,7 +106,7 @@ pub struct Peers {
     control: Handle,
     dialer: Dialer,
     addresses: Mutex<HashMap<BrokerId, Addresses>>,
-    links: Mutex<HashMap<(BrokerId, Purpose), Arc<Link>>>,
+    links: Mutex<HashMap<(BrokerId, Channel), Arc<Link>>>,
     /// Brokers to which no connection could be opened at last, and why.
     lost: Mutex<BTreeMap<BrokerId, PeerError>>,
     /// When the last request of each broker has arrived on the control thread, by [`chronik_storage::clock::steady_ms`].
@@ -359,7 +359,7 @@ impl Peers {
         if self.is_isolated() {
             return Err(PeerError::Unreachable { address: first, why: "isolated".to_string() });
         }
-        let key = (to, request.purpose());
+        let key = (to, request.channel());
         let link = lock(&self.links).entry(key).or_insert_with(|| Arc::new(Link::new(to, key.1))).clone();
         link.call(self, addresses, request, limit).await
     }

@@ -14,9 +14,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::frame::{DecodeError, Message, Messages, encode, send};
+use super::frame::{DecodeError, Frame, Message, Messages, encode, send};
 use super::stream::{self, Writer};
-use super::{Introduction, PeerRequest, PeerResponse, Peers, Purpose, handshake};
+use super::{Channel, Introduction, PeerRequest, PeerResponse, Peers, Purpose, handshake};
 use crate::logging::LineLimit;
 
 /// A connection with this many requests in progress is not read until one is answered.
@@ -53,7 +53,7 @@ impl Message for Answer {
 
 /// The open connections, and their numbers in the order in which they were accepted. A broker that connects again has given
 /// up its last connection, which may not have noticed.
-type Open = HashMap<(BrokerId, DiskUuid, Purpose), (u64, AbortHandle)>;
+type Open = HashMap<(BrokerId, DiskUuid, Channel), (u64, AbortHandle)>;
 
 static FAILURES: LineLimit = LineLimit::new();
 
@@ -92,15 +92,19 @@ async fn connection(
     stream.set_nodelay(true)?;
     let Some((read, mut write)) = stream::accept(peers.tls.as_ref(), stream).await? else { return Ok(()) };
     let mut messages = Messages::new(read);
-    let Some((caller, purpose)) = handshake::accept(&peers, &mut messages, &mut write).await? else {
+    let Some((caller, channel)) = handshake::accept(&peers, &mut messages, &mut write).await? else {
         return Ok(());
     };
+    let purpose = channel.purpose;
     tracing::debug!(%from, "{caller} has connected for {purpose:?}");
     if let Some(port) = caller.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) {
         peers.met(&caller, SocketAddr::new(from.ip().to_canonical(), port));
     }
-    let key = (caller.broker_id, caller.disk_uuid, purpose);
-    place.keep();
+    let key = (caller.broker_id, caller.disk_uuid, channel);
+    // Additional fetchers must not leave the quorum without a place.
+    if channel.fetcher == 0 {
+        place.keep();
+    }
     messages.accept_large();
     let runtime = peers.runtime(purpose).clone();
     // It ends with this task, and this task with it.
@@ -134,14 +138,14 @@ async fn serve_requests(
     purpose: Purpose,
 ) -> io::Result<()> {
     let (mut messages, mut write) = messages.moved(write)?;
-    let (answers, mut ready) = mpsc::channel::<Bytes>(REQUESTS_MAX);
+    let (answers, mut ready) = mpsc::channel::<Frame>(REQUESTS_MAX);
     let sent = peers.metrics.sent(purpose.name());
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
         while let Some(frame) = ready.recv().await {
-            sent.count(&frame);
+            sent.count(frame.bytes);
             // The reader notices the end of the connection, too.
-            if send(&mut write, &frame).await.is_err() {
+            if send(&mut write, frame).await.is_err() {
                 return;
             }
         }

@@ -5,12 +5,14 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use chronik_tls::{HANDSHAKE_BYTE, Tls, TlsStream};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
+
+use crate::vectored;
 
 const FIRST_BYTE_LIMIT: Duration = Duration::from_secs(5);
 
@@ -113,13 +115,10 @@ impl Reader {
 }
 
 impl Writer {
-    pub async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub async fn write_all(&mut self, pieces: &mut Vec<Bytes>) -> io::Result<()> {
         match self {
-            Writer::Plain(write) => write.write_all(bytes).await,
-            Writer::Tls(write) => {
-                write.write_all(bytes).await?;
-                write.flush().await
-            }
+            Writer::Plain(write) => vectored::write_all(write, pieces).await,
+            Writer::Tls(write) => vectored::write_all(write, pieces).await,
         }
     }
 }

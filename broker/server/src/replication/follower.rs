@@ -1,15 +1,19 @@
-//! Follows the partitions that one other broker leads. Those that are behind are the business of [`super::catching_up`].
+//! Follows the partitions that one other broker leads, with a task for each replica fetcher.
+//! [`super::catching_up`] fetches those that are behind.
 //!
 //! Mostly, two requests are under way. The leader answers one as soon as it has records, and the next one reports what was flushed
 //! of earlier ones. So records keep coming while others are being flushed.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use chronik_core::metadata::record::FETCHERS_LEVEL;
 use chronik_core::replication::Window;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use chronik_storage::changed::ChangedPartitions;
+use chronik_storage::fetchers::{Fetcher, FetcherQueues};
 use chronik_storage::handle::BoxFuture;
 use chronik_storage::replica::Appended;
 use futures::StreamExt;
@@ -34,6 +38,7 @@ type TimedResponse = (ReplicateResponse, Duration);
 #[derive(Default)]
 struct Session {
     id: Uuid,
+    fetcher: Fetcher,
     /// The number of the next request.
     next: u64,
     streams: HashMap<TopicIdPartition, Stream>,
@@ -42,7 +47,7 @@ struct Session {
     /// The records that are being flushed: size, partition, end.
     unflushed: VecDeque<(usize, TopicIdPartition, Offset)>,
     unflushed_bytes: usize,
-    /// The most that the partition of any of these records allows, if that is more than the window.
+    /// The most that the partition of any of these records allows, if that is more than the window. The fetchers share it.
     unflushed_bytes_max: usize,
 }
 
@@ -60,34 +65,43 @@ impl Session {
     }
 }
 
-/// Runs until it is aborted.
-pub async fn follow(replication: Arc<Replication>, leader: BrokerId) {
-    let changed = replication.logs.links.leader(leader);
+/// Runs the fetcher with this index until it is aborted.
+pub async fn follow(replication: Arc<Replication>, leader: BrokerId, index: u8) {
+    let queues = replication.logs.links.leader(leader);
     loop {
-        changed.any().await;
-        let mut session = Session { id: Uuid::new_v4(), ..Session::default() };
-        if let Err(why) = replication.keep_up(leader, &changed, &mut session).await {
+        queues.queue(index).any().await;
+        let fetcher = Fetcher { index, count: replication.fetchers() };
+        queues.set_count(fetcher.count);
+        let mut session = Session { id: Uuid::new_v4(), fetcher, ..Session::default() };
+        if let Err(why) = replication.keep_up(leader, &queues, &mut session).await {
             // A lost connection is in the log already.
             tracing::debug!("partitions of broker {leader} cannot be replicated: {why}");
             sleep(RETRY).await;
-            // Nobody knows what became of the requests, so everything is asked again.
-            session.streams.into_keys().for_each(|id| changed.add(id));
         }
+        // The next session asks for all of them again.
+        session.streams.into_keys().for_each(|id| queues.add(id));
     }
 }
 
 impl Replication {
-    /// Returns when there is nothing to follow.
+    /// The number of fetchers for each leader. It only rises.
+    fn fetchers(&self) -> u8 {
+        let level = self.logs.links.feature_level.load(Ordering::Relaxed);
+        if level >= FETCHERS_LEVEL { self.fetchers } else { 1 }
+    }
+
+    /// Returns when there is nothing to follow, or the partitions have to be divided anew.
     async fn keep_up(
         &self,
         leader: BrokerId,
-        changed: &Arc<ChangedPartitions>,
+        queues: &FetcherQueues,
         session: &mut Session,
     ) -> Result<(), ReplicationError> {
-        loop {
+        let changed = queues.queue(session.fetcher.index);
+        while session.fetcher.count == self.fetchers() {
             let wants_more = session.answers.is_empty() && self.has_room(session);
             if session.may_ask() && (wants_more || !changed.is_empty()) {
-                let request = self.request(leader, changed, session)?;
+                let request = self.request(leader, queues, session)?;
                 if !request.is_empty() || wants_more && !session.streams.is_empty() {
                     session.next += 1;
                     session.answers.push_back(self.ask(leader, request));
@@ -105,6 +119,7 @@ impl Replication {
                 () = changed.any(), if session.may_ask() => {}
             }
         }
+        Ok(())
     }
 
     /// Whether the leader may send more, although some is not flushed yet.
@@ -118,17 +133,25 @@ impl Replication {
         if session.unflushed.is_empty() {
             session.unflushed_bytes_max = 0;
         }
-        session.unflushed_bytes < session.window.bytes().max(session.unflushed_bytes_max)
+        let share = session.unflushed_bytes_max / usize::from(session.fetcher.count);
+        session.unflushed_bytes < session.window.bytes().max(share)
     }
 
     fn request(
         &self,
         leader: BrokerId,
-        changed: &ChangedPartitions,
+        queues: &FetcherQueues,
         session: &mut Session,
     ) -> Result<ReplicateRequest, ReplicationError> {
         let (mut fetches, mut flushed, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
-        for id in changed.take() {
+        let fetcher = session.fetcher;
+        for id in queues.queue(fetcher.index).take() {
+            let owner = Fetcher::of(id, fetcher.count);
+            if owner != fetcher {
+                // It was added while there was only one fetcher.
+                queues.queue(owner.index).add(id);
+                continue;
+            }
             let next = self.logs.get(id).and_then(|partition| partition.next_fetch(leader, false));
             let Some(fetch) = next else {
                 // It was deleted, is behind, or has another leader. Or it is added again when it is truncated.
@@ -152,6 +175,7 @@ impl Replication {
             session: session.id,
             number,
             broker_epoch,
+            fetcher,
             fetches,
             flushed,
             dropped,

@@ -2,7 +2,7 @@
 //! partition's role next to its log, and this carries what they say to each other.
 //!
 //! ```text
-//! follower: a task for each leader          leader: two requests of each follower at a time
+//! follower: fetchers for each leader        leader: two requests of each fetcher at a time
 //!
 //!   what to send, and what was flushed ───────> counts it, moves the high watermark,
 //!                                               answers acks=all
@@ -25,6 +25,7 @@ mod leader;
 mod repair;
 mod round_trip;
 mod service;
+mod session;
 #[cfg(test)]
 mod tests;
 
@@ -37,8 +38,8 @@ use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::lock;
 use chronik_storage::logs::LogManager;
 use error::ReplicationError;
-use leader::Session;
 use round_trip::RoundTrips;
+use session::Session;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -58,8 +59,10 @@ pub struct Replication {
     /// How long a leader lets a follower wait for records. Only a follower that is silent is noticed by this: whatever
     /// happens is told at once.
     poll: Duration,
-    /// By follower.
-    sessions: Mutex<BTreeMap<BrokerId, Session>>,
+    /// `num.replica.fetchers`
+    fetchers: u8,
+    /// By follower, and the index of its fetcher.
+    sessions: Mutex<BTreeMap<(BrokerId, u8), Arc<Session>>>,
     /// Replicas that were fenced may be in sync from now on.
     brokers_changed: Notify,
     throttles: Mutex<Throttles>,
@@ -87,15 +90,21 @@ async fn set_aside(logs: Arc<LogManager>) {
 
 impl Replication {
     /// Begins to follow other brokers, and to be followed. A broker without a peer listener does neither.
-    pub fn start(logs: Arc<LogManager>, metadata: Arc<MetadataStore>, lag_max_ms: i64) -> Option<Arc<Self>> {
+    pub fn start(
+        logs: Arc<LogManager>,
+        metadata: Arc<MetadataStore>,
+        lag_max_ms: i64,
+        fetchers: u8,
+    ) -> Option<Arc<Self>> {
         let poll = Duration::from_millis((lag_max_ms / 4).clamp(1, POLL_MAX_MS).unsigned_abs());
-        Replication::start_polling(logs, metadata, lag_max_ms, poll)
+        Replication::start_polling(logs, metadata, lag_max_ms, fetchers, poll)
     }
 
     fn start_polling(
         logs: Arc<LogManager>,
         metadata: Arc<MetadataStore>,
         lag_max_ms: i64,
+        fetchers: u8,
         poll: Duration,
     ) -> Option<Arc<Self>> {
         let peers = metadata.peers()?.clone();
@@ -105,6 +114,7 @@ impl Replication {
             peers: peers.clone(),
             lag_max_ms,
             poll,
+            fetchers,
             sessions: Mutex::default(),
             brokers_changed: Notify::new(),
             throttles: Mutex::default(),
@@ -135,7 +145,9 @@ impl Replication {
         let mut tasks = lock(&self.tasks);
         for id in brokers {
             if *id != self.logs.links.me && !tasks.has_stopped && tasks.leaders.insert(*id) {
-                tasks.running.spawn(follower::follow(self.clone(), *id));
+                for index in 0..self.fetchers {
+                    tasks.running.spawn(follower::follow(self.clone(), *id, index));
+                }
                 tasks.running.spawn(catching_up::catch_up(self.clone(), *id));
             }
         }

@@ -18,6 +18,7 @@ use chronik_protocol::record_batch::{
 };
 use chronik_storage::admission::Admission;
 use chronik_storage::disk::{DataObserver, Disk};
+use chronik_storage::fetchers::Fetcher;
 use chronik_storage::handle::{Logs, PartitionHandle};
 use chronik_storage::logs;
 use chronik_storage::metrics::StorageMetrics;
@@ -96,7 +97,8 @@ impl Member {
         let image = store.subscribe(Box::new(move |image, changes| subscriber.apply(image, changes)));
         logs.apply(&image, &Changes::between(&before, &image));
         let poll = Duration::from_millis(lag_max_ms.unsigned_abs() / 4);
-        let replication = Replication::start_polling(logs.clone(), store.clone(), lag_max_ms, poll).unwrap();
+        let replication =
+            Replication::start_polling(logs.clone(), store.clone(), lag_max_ms, 1, poll).unwrap();
         Member { node, logs, replication, _dir: dir }
     }
 
@@ -242,7 +244,7 @@ async fn records_are_committed_by_the_replicas_in_sync() {
     // Two are enough.
     let again = &mut members[0];
     again.replication =
-        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS).unwrap();
+        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1).unwrap();
     again.partition(id).notify_subscribers();
     waiting.await.unwrap();
     until("it has everything", || members[0].high_watermark(id) == 3).await;
@@ -282,6 +284,7 @@ async fn a_partition_with_many_records_does_not_hold_back_others() {
             session,
             number,
             broker_epoch,
+            fetcher: Fetcher::default(),
             bytes_max: None,
             fetches,
             flushed,
@@ -300,6 +303,29 @@ async fn a_partition_with_many_records_does_not_hold_back_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_changes_its_number_of_fetchers() {
+    let (mut members, first) = replicated_with(3_600_000, 3).await;
+    let ids = [first, TopicIdPartition { partition: 1, ..first }];
+    for (end, (fetchers, sessions)) in (1..).zip([(4, 2), (1, 1), (16, 2), (16, 2)]) {
+        let again = &mut members[0];
+        again.replication.stop();
+        // As after a restart.
+        again.logs.links.leader(BrokerId(3)).set_count(1);
+        again.replication =
+            Replication::start(again.logs.clone(), again.node.store().clone(), 3_600_000, fetchers).unwrap();
+        ids.iter().for_each(|id| again.partition(*id).notify_subscribers());
+        for id in ids {
+            append(&members[2].partition(id), "a", Until::Committed).await.unwrap();
+            until("the follower learns it", || members[0].high_watermark(id) == end).await;
+        }
+        let of_follower =
+            |it: &&Arc<Session>| it.follower.0 == BrokerId(1) && !lock(&it.wanted).streams.is_empty();
+        assert_eq!(lock(&members[2].replication.sessions).values().filter(of_follower).count(), sessions);
+        assert_eq!(members[2].replication.wanted_by(BrokerId(1)), 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_was_away_catches_up() {
     let (mut members, id) = replicated().await;
     let leader = members[2].partition(id);
@@ -314,7 +340,7 @@ async fn a_replica_that_was_away_catches_up() {
     assert_eq!(members[0].partition(id).is_behind(), Some((BrokerId(3), false)));
     let again = &mut members[0];
     again.replication =
-        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS).unwrap();
+        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1).unwrap();
     until("it is in sync again", || state(&members[2]).isr.len() == 3).await;
     until("it has everything", || members[0].high_watermark(id) == 61).await;
     assert_eq!(members[0].partition(id).is_behind(), None);

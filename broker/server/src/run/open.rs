@@ -201,7 +201,12 @@ pub(super) async fn open(
         .await??
     };
     follow_metadata(&metadata, &logs, &opened_with);
-    let replication = Replication::start(logs.clone(), metadata.clone(), config.replica_lag_max_ms);
+    let replication = Replication::start(
+        logs.clone(),
+        metadata.clone(),
+        config.replica_lag_max_ms,
+        config.replica_fetchers,
+    );
     let tier = Tier::start(store, metadata.clone(), logs.clone(), metrics.tier.clone());
     let tier = tier.context("cannot start the threads `tier`")?;
     health.met("log-recovered");

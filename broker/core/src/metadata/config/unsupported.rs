@@ -2,7 +2,7 @@
 //! mistaken for a typing error.
 
 /// Broker settings that can be changed dynamically in Kafka.
-pub const BROKER_SETTINGS: [&str; 13] = [
+pub const BROKER_SETTINGS: [&str; 12] = [
     "background.threads",
     "log.cleaner.io.buffer.load.factor",
     "log.cleaner.io.buffer.size",
@@ -12,7 +12,6 @@ pub const BROKER_SETTINGS: [&str; 13] = [
     "num.io.threads",
     "num.network.threads",
     "num.recovery.threads.per.data.dir",
-    "num.replica.fetchers",
     "principal.builder.class",
     "remote.log.manager.copier.thread.pool.size",
     "transaction.partition.verification.enable",

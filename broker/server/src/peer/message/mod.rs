@@ -28,7 +28,7 @@ use self::raft::NodeId;
 use self::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
 use self::share::ShareRequest;
 use self::transactions::{TransactionAnswers, TransactionBatch};
-use super::{Part, Purpose};
+use super::{Channel, Part, Purpose};
 
 /// A request to another broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -135,7 +135,16 @@ impl PeerRequest {
     }
 
     /// The connection that it belongs on.
-    pub fn purpose(&self) -> Purpose {
+    pub fn channel(&self) -> Channel {
+        match self {
+            PeerRequest::Replicate(request) => {
+                Channel { purpose: self.purpose(), fetcher: request.fetcher.index }
+            }
+            _ => self.purpose().into(),
+        }
+    }
+
+    fn purpose(&self) -> Purpose {
         match self {
             // Snapshots are large.
             PeerRequest::Quorum { request, .. } if matches!(**request, QuorumRequest::Snapshot { .. }) => {

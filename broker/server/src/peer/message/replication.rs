@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use chronik_core::replication::{Answer, Fetch};
 use chronik_protocol::ids::{BrokerEpoch, TopicIdPartition, Uuid};
+use chronik_storage::fetchers::Fetcher;
 use serde::{Deserialize, Serialize};
 
 use crate::peer::frame::DecodeError;
@@ -16,6 +17,9 @@ pub struct ReplicateRequest {
     pub number: u64,
     /// The follower's incarnation.
     pub broker_epoch: BrokerEpoch,
+    /// Each has its own sessions. There are several only from feature level 11 on.
+    #[serde(default, skip_serializing_if = "Fetcher::is_only_one")]
+    pub fetcher: Fetcher,
     /// Partitions of which the leader shall send the records, from here on.
     pub fetches: Vec<(TopicIdPartition, Fetch)>,
     /// What has been flushed since the last request of those that were sent.

@@ -1,0 +1,129 @@
+//! What a leader remembers of one of a follower's fetchers.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use chronik_core::replication::Fetch;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, Offset, TopicIdPartition, Uuid};
+use chronik_storage::changed::ChangedPartitions;
+use chronik_storage::fetchers::Fetcher;
+use chronik_storage::lock;
+
+use super::error::ReplicationError;
+
+/// How many requests wait for records. With another one, the oldest is answered without.
+const WAITING_MAX: u64 = 2;
+const ENDED: u64 = u64::MAX;
+
+/// Its requests are answered in order.
+pub struct Session {
+    pub id: Uuid,
+    pub follower: (BrokerId, BrokerEpoch),
+    pub fetcher: Fetcher,
+    /// The partitions of this fetcher that have new records, or a new high watermark.
+    pub changed: Arc<ChangedPartitions>,
+    pub turns: Turns,
+    pub wanted: Mutex<Wanted>,
+}
+
+impl Session {
+    /// Locks what the follower wants.
+    ///
+    /// # Errors
+    /// When another session has replaced this one.
+    pub fn with<T>(&self, act: impl FnOnce(&mut Wanted) -> T) -> Result<T, ReplicationError> {
+        let mut wanted = lock(&self.wanted);
+        if self.turns.has_ended() { Err(ReplicationError::UnknownSession) } else { Ok(act(&mut wanted)) }
+    }
+
+    /// From now on, it takes none of the changed partitions, which the next session needs.
+    pub fn end(&self) {
+        let _ = self.with(|_| self.turns.answered.store(ENDED, Ordering::SeqCst));
+        self.changed.wake();
+    }
+}
+
+/// What the follower wants.
+#[derive(Default)]
+pub struct Wanted {
+    pub streams: HashMap<TopicIdPartition, Stream>,
+    /// The partitions of which it may not know the high watermark or the start of the log.
+    pub moved: HashSet<TopicIdPartition>,
+    /// When it was last heard of.
+    pub last_ms: i64,
+    /// The records in one answer, by its last request. A larger batch comes alone.
+    pub answer_bytes: usize,
+}
+
+impl Wanted {
+    /// A partition of which something can be sent.
+    pub fn open(&mut self, partition: TopicIdPartition) -> Option<&mut Stream> {
+        self.streams.get_mut(&partition).filter(|stream| stream.state != StreamState::Over)
+    }
+}
+
+/// The progress of a session's requests. It changes only within [`Session::with`].
+#[derive(Default)]
+pub struct Turns {
+    arrived: AtomicU64,
+    answered: AtomicU64,
+    /// Whether the follower takes records, according to its last request.
+    has_room: AtomicBool,
+}
+
+impl Turns {
+    pub fn arrive(&self, has_room: bool) {
+        self.has_room.store(has_room, Ordering::SeqCst);
+        self.arrived.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub fn answer(&self) {
+        self.answered.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Whether the requests before this one have arrived, which others may have overtaken.
+    pub fn may_arrive(&self, number: u64) -> bool {
+        self.arrived.load(Ordering::SeqCst) >= number || self.has_ended()
+    }
+
+    /// Whether this is the oldest request.
+    pub fn is_next(&self, number: u64) -> bool {
+        self.answered.load(Ordering::SeqCst) == number || self.has_ended()
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.has_room.load(Ordering::SeqCst)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.answered.load(Ordering::SeqCst) == ENDED
+    }
+
+    /// Whether the oldest request must be answered now, even without records. The first one always is: it confirms the session.
+    pub fn is_due(&self, number: u64) -> bool {
+        number == 0 || self.arrived.load(Ordering::SeqCst) > number + WAITING_MAX
+    }
+}
+
+/// A partition whose records are sent as they come.
+pub struct Stream {
+    /// The request that asked for it.
+    pub number: u64,
+    /// The follower's last report.
+    pub reported: Fetch,
+    /// The request that would ask for what is sent next.
+    pub next: Fetch,
+    pub state: StreamState,
+    /// The high watermark and the start of the log that were sent last.
+    pub sent_bounds: Option<(Offset, Offset)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum StreamState {
+    /// The follower's log must be compared with this one first.
+    New,
+    Flowing,
+    /// The logs differ. The follower asks anew when it has truncated its own.
+    Over,
+}
