@@ -17,6 +17,7 @@ use kafka_protocol::messages::{CreateTopicsRequest, FindCoordinatorRequest, Topi
 use kafka_protocol::protocol::StrBytes;
 use serde_json::Value;
 
+use crate::common::cluster::eventually;
 use crate::common::{self, TIMEOUT};
 use crate::dev_cluster;
 use crate::tools::Shell;
@@ -114,7 +115,9 @@ async fn write(client: &mut Client, topic: &str, text: &str) -> Result<()> {
 /// Checks that each partition has records with these texts.
 async fn check(client: &mut Client, topic: &str, texts: &[&str]) -> Result<()> {
     for partition in 0..PARTITIONS {
-        let end = client.list_offset(topic, partition, Position::Latest).await?;
+        // The client may not know yet that a broker is back.
+        let end =
+            eventually(async || Ok(client.list_offset(topic, partition, Position::Latest).await?)).await?;
         let mut found = Vec::new();
         while (found.len() as i64) < end {
             let fetched = client.fetch(topic, partition, found.len() as i64, 1 << 20, 100).await?;

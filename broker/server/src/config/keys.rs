@@ -672,8 +672,11 @@ pub(super) fn nearest(name: &str) -> Option<String> {
         return nearest(key).map(|key| format!("{listener}{key}"));
     }
     let names = KEYS.iter().flat_map(|k| [Some(k.name), k.alias]).flatten().chain(kafka::names());
-    let near = names.map(|known| (distance(name, known), known)).min()?;
-    (near.0 <= 2.max(name.len() / 5)).then(|| near.1.to_string())
+    let most = 2.max(name.len() / 5);
+    // The distance is at least the difference of the lengths, and takes far longer to compute.
+    let candidates = names.filter(|known| known.len().abs_diff(name.chars().count()) <= most);
+    let near = candidates.map(|known| (distance(name, known), known)).min()?;
+    (near.0 <= most).then(|| near.1.to_string())
 }
 
 /// The Levenshtein distance: how many characters must be added, dropped or changed.

@@ -29,6 +29,7 @@ async fn a_broker_whose_process_has_died_is_fenced_before_its_session_ends() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_stops_is_fenced_at_once() {
     let nodes = cluster::<2>().await;
+    until("it serves", || !is_fenced(&nodes[0], 2)).await;
     nodes[1].controller().hand_over(std::time::Duration::from_secs(60)).await;
     assert!(!is_fenced(&nodes[0], 2));
     nodes[1].controller().leave().await;
