@@ -250,6 +250,35 @@ async fn a_session_on_a_new_connection_releases_the_records_of_the_old_one() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_isolation_level_can_be_altered_while_the_group_runs() -> Result<()> {
+    let cluster = start(1, "transaction.state.log.num.partitions: 1", "a", "").await?;
+    let mut producer = Producer::connect(&cluster.running[&1], "tx")?;
+    let mut worker = Worker::new(&cluster).await?;
+    let mut accept = async |expected| {
+        let acquired = worker.take(expected).await?;
+        worker.say(&acquired, |_| Verdict::Accept).await
+    };
+    let alter = async |level| {
+        cluster.expect(&format!("configs alter --group g -c share.isolation.level={level}"), "").await
+    };
+    accept("a1").await?;
+    producer.init(60_000)?;
+    producer.produce("open")?;
+    accept("open1").await?;
+
+    alter("read_committed").await?;
+    producer.produce("aborted")?;
+    producer.end(false)?;
+    producer.produce("committed")?;
+    producer.end(true)?;
+    producer.produce("undecided")?;
+    accept("committed1").await?;
+
+    alter("read_uncommitted").await?;
+    accept("undecided1").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn records_come_from_the_tier_and_a_restore_keeps_what_is_done() -> Result<()> {
     let store = tempfile::tempdir()?;
     let settings = tier::settings(store.path(), "").replace("offsets.topic.num.partitions: 2\n", "");
