@@ -536,6 +536,19 @@ mod tests {
     }
 
     #[test]
+    fn a_long_pass_gives_way_to_a_truncation() {
+        let mut storage = TestStorage::new();
+        let ids = ["a", "b", "c"].map(|name| storage.create_topic(name));
+        ids.into_iter().for_each(|id| produce(&mut storage, id));
+        let (partitions, end) = (ids.map(|id| storage.partition(id).unwrap()), storage.delivered());
+        let uncopied = || partitions.iter().filter(|partition| partition.uncopied_bytes() > 0).count();
+        storage.writer().truncating = true;
+        assert_eq!((storage.writer().copy(&partitions, end, 0).unwrap(), uncopied()), (false, 3));
+        storage.writer().truncating = false;
+        assert_eq!((storage.writer().copy(&partitions, end, 0).unwrap(), uncopied()), (true, 0));
+    }
+
+    #[test]
     fn expired_producers_leave_the_checkpoint() {
         let mut storage = TestStorage::new();
         let id = storage.create_topic("t");

@@ -357,6 +357,11 @@ impl TestStorage {
         self.running().writer.apply_retention();
     }
 
+    #[cfg(test)]
+    pub(crate) fn writer(&mut self) -> &mut SegmentWriter {
+        &mut self.running().writer
+    }
+
     /// What the segment writer does between checkpoints.
     pub fn prepare_compaction(&mut self) {
         let writer = &mut self.running().writer;
