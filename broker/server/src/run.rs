@@ -19,6 +19,7 @@ use chronik_core::setting;
 use chronik_service::panic::ExitOnPanic;
 use chronik_storage::filesystem::needs_space_to_overwrite;
 use chronik_storage::handle::Logs;
+use chronik_storage::wal::Workers;
 use futures::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -47,10 +48,10 @@ const CLIENTS_PART: u32 = 2;
 /// Runs a broker until it receives SIGTERM or SIGINT, or fails.
 pub fn run(config: Config) -> Result<()> {
     let fail_stop = ExitOnPanic::install("chronik");
-    let runtime = runtime(&config)?;
+    let (runtime, workers) = runtime(&config)?;
     let result = runtime.block_on(async {
         let mut signals = Signals::new()?;
-        run_until(config, Box::pin(async move { signals.any().await })).await
+        run_until(config, workers, Box::pin(async move { signals.any().await })).await
     });
     drop(fail_stop);
     // A task that still blocks must not keep the process from ending.
@@ -58,27 +59,36 @@ pub fn run(config: Config) -> Result<()> {
     result
 }
 
-/// The runtime for [`run_until`].
-pub fn runtime(config: &Config) -> Result<Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
+/// The runtime for [`run_until`], and its worker threads.
+pub fn runtime(config: &Config) -> Result<(Runtime, Arc<Workers>)> {
+    let workers = Arc::new(Workers::default());
+    let (parking, unparking) = (workers.clone(), workers.clone());
+    let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.worker_threads.unwrap_or_else(default_workers))
         .max_blocking_threads(64)
         .thread_name("chronik")
         .on_thread_start(chronik_storage::priority::request_short_slices)
+        .on_thread_park(move || parking.park())
+        .on_thread_unpark(move || unparking.unpark())
         .enable_all()
         .build()
-        .context("cannot start the runtime")
+        .context("cannot start the runtime")?;
+    Ok((runtime, workers))
 }
 
 /// Runs a broker until `stop` resolves, or it fails. Its process must end afterwards.
 // With `async fn` or a generic `stop`, most of this crate would be compiled again in each caller's.
-pub fn run_until(config: Config, stop: LocalBoxFuture<'static, ()>) -> LocalBoxFuture<'static, Result<()>> {
+pub fn run_until(
+    config: Config,
+    workers: Arc<Workers>,
+    stop: LocalBoxFuture<'static, ()>,
+) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let descriptors = Shares::of(&config, descriptors::raise_limit())?;
         let metrics = Arc::new(Metrics::new(api::names()));
         let audit = AuditLog::open(&config.audit, config.broker_id, &metrics.audit)
             .context("cannot open chronik.audit.log")?;
-        let result = serve(config, descriptors, metrics, audit.clone(), stop).await;
+        let result = serve(config, workers, descriptors, metrics, audit.clone(), stop).await;
         audit.close();
         result
     })
@@ -116,12 +126,14 @@ impl Signals {
 
 async fn serve(
     config: Config,
+    workers: Arc<Workers>,
     descriptors: Shares,
     metrics: Arc<Metrics>,
     audit: AuditLog,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let (started, started_at) = (Instant::now(), SystemTime::now());
+    let process = open::Process { started_at, workers, peer_connections: descriptors.peers };
     let mut stop = std::pin::pin!(stop);
     let health = Arc::new(Health::new());
     for warning in &config.warnings {
@@ -170,7 +182,7 @@ async fn serve(
 
     let (failure, mut failed) = watch::channel(None);
     let opened = tokio::select! {
-        opened = open::open(config, descriptors.peers, &health, &metrics, audit, failure, started_at) => opened?,
+        opened = open::open(config, process, &health, &metrics, audit, failure) => opened?,
         () = &mut stop => {
             // Nothing has been served yet, and the disk is in a consistent state at any time.
             tracing::info!("stopped during startup");

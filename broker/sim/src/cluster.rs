@@ -117,7 +117,8 @@ impl Cluster {
             ("chronik.data.dir", format!("/0/{DATA_DIR}")),
             ("chronik.wal.dir", format!("/{}/wal", usize::from(has_wal_disk))),
             ("chronik.wal.flush.mode", one_of(&["dsync", "fdatasync"])),
-            ("chronik.wal.in.flight", one_of(&["1", "1", "4"])),
+            ("chronik.wal.in.flight", one_of(&["1", "auto", "4"])),
+            ("num.replica.fetchers", one_of(&["1", "1", "2", "3"])),
         ]);
         if mix.has(Feature::Links) {
             settings.extend(AUTHORIZER.map(|(name, value)| (name, value.to_string())));
@@ -223,8 +224,9 @@ impl Cluster {
                         }
                     });
                 }
-                let runtime = runtime(&config).expect("a runtime");
-                let result = runtime.block_on(run_until(config, Box::pin(async { _ = stopped.await })));
+                let (runtime, workers) = runtime(&config).expect("a runtime");
+                let result =
+                    runtime.block_on(run_until(config, workers, Box::pin(async { _ = stopped.await })));
                 *reported.lock().unwrap_or_else(PoisonError::into_inner) = result.err();
                 os::exit_process();
             });

@@ -38,9 +38,9 @@ pub async fn supervise() {
         let config = config();
         os::spawn_process(HOST, move || {
             provide_token();
-            let runtime = runtime(&config).expect("a runtime");
+            let (runtime, workers) = runtime(&config).expect("a runtime");
             runtime
-                .block_on(run_until(config, Box::pin(std::future::pending())))
+                .block_on(run_until(config, workers, Box::pin(std::future::pending())))
                 .expect("a source without faulty disks");
         });
         wait_until_ended(HOST).await;

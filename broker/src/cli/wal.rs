@@ -94,7 +94,7 @@ fn measure(dir: &Path, out: &mut impl Write) -> Result<()> {
             let (in_flight, rate) = (rate.in_flight, rate.groups_per_second);
             writeln!(out, "  48 KiB groups, {in_flight} in flight: {rate} per second")?;
         }
-        let depth = probe::choose_in_flight(&times, &rates);
+        let depth = times.speed().in_flight();
         writeln!(out, "  a broker would use {} with {depth} in flight", times.best())?;
     }
     Ok(())

@@ -11,6 +11,7 @@ use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::scrub;
 use chronik_core::setting;
+use chronik_core::wal::adaptive::Delay;
 use chronik_protocol::ids::Offset;
 use tokio::sync::watch;
 
@@ -309,4 +310,9 @@ pub fn observe_group(metrics: &WalMetrics, facts: &GroupFacts<'_>, records: u64)
     metrics.group_bytes.observe(facts.bytes as u64);
     metrics.padding_bytes.inc_by(facts.padding as u64);
     metrics.flush.observe(facts.flush_us);
+    match facts.delay {
+        Some(Delay::BusyWorkers) => _ = metrics.delayed_for_workers.inc(),
+        Some(Delay::Producers { .. }) => _ = metrics.delayed_for_producers.inc(),
+        None => {}
+    }
 }

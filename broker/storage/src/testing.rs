@@ -471,6 +471,7 @@ impl TestStorage {
             engine: Engine::Pwrite,
             mode: ChosenMode::new(FlushMode::Fdatasync, 2, "test"),
             other_modes: Vec::new(),
+            workers: None,
             profiles: observer.profiles.definitions(),
         };
         let (wal, recovered) = logs::open(&data_dir, options, ProducerBudget::UNLIMITED).unwrap().split();

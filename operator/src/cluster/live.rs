@@ -205,7 +205,7 @@ mod tests {
         spec.wal_profiles = profiles.iter().map(|(n, p)| (n.to_string(), p.clone())).collect();
         spec.config = config.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect();
         spec.default_wal_profile = default.map(str::to_string);
-        settings::live(&spec)
+        settings::live(&spec, None)
     }
 
     /// The settings that the brokers have after these steps.
@@ -259,8 +259,9 @@ mod tests {
         let mut spec = small().spec;
         (spec.restore_from, spec.config) =
             (Some("old".into()), [("log.retention.bytes".into(), "7".into())].into());
-        let changes =
-            Vec::from_iter(steps(&settings::live(&spec), &found).iter().map(|it| describe(&it.changes[0])));
+        let changes = Vec::from_iter(
+            steps(&settings::live(&spec, None), &found).iter().map(|it| describe(&it.changes[0])),
+        );
         assert_eq!(changes, ["log.retention.bytes=7", "message.max.bytes removed"]);
     }
 

@@ -485,7 +485,7 @@ impl Reconciler<'_> {
     /// Applies live settings and WAL profiles, as soon as a broker is ready.
     async fn apply_live_settings(&mut self) {
         let Some(id) = &self.outcome.cluster_id else { return };
-        let wanted = settings::live(&self.cluster.spec);
+        let wanted = settings::live(&self.cluster.spec, self.facts.view().map(|view| view.feature_level));
         let outcome = live::apply(self.ctx, &self.cluster, &self.names, &self.facts, id, &wanted).await;
         if !outcome.altered().is_empty() {
             let note = format!("changed without a restart: {}", outcome.altered().join(", "));

@@ -88,11 +88,14 @@ pub const PROFILE_FIELDS: [&str; 7] = [
 /// The built-in WAL profiles. Brokers do not distinguish a field that was set to its built-in value from an unset one,
 /// so the operator has to know these values. A test compares them with the broker's own definitions.
 pub const BUILT_IN_PROFILES: [(&str, [&str; 7]); 4] = [
-    ("high", ["pipelined", "100000", "10000", "50000000", "50000", "67108864", "durable"]),
+    ("high", ["adaptive", "100000", "10000", "50000000", "50000", "67108864", "durable"]),
     ("low", ["pipelined", "2000", "1000", "1048576", "5000", "8388608", "durable"]),
     ("medium", ["adaptive", "10000", "5000", "10000000", "20000", "33554432", "durable"]),
     ("ultra", ["hybrid", "5000", "50000", "50000000", "100000", "134217728", "durable"]),
 ];
+
+/// Below this feature level, brokers may be of a version in which `high` is `pipelined`, and `adaptive` delays lone producers.
+const ADAPTIVE_HIGH_LEVEL: u16 = 11;
 
 pub const DATA_DIR: &str = "/var/lib/chronik/data";
 const WAL_DIR: &str = "/var/lib/chronik-wal/wal";
@@ -165,7 +168,8 @@ impl Live {
     }
 }
 
-pub fn live(spec: &ChronikClusterSpec) -> Live {
+/// For brokers with this feature level, if it is known.
+pub fn live(spec: &ChronikClusterSpec, feature_level: Option<u16>) -> Live {
     let mut settings: BTreeMap<String, String> =
         spec.config.iter().filter(|(name, _)| is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();
     if let Some(profile) = &spec.default_wal_profile {
@@ -174,17 +178,29 @@ pub fn live(spec: &ChronikClusterSpec) -> Live {
     if spec.tier.as_ref().is_some_and(|tier| tier.all_topics) {
         settings.insert(ALL_TOPICS.into(), true.to_string());
     }
-    let profiles =
-        spec.wal_profiles.iter().map(|(name, profile)| (name.clone(), profile_fields(name, profile)));
+    let profiles = spec
+        .wal_profiles
+        .iter()
+        .map(|(name, profile)| (name.clone(), profile_fields(name, profile, feature_level)));
     Live { profiles: profiles.collect(), settings, is_restored: spec.restore_from.is_some() }
 }
 
-fn profile_fields(name: &str, profile: &WalProfile) -> BTreeMap<&'static str, String> {
+fn profile_fields(
+    name: &str,
+    profile: &WalProfile,
+    feature_level: Option<u16>,
+) -> BTreeMap<&'static str, String> {
     let built_in = built_in(name);
-    let base = built_in.or_else(|| self::built_in("high"));
+    let mut base = built_in.or_else(|| self::built_in("high")).copied();
+    if let Some([policy, ..]) = &mut base
+        && (name == "high" || built_in.is_none())
+        && feature_level.is_some_and(|level| level < ADAPTIVE_HIGH_LEVEL)
+    {
+        *policy = "pipelined";
+    }
     let mut fields = BTreeMap::new();
     for (n, field) in PROFILE_FIELDS.into_iter().enumerate() {
-        let default = base.and_then(|values| values.get(n)).copied();
+        let default = base.and_then(|values| values.get(n).copied());
         let value = value_of(profile, field).or_else(|| default.map(str::to_string));
         if let Some(value) = value
             && (built_in.is_none() || Some(value.as_str()) != default)
@@ -263,12 +279,25 @@ mod tests {
     }
 
     #[test]
+    fn profiles_keep_their_policy_until_all_brokers_are_upgraded() {
+        let mut spec = small().spec;
+        let profiles = serde_json::json!({"high": {"policy": "adaptive"}, "own": {}, "medium": {}});
+        spec.wal_profiles = serde_json::from_value(profiles).unwrap();
+        let policies = |level| {
+            let profiles = live(&spec, Some(level)).profiles;
+            ["high", "own", "medium"].map(|name| profiles[name].get("policy").cloned().unwrap_or_default())
+        };
+        assert_eq!(policies(10), ["adaptive", "pipelined", ""]);
+        assert_eq!(policies(11), ["", "adaptive", ""]);
+    }
+
+    #[test]
     fn every_setting_is_either_static_or_live() {
         let mut spec = small().spec;
         for setting in &BROKER_SETTINGS {
             spec.config.insert(setting.name.to_string(), "x".to_string());
         }
-        let (fixed, live) = (static_settings(&spec, "id"), live(&spec).settings);
+        let (fixed, live) = (static_settings(&spec, "id"), live(&spec, None).settings);
         for setting in &BROKER_SETTINGS {
             assert!(fixed.contains_key(setting.name) != live.contains_key(setting.name), "{}", setting.name);
             assert_eq!(live.contains_key(setting.name), setting.update == Update::Dynamic);

@@ -12,11 +12,13 @@ use std::collections::VecDeque;
 
 use chronik_protocol::ids::WalPosition;
 
+use super::adaptive::{Adaptive, Delay, Flushed, Queued};
 use super::format::{
-    BLOCK, Entry, FILE_HEADER_LEN, FileHeader, GROUP_HEADER_LEN, ITEM_LEN, Item, Layout, round_up,
+    BLOCK, Entry, FILE_HEADER_LEN, FileHeader, GROUP_HEADER_LEN, GroupBuffer, ITEM_LEN, Item, Layout,
+    round_up,
 };
 use super::policy::{GroupPolicy, Load, policy_of};
-use super::profile::WalProfile;
+use super::profile::{PolicyKind, WalProfile};
 
 /// The largest entry body: the format has 32 bits for the length of a group. A file is made as large as it needs.
 pub const ENTRY_BYTES_MAX: u64 = u32::MAX as u64 / 2;
@@ -92,6 +94,8 @@ pub struct Done<C, B> {
     pub queued_us: u64,
     /// From submission to completion, in microseconds.
     pub flush_us: u64,
+    /// Why the adaptive policy has kept it open.
+    pub delay: Option<Delay>,
     pub is_seal: bool,
 }
 
@@ -117,6 +121,7 @@ struct InFlight<C, B> {
     padding: usize,
     queued_us: u64,
     submitted_us: u64,
+    delay: Option<Delay>,
     is_seal: bool,
     done: Option<(B, u64)>,
 }
@@ -142,7 +147,11 @@ pub struct GroupCommit<C, B> {
     /// The end of the last group with entries.
     data_end: WalPosition,
     sequence: u64,
-    flush_us: u64,
+    adaptive: Adaptive,
+    workers_are_busy: bool,
+    delay: Option<Delay>,
+    /// The first [`GroupCommit::delay`] of the next group.
+    first_delay: Option<Delay>,
     idle_since_us: u64,
     failed: bool,
 }
@@ -164,7 +173,10 @@ impl<C: Clone, B> GroupCommit<C, B> {
             recorded: file.base,
             data_end: file.base,
             sequence: 0,
-            flush_us: 0,
+            adaptive: Adaptive::default(),
+            workers_are_busy: false,
+            delay: None,
+            first_delay: None,
             idle_since_us: now_us,
             failed: false,
         };
@@ -196,6 +208,11 @@ impl<C: Clone, B> GroupCommit<C, B> {
         self.max_in_flight = max_in_flight.max(1);
     }
 
+    /// Whether none of the threads that submit entries is idle.
+    pub fn set_workers_busy(&mut self, are_busy: bool) {
+        self.workers_are_busy = are_busy;
+    }
+
     pub fn durable(&self) -> WalPosition {
         self.durable
     }
@@ -222,6 +239,11 @@ impl<C: Clone, B> GroupCommit<C, B> {
         self.queue.len()
     }
 
+    /// Whether entries wait for each other's flushes.
+    pub fn is_contended(&self) -> bool {
+        !self.in_flight.is_empty() || !self.queue.is_empty() || self.adaptive.is_contended()
+    }
+
     /// Adds an entry. Its body must not exceed [`ENTRY_BYTES_MAX`].
     pub fn push(&mut self, mut entry: Entry<C>, now_us: u64) {
         if entry.profile >= self.lanes.len() {
@@ -231,30 +253,59 @@ impl<C: Clone, B> GroupCommit<C, B> {
         lane.load.waiting_records += u64::from(entry.records);
         lane.load.waiting_bytes += entry.body.len() as u64;
         lane.oldest_us.get_or_insert(now_us);
+        self.adaptive.arrived(now_us);
         self.queue.push_back(Waiting { entry, arrived_us: now_us });
     }
 
     /// What to do now. With `stopping`, waiting entries and the durable position are written at once.
-    pub fn poll(&self, now_us: u64, stopping: bool) -> Step {
+    pub fn poll(&mut self, now_us: u64, stopping: bool) -> Step {
+        self.delay = None;
         if self.failed || !self.has_free_slot() {
             return Step::Wait { until_us: None };
         }
         let Some(first) = self.queue.front() else {
             return self.poll_seal(now_us, stopping);
         };
+        let queued = Queued {
+            entries: self.queue.len() as u64,
+            bytes: self.waiting_bytes(),
+            oldest_us: first.arrived_us,
+        };
+        let open =
+            self.adaptive_profile().and_then(|_| self.adaptive.delay(queued, self.workers_are_busy, now_us));
+        let open_until_us = open.map_or(0, |(until_us, _)| until_us);
         let due_us = self
             .lanes
             .iter()
             .filter_map(|lane| {
-                let load = Load { flush_us: self.flush_us, ..lane.load };
+                let load = Load { open_until_us, ..lane.load };
                 Some(lane.policy.due_us(lane.oldest_us?, &load))
             })
             .min()
             .unwrap_or(now_us);
         if due_us > now_us && !stopping {
+            self.delay = open.map(|(_, delay)| delay);
+            self.first_delay = self.first_delay.or(self.delay);
             return Step::Wait { until_us: Some(due_us) };
         }
         self.write_if_it_fits(group_bound(1, first.entry.body.len() as u64))
+    }
+
+    /// Why the adaptive policy keeps the next group open, as of the last [`GroupCommit::poll`].
+    pub fn delay(&self) -> Option<Delay> {
+        self.delay
+    }
+
+    /// The index of an adaptive profile that has waiting entries.
+    pub fn adaptive_profile(&self) -> Option<usize> {
+        self.lanes
+            .iter()
+            .position(|lane| lane.oldest_us.is_some() && lane.limits.policy == PolicyKind::Adaptive)
+    }
+
+    /// The size of the entries that wait for a group.
+    pub fn waiting_bytes(&self) -> u64 {
+        self.lanes.iter().map(|lane| lane.load.waiting_bytes).sum()
     }
 
     fn poll_seal(&self, now_us: u64, stopping: bool) -> Step {
@@ -285,8 +336,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
 
     /// Forms the next group from the front of the queue, in arrival order, up to the profiles' limits and the space
     /// left in the file; or a seal when nothing is waiting. Call it only when [`GroupCommit::poll`] returned
-    /// [`Step::Write`].
-    pub fn take<A: AsMut<[u8]>>(&mut self, now_us: u64, alloc: impl FnOnce(usize) -> A) -> Submission<A> {
+    /// [`Step::Write`]. `alloc` returns an empty buffer of a capacity.
+    pub fn take<A: GroupBuffer>(&mut self, now_us: u64, alloc: impl FnOnce(usize) -> A) -> Submission<A> {
         let room = self.file.end() - self.next.0;
         let mut tallies: Vec<Tally> = Vec::new();
         let mut entries: Vec<Entry<C>> = Vec::with_capacity(self.queue.len().min(4096));
@@ -318,10 +369,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
         tallies.retain(|t| t.entries > 0);
         self.forget_waiting(&tallies);
 
-        let (layout, firsts) = Layout::plan(&entries);
+        let layout = Layout::plan(&entries);
         let mut buf = alloc(layout.group_len);
-        let out = &mut buf.as_mut()[..layout.group_len];
-        layout.encode(&entries, self.file.generation, self.next, self.durable, out);
+        layout.encode(&entries, self.file.generation, self.next, self.durable, &mut buf);
         let (position, len) = (self.next, layout.group_len);
         let end = WalPosition(position.0 + len as u64);
         let is_seal = entries.is_empty();
@@ -329,11 +379,11 @@ impl<C: Clone, B> GroupCommit<C, B> {
         let runs = layout
             .items
             .iter()
-            .zip(firsts)
-            .map(|(item, first)| DoneRun {
+            .zip(&layout.ends)
+            .map(|(item, (first, _))| DoneRun {
                 item: *item,
                 position: WalPosition(position.0 + u64::from(item.body_at)),
-                client: entries[first].client.clone(),
+                client: entries[*first].client.clone(),
             })
             .collect();
         self.sequence += 1;
@@ -346,6 +396,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             padding,
             queued_us: now_us.saturating_sub(oldest_us),
             submitted_us: now_us,
+            delay: self.first_delay.take(),
             is_seal,
             done: None,
         });
@@ -353,6 +404,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         self.recorded = self.durable;
         if !is_seal {
             self.data_end = end;
+            self.adaptive.taken(now_us);
         }
         Submission {
             sequence: self.sequence,
@@ -397,7 +449,12 @@ impl<C: Clone, B> GroupCommit<C, B> {
         while let Some(group) = self.in_flight.pop_front_if(|g| g.done.is_some()) {
             let Some((buf, done_us)) = group.done else { break };
             let flush_us = done_us.saturating_sub(group.submitted_us);
-            self.flush_us = if self.flush_us == 0 { flush_us } else { (self.flush_us * 7 + flush_us) / 8 };
+            if !group.is_seal {
+                let entries = group.tallies.iter().map(|tally| tally.entries).sum();
+                let is_serial = self.max_in_flight == 1;
+                self.adaptive
+                    .flushed(Flushed { entries, flush_us, at_us: now_us, is_serial }, !self.queue.is_empty());
+            }
             self.durable = group.end;
             durable.push(Done {
                 position: group.position,
@@ -408,6 +465,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 padding: group.padding,
                 queued_us: group.queued_us,
                 flush_us,
+                delay: group.delay,
                 is_seal: group.is_seal,
             });
         }

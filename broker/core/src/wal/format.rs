@@ -396,11 +396,32 @@ pub struct Entry<C> {
     pub client: C,
 }
 
-/// The layout of a group: its runs, and the position of each entry's body.
+/// Memory that a group is written into from its start to its end, so that it need not be initialized first.
+pub trait GroupBuffer: AsMut<[u8]> {
+    fn append(&mut self, bytes: &[u8]);
+    fn append_zeros(&mut self, len: usize);
+}
+
+impl GroupBuffer for Vec<u8> {
+    fn append(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+
+    fn append_zeros(&mut self, len: usize) {
+        self.resize(self.len() + len, 0);
+    }
+}
+
+/// The payload's checksum is computed in steps of about this size, while the bytes are in the processor's cache.
+const CHECKSUM_STEP_BYTES: usize = 128 << 10;
+
+/// The layout of a group: its runs, and the entries of each.
 pub struct Layout {
     pub items: Vec<Item>,
-    /// The position of each entry's body, relative to the start of the group.
-    places: Vec<u32>,
+    /// For each run, the indexes of its first and its last entry.
+    pub ends: Vec<(usize, usize)>,
+    /// For each entry, the index of the next one of its run.
+    next: Vec<Option<usize>>,
     payload_len: u32,
     /// The length of the group including padding.
     pub group_len: usize,
@@ -408,62 +429,49 @@ pub struct Layout {
 
 impl Layout {
     /// Combines the appends of each partition into one run, so that a reader gets them as one slice. The order of a
-    /// partition's entries is preserved, the order between partitions is not. Also returns the index of the first
-    /// entry of each run.
-    pub fn plan<C>(entries: &[Entry<C>]) -> (Layout, Vec<usize>) {
+    /// partition's entries is preserved, the order between partitions is not.
+    pub fn plan<C>(entries: &[Entry<C>]) -> Layout {
         let mut items: Vec<Item> = Vec::with_capacity(entries.len().min(64));
-        let mut firsts: Vec<usize> = Vec::with_capacity(entries.len().min(64));
-        let mut run_of: Vec<u32> = Vec::with_capacity(entries.len());
-        let mut latest: std::collections::HashMap<TopicIdPartition, u32, RunHash> =
+        let mut ends: Vec<(usize, usize)> = Vec::with_capacity(entries.len().min(64));
+        let mut next = vec![None; entries.len()];
+        let mut latest: std::collections::HashMap<TopicIdPartition, usize, RunHash> =
             std::collections::HashMap::default();
         for (n, e) in entries.iter().enumerate() {
             let joined = latest.get(&e.tp).copied().filter(|run| {
-                let run = &items[*run as usize];
+                let run = &items[*run];
                 let both_appends = e.kind == EntryKind::Append && run.kind == EntryKind::Append;
                 both_appends && run.last + 1 == e.first && run.leader_epoch == e.leader_epoch
             });
-            let run = joined.unwrap_or_else(|| {
-                firsts.push(n);
-                items.push(Item {
-                    kind: e.kind,
-                    tp: e.tp,
-                    first: e.first,
-                    last: e.last,
-                    leader_epoch: e.leader_epoch,
-                    body_at: 0,
-                    body_len: 0,
-                    records: 0,
-                });
-                latest.insert(e.tp, items.len() as u32 - 1);
-                items.len() as u32 - 1
+            if let Some(run) = joined {
+                next[std::mem::replace(&mut ends[run].1, n)] = Some(n);
+                let item = &mut items[run];
+                item.last = e.last;
+                item.body_len += e.body.len() as u32;
+                item.records += e.records;
+                continue;
+            }
+            latest.insert(e.tp, items.len());
+            ends.push((n, n));
+            items.push(Item {
+                kind: e.kind,
+                tp: e.tp,
+                first: e.first,
+                last: e.last,
+                leader_epoch: e.leader_epoch,
+                body_at: 0,
+                body_len: e.body.len() as u32,
+                records: e.records,
             });
-            let item = &mut items[run as usize];
-            item.last = e.last;
-            item.body_len += e.body.len() as u32;
-            item.records += e.records;
-            run_of.push(run);
         }
         let mut at = (GROUP_HEADER_LEN + items.len() * ITEM_LEN) as u32;
         let payload_at = at;
-        let mut cursors: Vec<u32> = Vec::with_capacity(items.len());
         for item in &mut items {
             item.body_at = at;
-            cursors.push(at);
             at += item.body_len;
         }
-        let places = run_of
-            .iter()
-            .zip(entries)
-            .map(|(run, e)| {
-                let cursor = &mut cursors[*run as usize];
-                let place = *cursor;
-                *cursor += e.body.len() as u32;
-                place
-            })
-            .collect();
         let payload_len = at - payload_at;
         let group_len = round_up(at as usize + items.len() * ITEM_LEN + GROUP_HEADER_LEN);
-        (Layout { items, places, payload_len, group_len }, firsts)
+        Layout { items, ends, next, payload_len, group_len }
     }
 
     /// Bytes of padding in the group.
@@ -471,33 +479,25 @@ impl Layout {
         self.group_len - 2 * (GROUP_HEADER_LEN + self.items.len() * ITEM_LEN) - self.payload_len as usize
     }
 
-    /// Writes the group into `out`, which must be [`Layout::group_len`] bytes long and is overwritten completely.
-    /// This is the only copy of the record bytes, and base offsets and leader epochs are set in it.
+    /// Writes the [`Layout::group_len`] bytes of the group into `out`, which must be empty. This is the only copy of the record
+    /// bytes, and base offsets and leader epochs are set in it.
     pub fn encode<C>(
         &self,
         entries: &[Entry<C>],
         generation: u64,
         position: WalPosition,
         durable: WalPosition,
-        out: &mut [u8],
+        out: &mut impl GroupBuffer,
     ) -> GroupHeader {
         let directory_len = self.items.len() * ITEM_LEN;
         let payload_at = GROUP_HEADER_LEN + directory_len;
-        let payload_end = payload_at + self.payload_len as usize;
+        out.append_zeros(payload_at);
+        let payload_crc = self.append_payload(entries, out);
+        out.append_zeros(self.group_len - payload_at - self.payload_len as usize);
+        let out = out.as_mut();
         for (n, item) in self.items.iter().enumerate() {
             encode_item(&mut out[GROUP_HEADER_LEN + n * ITEM_LEN..], item);
         }
-        for (e, place) in entries.iter().zip(&self.places) {
-            let at = *place as usize;
-            put(out, at, &e.body);
-            if e.patch {
-                // Fails only for a body shorter than a batch header, and such a body is never accepted.
-                let patched = patch_base(&mut out[at..at + e.body.len()], e.first, e.leader_epoch);
-                debug_assert!(patched.is_ok());
-            }
-        }
-        let tail_at = self.group_len - GROUP_HEADER_LEN;
-        out[payload_end..tail_at - directory_len].fill(0);
         let header = GroupHeader {
             generation,
             position,
@@ -505,8 +505,9 @@ impl Layout {
             group_len: self.group_len as u32,
             payload_len: self.payload_len,
             items: self.items.len() as u32,
-            payload_crc: crc32c::crc32c(&out[payload_at..payload_end]),
+            payload_crc,
         };
+        let tail_at = self.group_len - GROUP_HEADER_LEN;
         out.copy_within(GROUP_HEADER_LEN..payload_at, tail_at - directory_len);
         for (at, magic) in [(0, HEAD_MAGIC), (tail_at, TAIL_MAGIC)] {
             encode_header(&mut out[at..at + GROUP_HEADER_LEN], magic, &header);
@@ -514,6 +515,27 @@ impl Layout {
             put(out, at + GROUP_HEADER_LEN - 4, &crc.to_le_bytes());
         }
         header
+    }
+
+    /// Returns the checksum of what it has appended.
+    fn append_payload<C>(&self, entries: &[Entry<C>], out: &mut impl GroupBuffer) -> u32 {
+        let (mut crc, mut checked) = (0, out.as_mut().len());
+        for (first, _) in &self.ends {
+            for e in std::iter::successors(Some(*first), |n| self.next[*n]).map(|n| &entries[n]) {
+                out.append(&e.body);
+                let filled = out.as_mut();
+                let end = filled.len();
+                if e.patch {
+                    // Fails only for a body shorter than a batch header, and such a body is never accepted.
+                    let patched = patch_base(&mut filled[end - e.body.len()..], e.first, e.leader_epoch);
+                    debug_assert!(patched.is_ok());
+                }
+                if end - checked >= CHECKSUM_STEP_BYTES {
+                    (crc, checked) = (crc32c::crc32c_append(crc, &filled[checked..]), end);
+                }
+            }
+        }
+        crc32c::crc32c_append(crc, &out.as_mut()[checked..])
     }
 }
 

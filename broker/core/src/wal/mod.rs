@@ -1,5 +1,6 @@
 //! The write-ahead log: entry format, group commit, the pool of files, recovery.
 
+pub mod adaptive;
 pub mod commit;
 pub mod format;
 pub mod pacing;

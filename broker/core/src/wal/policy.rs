@@ -12,8 +12,8 @@ pub struct Load {
     /// Records and bytes of this profile that are waiting for a group.
     pub waiting_records: u64,
     pub waiting_bytes: u64,
-    /// The recent duration of writing one group, in microseconds; 0 if nothing has been measured yet.
-    pub flush_us: u64,
+    /// Until when [`super::adaptive`] keeps the next group open; 0 if it is due.
+    pub open_until_us: u64,
 }
 
 /// Returns when an entry that arrived at `arrived_us` becomes due, in microseconds of the same clock.
@@ -29,16 +29,14 @@ impl GroupPolicy for Pipelined {
     }
 }
 
-/// Waits for up to half the duration of a flush; the more records are waiting the shorter, and not at all from 16 on.
+/// Due when [`super::adaptive`] closes the group, at the latest after `max_delay_us`.
 struct Adaptive {
     max_delay_us: u64,
 }
 
 impl GroupPolicy for Adaptive {
     fn due_us(&self, arrived_us: u64, load: &Load) -> u64 {
-        let patience = (load.flush_us / 2).min(self.max_delay_us);
-        let left = 16u64.saturating_sub(load.waiting_records);
-        arrived_us + patience * left / 16
+        load.open_until_us.clamp(arrived_us, arrived_us + self.max_delay_us)
     }
 }
 
@@ -108,11 +106,10 @@ mod tests {
 
     #[test]
     fn each_policy_waits_as_documented() {
-        let load = |n| Load { waiting_records: n, waiting_bytes: 256 * n, flush_us: 200 };
+        let load = |n| Load { waiting_records: n, waiting_bytes: 256 * n, open_until_us: 200 };
         assert_eq!(due(PolicyKind::Pipelined, 5, load(1)), 5);
-        assert_eq!(due(PolicyKind::Adaptive, 0, load(0)), 100, "half a flush at most");
-        assert_eq!(due(PolicyKind::Adaptive, 0, load(8)), 50, "less when more are waiting");
-        assert_eq!(due(PolicyKind::Adaptive, 0, load(16)), 0);
+        assert_eq!(due(PolicyKind::Adaptive, 0, load(8)), 200);
+        assert_eq!(due(PolicyKind::Adaptive, 300, load(8)), 300);
         assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, load(10)), 100_000);
         assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, load(11)), 50_000);
         assert_eq!(due(PolicyKind::AdaptiveThresholds, 0, load(101)), 10_000);

@@ -1,7 +1,6 @@
 //! WAL profiles: how quickly a topic's records are committed, and how many may be queued.
 //!
-//! A profile's limits are upper bounds, not a schedule: with the `pipelined` policy a group is written as soon as the
-//! device is free, and the limits only restrict how large it may have become.
+//! A profile's limits are upper bounds, not a schedule: its policy decides when a group is written.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +11,11 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PolicyKind {
-    /// Commit as soon as the device has a free slot, and collect entries while it is busy. The default.
+    /// Commit as soon as the device has a free slot, and collect entries while it is busy.
     Pipelined,
-    /// Wait briefly: the longer the queue the shorter, and at most half the measured flush time.
+    /// Wait only while that saves processor time or a flush: see [`super::adaptive`]. The default.
     Adaptive,
-    /// Like `adaptive`, with fixed thresholds (over 100 waiting: 10 ms; over 10: 50 ms; else 100 ms). Kept for
+    /// Wait by fixed thresholds (over 100 waiting: 10 ms; over 10: 50 ms; else 100 ms). Kept for
     /// comparison in the benchmark.
     AdaptiveThresholds,
     /// After an interval or at a size, whichever comes first.
@@ -100,7 +99,7 @@ const MIB: u64 = 1 << 20;
 /// The built-in profiles, each with a one-line description.
 pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
     let high = WalProfile {
-        policy: PolicyKind::Pipelined,
+        policy: PolicyKind::Adaptive,
         max_delay_us: 100_000,
         max_group_records: 10_000,
         max_group_bytes: 50_000_000,
@@ -109,6 +108,7 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
         ack: AckMode::Durable,
     };
     let low = WalProfile {
+        policy: PolicyKind::Pipelined,
         max_delay_us: 2_000,
         max_group_records: 1_000,
         max_group_bytes: MIB,
@@ -117,7 +117,6 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
         ..high.clone()
     };
     let medium = WalProfile {
-        policy: PolicyKind::Adaptive,
         max_delay_us: 10_000,
         max_group_records: 5_000,
         max_group_bytes: 10_000_000,
@@ -136,8 +135,8 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
     };
     BTreeMap::from([
         ("low", (low, "small groups, short queue: the least waiting under load")),
-        ("medium", (medium, "gathers for up to half a flush before it writes")),
-        ("high", (high, "writes as soon as the device is free; large limits")),
+        ("medium", (medium, "adapts to load and disk; medium limits")),
+        ("high", (high, "adapts to load and disk; large limits")),
         ("ultra", (ultra, "gathers by size or 5 ms: the fewest, largest flushes")),
     ])
 }

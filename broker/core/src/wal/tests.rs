@@ -101,7 +101,7 @@ impl Log {
         loop {
             match self.commit.poll(self.now_us, false) {
                 Step::Write => {
-                    let s = self.commit.take(self.now_us, |n| vec![0xAA; n]);
+                    let s = self.commit.take(self.now_us, Vec::with_capacity);
                     self.disk.write(s.slot, s.file_offset, &s.buf);
                     done.extend(self.commit.written(s.sequence, s.buf, self.now_us));
                 }
@@ -170,9 +170,9 @@ fn an_idle_log_seals_once() {
 fn groups_are_durable_in_log_order_only() {
     let mut log = Log::new();
     log.push(0, 1, b"a");
-    let a = log.commit.take(0, |n| vec![0; n]);
+    let a = log.commit.take(0, Vec::with_capacity);
     log.push(0, 2, b"b");
-    let b = log.commit.take(0, |n| vec![0; n]);
+    let b = log.commit.take(0, Vec::with_capacity);
     log.push(0, 3, b"c");
     assert_eq!(log.commit.poll(0, false), Step::Wait { until_us: None }, "two slots, both busy");
     assert!(log.commit.written(b.sequence, b.buf, 5).is_empty());
@@ -184,9 +184,9 @@ fn groups_are_durable_in_log_order_only() {
 fn nothing_is_acknowledged_after_a_failure() {
     let mut log = Log::new();
     log.push(0, 1, b"a");
-    let a = log.commit.take(0, |n| vec![0; n]);
+    let a = log.commit.take(0, Vec::with_capacity);
     log.push(0, 2, b"b");
-    let b = log.commit.take(0, |n| vec![0; n]);
+    let b = log.commit.take(0, Vec::with_capacity);
     log.push(0, 3, b"c");
     let mut waiting = log.commit.fail();
     waiting.sort_unstable();
@@ -217,9 +217,9 @@ fn a_torn_tail_is_cut_and_never_returns() {
     log.push(0, 0, b"kept");
     log.drain();
     log.push(0, 1, &[1; 6000]);
-    let torn = log.commit.take(0, |n| vec![0; n]);
+    let torn = log.commit.take(0, Vec::with_capacity);
     log.push(0, 2, b"stale");
-    let whole = log.commit.take(0, |n| vec![0; n]);
+    let whole = log.commit.take(0, Vec::with_capacity);
     log.disk.write(torn.slot, torn.file_offset, &torn.buf[..BLOCK]);
     log.disk.write(whole.slot, whole.file_offset, &whole.buf);
     let (r, runs) = recovered(&mut log.disk, PlantedBugs::default());
@@ -311,7 +311,7 @@ fn no_older_file_is_read_in_the_place_of_a_lost_one() {
     let cut = log.commit.next_position();
     for (partition, tag) in [(0, 1), (1, 2)] {
         log.push(partition, tag, &[tag as u8; 6000]);
-        let s = log.commit.take(0, |n| vec![0; n]);
+        let s = log.commit.take(0, Vec::with_capacity);
         let torn = if tag == 1 { &s.buf[..BLOCK] } else { &s.buf[..] };
         log.disk.write(s.slot, s.file_offset, torn);
     }
@@ -402,4 +402,19 @@ fn the_earliest_due_entry_flushes_the_whole_log() {
     log.push(1, 1, b"eager");
     log.commit.queue_profile_for_test(1);
     assert_eq!(log.drain()[0].runs.len(), 2);
+}
+
+#[test]
+fn a_group_with_several_steps_of_its_checksum_is_read_back() {
+    let mut log = Log::new();
+    let file = ActiveFile { file_bytes: 1 << 30, ..log.commit.file() };
+    log.commit = GroupCommit::new(file, &[profile(PolicyKind::Pipelined)], 1, 0);
+    for n in 0..9 {
+        log.push(n % 2, 0, &vec![n as u8; 70_000]);
+    }
+    let group = log.commit.take(0, Vec::with_capacity).buf;
+    let (_, items) = super::format::decode_group(&group).unwrap();
+    let last_byte = |item: &super::format::Item| group[(item.body_at + item.body_len) as usize - 2];
+    let runs: Vec<_> = items.iter().map(|item| (item.tp.partition, item.records, last_byte(item))).collect();
+    assert_eq!(runs, [(0, 5, 8), (1, 4, 7)]);
 }

@@ -1,22 +1,31 @@
 //! Chooses how groups are written, by what the log measures while it runs.
 //!
-//! A broker starts with what a short measurement of its disk suggests, and something else may have used the disk at that
-//! moment. So from time to time a busy log compares its current way of writing with another one: it uses both in turns of
-//! some tens of milliseconds, and changes to the other one if that has written more in nearly every pair of turns. A worse
-//! way is given up after one or two pairs, so comparing costs less than a hundredth of the time.
+//! [`SpeedEstimate`] tells a fast disk from a slow one, which decides how many groups are in flight at first. From time to time a
+//! busy log then compares its current way of writing with another one ([`Tuner`]): it uses both in turns of some tens of
+//! milliseconds, and changes to the other one if that has written more in nearly every pair of turns. A worse way is given up
+//! after one or two pairs, so comparing costs less than a hundredth of the time while the disk keeps its speed.
+
+mod speed;
+
+pub use speed::{Speed, SpeedEstimate};
 
 /// Groups at the start of a turn that do not count, because the previous turn still affects them.
-const SETTLE_GROUPS: u32 = 16;
+const SETTLE_GROUPS: u32 = 8;
 /// The first turn of a comparison has at least this many groups and this length. All others are as long as the first.
-const TURN_GROUPS: u32 = 32;
+const TURN_GROUPS: u32 = 16;
 const TURN_US: u64 = 20_000;
 /// The pairs of turns that a change needs. The current way may be the better one in a single pair.
 const PAIRS: u32 = 8;
+/// Fewer pairs are enough if the other way has written [`CLEAR_FACTOR`] times as much in each.
+const CLEAR_PAIRS: u32 = 3;
+const CLEAR_FACTOR: f64 = 1.25;
 /// The time between comparisons. It doubles whenever no other way was better, up to the maximum.
-const REST_US: u64 = 30_000_000;
+const REST_US: u64 = 10_000_000;
 const REST_MAX_US: u64 = 600_000_000;
 /// The minimum time between comparisons, as a multiple of the time that the last one took.
-const REST_FACTOR: u64 = 50;
+const REST_FACTOR: u64 = 100;
+/// The same if the speed of the disk has changed meanwhile.
+const RESTART_FACTOR: u64 = 10;
 
 /// Chooses one of several ways `W` to write groups.
 #[derive(Debug)]
@@ -26,6 +35,8 @@ pub struct Tuner<W> {
     /// The index in `others` of the next way to compare.
     next: usize,
     rest_us: u64,
+    /// After a [`Tuner::restart`], nothing is compared before this time.
+    restart_at_us: u64,
     state: State,
 }
 
@@ -46,6 +57,7 @@ struct Comparison {
     /// Bytes per microsecond in the first turn of the pair.
     first: Option<f64>,
     won: u32,
+    won_clearly: u32,
     lost: u32,
     /// The sums of the rates of the current and of the other way.
     rates: [f64; 2],
@@ -61,10 +73,17 @@ struct Turn {
 }
 
 impl<W: Copy> Tuner<W> {
-    /// Starts with `current`. Without `others`, it never changes.
-    pub fn new(current: W, others: Vec<W>, now_us: u64) -> Tuner<W> {
-        let state = State::Resting { until_us: now_us + REST_US };
-        Tuner { current, others, next: 0, rest_us: REST_US, state }
+    /// Starts with `current`, and compares it with the first of the `others` as soon as the log is busy. Without `others`, it never
+    /// changes.
+    pub fn new(current: W, others: Vec<W>) -> Tuner<W> {
+        let state = State::Resting { until_us: 0 };
+        Tuner { current, others, next: 0, rest_us: REST_US, restart_at_us: 0, state }
+    }
+
+    /// Like [`Tuner::new`], but with a short rest after the last comparison, in case this happens often.
+    pub fn restart(&mut self, current: W, others: Vec<W>) {
+        let (restart_at_us, state) = (self.restart_at_us, State::Resting { until_us: self.restart_at_us });
+        *self = Tuner { restart_at_us, state, ..Tuner::new(current, others) };
     }
 
     /// How to write the next group.
@@ -95,7 +114,11 @@ impl<W: Copy> Tuner<W> {
 
     fn end(&mut self, outcome: Outcome, took_us: u64, now_us: u64) -> Option<f64> {
         let gain = match outcome {
-            Outcome::NotBusy => None,
+            // No other way was used, so looking again costs nothing.
+            Outcome::NotBusy => {
+                self.state = State::Resting { until_us: now_us };
+                return None;
+            }
             Outcome::Worse => {
                 self.next += 1;
                 if self.next == self.others.len() {
@@ -110,6 +133,7 @@ impl<W: Copy> Tuner<W> {
                 Some(gain)
             }
         };
+        self.restart_at_us = now_us + took_us.saturating_mul(RESTART_FACTOR);
         let rest_us = self.rest_us.max(took_us.saturating_mul(REST_FACTOR));
         self.state = State::Resting { until_us: now_us + rest_us };
         gain
@@ -132,6 +156,7 @@ impl Comparison {
             turn: Turn::default(),
             first: None,
             won: 0,
+            won_clearly: 0,
             lost: 0,
             rates: [0.0; 2],
         }
@@ -171,15 +196,18 @@ impl Comparison {
     fn end_pair(&mut self, current: f64, other: f64) -> Option<Outcome> {
         if other > current * 1.03 {
             self.won += 1;
+            self.won_clearly += u32::from(other > current * CLEAR_FACTOR);
         } else {
             // One clear defeat is enough.
-            self.lost += if other < current * 0.8 { 2 } else { 1 };
+            self.lost += if other * CLEAR_FACTOR < current { 2 } else { 1 };
         }
         if self.lost > 1 {
             return Some(Outcome::Worse);
         }
         let [current, other] = self.rates;
-        (self.won + self.lost == PAIRS).then(|| Outcome::Better(other / current.max(f64::MIN_POSITIVE)))
+        let pairs = self.won + self.lost;
+        (pairs == PAIRS || pairs == CLEAR_PAIRS && self.won_clearly == pairs)
+            .then(|| Outcome::Better(other / current.max(f64::MIN_POSITIVE)))
     }
 }
 
@@ -199,7 +227,7 @@ mod tests {
 
     impl Log {
         fn new(current: u64, others: &[u64]) -> Log {
-            Log { tuner: Tuner::new(current, others.to_vec(), 0), now_us: 0, busy: true, written: 0 }
+            Log { tuner: Tuner::new(current, others.to_vec()), now_us: 0, busy: true, written: 0 }
         }
 
         /// Writes for a while, and returns the changes. The time of a group varies by a quarter.
@@ -223,6 +251,15 @@ mod tests {
         let changes = log.run(120);
         assert_eq!(log.tuner.way(), 200);
         assert!(matches!(changes[..], [gain] if (1.1..1.4).contains(&gain)), "{changes:?}");
+    }
+
+    #[test]
+    fn a_much_better_way_is_found_within_a_second_of_load() {
+        let mut log = Log::new(4_000, &[1_000]);
+        log.busy = false;
+        log.run(100);
+        log.busy = true;
+        assert_eq!((log.run(1).len(), log.tuner.way()), (1, 1_000));
     }
 
     #[test]

@@ -231,7 +231,7 @@ async fn metrics_follow_changes_of_profiles() {
     let seen = ask(address, "GET /metrics HTTP/1.1").await;
     for line in [
         "chronik_wal_profile_info{profile=\"bulk\",policy=\"hybrid\",ack=\"buffered\"} 1\n",
-        "chronik_wal_profile_info{profile=\"high\",policy=\"pipelined\",ack=\"durable\"} 1\n",
+        "chronik_wal_profile_info{profile=\"high\",policy=\"adaptive\",ack=\"durable\"} 1\n",
         "chronik_wal_profile_max_delay_seconds{profile=\"bulk\"} 0.0025\n",
         "chronik_wal_profile_max_group_records{profile=\"low\"} 1000\n",
         "chronik_wal_profile_max_queue_bytes{profile=\"low\"} 8388608\n",

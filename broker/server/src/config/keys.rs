@@ -501,7 +501,7 @@ static OWN: &[Key] = &[
         "chronik.wal.in.flight",
         "auto",
         Field::Auto { min: 1, max: 16, set: |c, n| c.wal_in_flight = n.map(|n| n as usize) },
-        "The number of groups of WAL entries written to the device at the same time. auto uses the best number, measured at startup and under load.",
+        "The number of groups of WAL entries written to the device at the same time. auto begins with one, and follows the flush times and the rates that the broker measures while it runs.",
     ),
     key(
         "chronik.wal.file.bytes",

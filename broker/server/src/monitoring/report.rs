@@ -8,7 +8,7 @@ use chronik_coordinators::group::lag::{GroupLag, age_ms, records};
 use chronik_protocol::ids::BrokerId;
 
 use crate::broker::Broker;
-use crate::peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport};
+use crate::peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport, WalReport};
 use crate::peer::{PeerRequest, PeerResponse};
 
 /// Reports are about the first topics by name.
@@ -65,6 +65,19 @@ pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
         more_groups,
         profiles: profiles.collect(),
         tier: broker.tier_report(),
+        wal: Some(wal(broker)),
+    }
+}
+
+fn wal(broker: &Broker) -> WalReport {
+    let (chosen, metrics) = (broker.identity.wal_mode.load(), broker.metrics.storage.wal("data"));
+    WalReport {
+        flush_mode: chosen.mode.flush.to_string(),
+        in_flight: chosen.mode.in_flight,
+        mode_reason: chosen.reason.clone(),
+        groups: metrics.groups.get(),
+        delayed_for_workers: metrics.delayed_for_workers.get(),
+        delayed_for_producers: metrics.delayed_for_producers.get(),
     }
 }
 

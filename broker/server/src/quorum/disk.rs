@@ -94,6 +94,7 @@ impl DiskWal {
             // Metadata changes are few and small, and each depends on the one before.
             mode: ChosenMode::new(flush, 1, "fixed"),
             other_modes: Vec::new(),
+            workers: None,
             profiles: vec![WalProfile {
                 policy: PolicyKind::Pipelined,
                 max_delay_us: 1_000,

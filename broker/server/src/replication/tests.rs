@@ -77,6 +77,7 @@ fn open_logs(dir: &std::path::Path, before: &MetadataImage) -> Arc<LogManager> {
         engine: Engine::Pwrite,
         mode: ChosenMode::new(FlushMode::Fdatasync, 1, "test"),
         other_modes: Vec::new(),
+        workers: None,
         profiles: observer.profiles.definitions(),
     };
     let (wal, recovered) =

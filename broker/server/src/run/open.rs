@@ -23,7 +23,7 @@ use chronik_storage::handle::Logs;
 use chronik_storage::identity::{self, DirIdentity};
 use chronik_storage::logs::{self, LogManager};
 use chronik_storage::profiles::ProfileTable;
-use chronik_storage::wal::WalOptions;
+use chronik_storage::wal::{WalOptions, Workers};
 use chronik_tier::Store;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -49,6 +49,14 @@ use crate::tier::{self, Tier};
 /// Records that may wait for the write-ahead log, over all WAL profiles.
 const QUEUE_RECORDS: u64 = 1_000_000;
 
+/// The process in which a broker is opened.
+pub(super) struct Process {
+    pub started_at: SystemTime,
+    pub workers: Arc<Workers>,
+    /// The connections of other brokers that its limit of open files allows.
+    pub peer_connections: usize,
+}
+
 /// A broker that has recovered its logs and registered, but does not serve clients yet.
 pub(super) struct Open {
     pub broker: Arc<Broker>,
@@ -68,12 +76,11 @@ pub(super) struct Open {
 /// Nothing is served before all of this is done.
 pub(super) async fn open(
     config: Config,
-    peer_connections: usize,
+    Process { started_at, workers, peer_connections }: Process,
     health: &Health,
     metrics: &Arc<Metrics>,
     audit: AuditLog,
     failure: watch::Sender<Option<String>>,
-    started_at: SystemTime,
 ) -> Result<Open> {
     identity::check_not_kafkas(&config.data_dir)?;
     let mut seeds = Seeds {
@@ -178,6 +185,7 @@ pub(super) async fn open(
         mode: wal_setup.mode.clone(),
         other_modes: wal_setup.other_modes.clone(),
         profiles: observer.profiles.definitions(),
+        workers: Some(workers),
     };
     let (logs, disk, recovered_bytes, opened_with) = {
         let (config, metadata) = (config.clone(), metadata.clone());

@@ -1,6 +1,5 @@
 //! How the write-ahead logs are written on this machine.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -42,32 +41,19 @@ impl WalSetup {
     }
 }
 
-/// The write mode to start with, and the reason for it.
+/// The write mode to start with, and the reason for it. The running log raises the number of groups in flight if its disk is slow.
 fn starting_mode(config: &Config, engine: Engine) -> Result<(WriteMode, String)> {
     let dir = &config.wal_dir;
-    let measured = || probe::flush_times(dir, engine).with_context(|| cannot_write(dir));
-    let (flush, reason, times) = match config.wal_flush_mode {
-        Some(flush) => (flush, "configured".to_string(), None),
+    let (flush, reason) = match config.wal_flush_mode {
+        Some(flush) => (flush, "configured".to_string()),
         None => {
-            let times = measured()?;
+            let times = probe::flush_times(dir, engine)
+                .with_context(|| format!("cannot write to the WAL directory {}", dir.display()))?;
             let (dsync, fdatasync) = (times.dsync_us, times.fdatasync_us);
-            let reason = format!("measured at start: O_DSYNC {dsync} us, fdatasync {fdatasync} us");
-            (times.best(), reason, Some(times))
+            (times.best(), format!("measured at start: O_DSYNC {dsync} us, fdatasync {fdatasync} us"))
         }
     };
-    let in_flight = match config.wal_in_flight {
-        Some(n) => n,
-        None => {
-            let times = times.map_or_else(measured, Ok)?;
-            if times.is_short() {
-                1
-            } else {
-                let rates = probe::depth_rates(dir, engine, flush).with_context(|| cannot_write(dir))?;
-                probe::choose_in_flight(&times, &rates)
-            }
-        }
-    };
-    Ok((WriteMode { flush, in_flight }, reason))
+    Ok((WriteMode { flush, in_flight: config.wal_in_flight.unwrap_or(1) }, reason))
 }
 
 /// The modes that the configuration allows beside the current one. Those with the same way to flush come first.
@@ -83,10 +69,6 @@ fn other_modes(config: &Config, current: WriteMode) -> Vec<WriteMode> {
         depths.iter().map(with_depth).collect::<Vec<_>>()
     });
     modes.filter(|mode| *mode != current).collect()
-}
-
-fn cannot_write(dir: &Path) -> String {
-    format!("cannot write to the WAL directory {}", dir.display())
 }
 
 #[cfg(test)]

@@ -20,6 +20,9 @@ pub struct WalMetrics {
     pub padding_bytes: Counter,
     /// The time from sending a group to the device until it is durable.
     pub flush: Histogram,
+    /// Groups that the adaptive policy has kept open, for each of its reasons.
+    pub delayed_for_workers: Counter,
+    pub delayed_for_producers: Counter,
 }
 
 /// The metrics of one WAL profile.
@@ -61,6 +64,7 @@ pub struct ProduceStages {
 #[derive(Debug)]
 pub(super) struct Families {
     groups: Family<Labels, Counter>,
+    delayed_groups: Family<Labels, Counter>,
     group_records: Histograms,
     group_bytes: Histograms,
     padding_bytes: Family<Labels, Counter>,
@@ -80,6 +84,7 @@ impl Families {
     pub(super) fn register(registry: &mut Registry) -> Families {
         let families = Families {
             groups: Family::default(),
+            delayed_groups: Family::default(),
             group_records: Family::new_with_constructor(Histogram::counts),
             group_bytes: Family::new_with_constructor(Histogram::bytes),
             padding_bytes: Family::default(),
@@ -96,6 +101,11 @@ impl Families {
         };
         for (name, help, counter) in [
             ("wal_groups", "Groups of entries written and flushed", &families.groups),
+            (
+                "wal_delayed_groups",
+                "Groups that the adaptive policy has kept open, by reason",
+                &families.delayed_groups,
+            ),
             ("wal_padding_bytes", "Bytes written to fill the last blocks of groups", &families.padding_bytes),
             ("wal_appended_records", "Records appended, by profile", &families.appended_records),
             ("wal_appended_bytes", "Bytes appended, by profile", &families.appended_bytes),
@@ -137,7 +147,13 @@ impl Families {
 
     pub(super) fn of_wal(&self, wal: &str) -> WalMetrics {
         let labels = vec![("wal", wal.to_string())];
+        let delayed = |reason: &str| {
+            self.delayed_groups
+                .get_or_create_owned(&vec![("wal", wal.to_string()), ("reason", reason.to_string())])
+        };
         WalMetrics {
+            delayed_for_workers: delayed("workers"),
+            delayed_for_producers: delayed("producers"),
             groups: self.groups.get_or_create_owned(&labels),
             group_records: self.group_records.get_or_create_owned(&labels),
             group_bytes: self.group_bytes.get_or_create_owned(&labels),

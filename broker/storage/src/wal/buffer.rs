@@ -8,12 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use chronik_core::wal::format::BLOCK;
+use chronik_core::wal::format::{BLOCK, GroupBuffer};
 
-/// A buffer of whole blocks, initialized with zeros.
+/// A buffer of whole blocks.
+///
+/// ```text
+/// len <= capacity;  the first `len` bytes are initialized
+/// ```
 pub struct AlignedBuf {
     start: NonNull<u8>,
     len: usize,
+    capacity: usize,
     /// The total size of all buffers in use. A slice keeps its whole buffer alive.
     charged: Option<Arc<AtomicUsize>>,
 }
@@ -25,18 +30,31 @@ unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {
     /// A zeroed buffer; `len` is rounded up to whole blocks (at least one).
-    pub fn new(len: usize, charged: Option<Arc<AtomicUsize>>) -> AlignedBuf {
-        let len = len.max(1).div_ceil(BLOCK) * BLOCK;
-        let layout = Self::layout(len);
+    pub fn zeroed(len: usize) -> AlignedBuf {
+        let mut buf = AlignedBuf::with_capacity(len, None);
+        buf.append_zeros(buf.capacity);
+        buf
+    }
+
+    /// An empty buffer; `capacity` is rounded up to whole blocks (at least one).
+    pub fn with_capacity(capacity: usize, charged: Option<Arc<AtomicUsize>>) -> AlignedBuf {
+        let capacity = capacity.max(1).div_ceil(BLOCK) * BLOCK;
+        let layout = Self::layout(capacity);
         // SAFETY: the layout's size is not zero.
         let Some(start) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
-        // SAFETY: `start` is valid for `len` bytes. A group overwrites all of them, but they must be
-        // initialised before a slice over them may exist.
-        unsafe { start.write_bytes(0, len) };
         if let Some(charged) = &charged {
-            charged.fetch_add(len, Ordering::Relaxed);
+            charged.fetch_add(capacity, Ordering::Relaxed);
         }
-        AlignedBuf { start, len, charged }
+        AlignedBuf { start, len: 0, capacity, charged }
+    }
+
+    /// Counts `len` more bytes as initialized, and returns their start. The caller must write them.
+    fn grow(&mut self, len: usize) -> NonNull<u8> {
+        assert!(len <= self.capacity - self.len, "a group is larger than its buffer");
+        // SAFETY: `self.len` is within the allocation.
+        let end = unsafe { self.start.add(self.len) };
+        self.len += len;
+        end
     }
 
     fn layout(len: usize) -> Layout {
@@ -52,13 +70,25 @@ impl AlignedBuf {
     }
 }
 
+impl GroupBuffer for AlignedBuf {
+    fn append(&mut self, bytes: &[u8]) {
+        // SAFETY: `grow` has checked the length, and `bytes` cannot be a part of a buffer that is borrowed exclusively.
+        unsafe { self.grow(bytes.len()).as_ptr().copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) }
+    }
+
+    fn append_zeros(&mut self, len: usize) {
+        // SAFETY: `grow` has checked the length.
+        unsafe { self.grow(len).write_bytes(0, len) }
+    }
+}
+
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
         if let Some(charged) = &self.charged {
-            charged.fetch_sub(self.len, Ordering::Relaxed);
+            charged.fetch_sub(self.capacity, Ordering::Relaxed);
         }
-        // SAFETY: allocated in `new` with this layout.
-        unsafe { dealloc(self.start.as_ptr(), Self::layout(self.len)) }
+        // SAFETY: allocated in `with_capacity` with this layout.
+        unsafe { dealloc(self.start.as_ptr(), Self::layout(self.capacity)) }
     }
 }
 
@@ -83,9 +113,11 @@ mod tests {
     #[test]
     fn a_slice_keeps_the_whole_buffer_charged() {
         let charged = Arc::new(AtomicUsize::new(0));
-        let mut buf = AlignedBuf::new(5000, Some(charged.clone()));
+        let mut buf = AlignedBuf::with_capacity(5000, Some(charged.clone()));
+        buf.append_zeros(4999);
+        buf.append(&[7]);
+        buf.append_zeros(3192);
         assert_eq!((buf.as_ref().len(), buf.as_ref().as_ptr() as usize % BLOCK), (8192, 0));
-        buf.as_mut()[4999] = 7;
         let all = buf.into_bytes();
         let slice = all.slice(4990..5000);
         drop(all);

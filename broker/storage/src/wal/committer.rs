@@ -11,20 +11,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_core::wal::adaptive::{BUSY_WAIT_BYTES_MAX, Delay};
 use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
 use chronik_core::wal::format::FileHeader;
 use chronik_core::wal::pacing::Pressure;
-use chronik_core::wal::tuning::Tuner;
 use chronik_protocol::ids::WalPosition;
 use tokio::task::JoinSet;
 
 use super::buffer::AlignedBuf;
 use super::engine::{GroupFile, block_on};
-use super::inbox::{Control, Inbox};
+use super::inbox::{Control, Inbox, WakeFor};
+use super::mode::ModeChooser;
 use super::timer::Timer;
 use super::{
-    ChosenMode, Entry, FlushMode, GroupFacts, LoggedRun, Shared, WalClient, WalError, WalObserver,
-    WalOptions, WriteMode, at, files,
+    Entry, FlushMode, GroupFacts, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
+    at, files,
 };
 use crate::priority::request_short_slices;
 
@@ -124,7 +125,7 @@ struct Committer {
     commit: Commit,
     /// The file that groups are written to, and the mode for which it is open.
     file: (WriteMode, GroupFile),
-    tuner: Tuner<WriteMode>,
+    modes: ModeChooser,
     started: Instant,
     timer: Timer,
     /// Groups that are being written: sequence, result, buffer.
@@ -139,6 +140,8 @@ struct Committer {
     last_group: (u64, usize),
     /// Whether the observer has been notified that all files are full.
     reported_full: bool,
+    /// A worker has run out of work since the last group was sent.
+    workers_were_idle: bool,
     stopping: bool,
 }
 
@@ -155,7 +158,7 @@ impl Committer {
         let commit = GroupCommit::new(active, &options.profiles, mode.in_flight, 0);
         Ok(Committer {
             file: (mode, GroupFile::new(options.engine, mode.in_flight, file)),
-            tuner: Tuner::new(mode, options.other_modes.clone(), 0),
+            modes: ModeChooser::new(options.mode.clone(), &options.other_modes),
             timer: Timer::new()?,
             started: Instant::now(),
             in_flight: JoinSet::new(),
@@ -164,6 +167,7 @@ impl Committer {
             prepare_after_us: 0,
             last_group: (0, 0),
             reported_full: false,
+            workers_were_idle: false,
             stopping: false,
             options,
             shared,
@@ -237,7 +241,9 @@ impl Committer {
     /// Sends groups to the device until the log has to wait. Returns whether any were sent, and until when to wait.
     fn write_due_groups(&mut self) -> (bool, Option<u64>) {
         let mut sent = false;
-        self.use_mode(self.tuner.way());
+        self.use_mode(self.modes.mode());
+        let are_busy = self.options.workers.as_ref().is_some_and(|workers| workers.are_busy());
+        self.commit.set_workers_busy(are_busy && !self.workers_were_idle);
         let flush = self.file.0.flush;
         loop {
             let now_us = self.now_us();
@@ -247,7 +253,8 @@ impl Committer {
                 }
                 Step::Write => {
                     let cached = &self.shared.cached;
-                    let s = self.commit.take(now_us, |len| AlignedBuf::new(len, Some(cached.clone())));
+                    let s =
+                        self.commit.take(now_us, |len| AlignedBuf::with_capacity(len, Some(cached.clone())));
                     let (file, group) = (self.file.1.clone(), s.buf.into_bytes());
                     self.last_group = (now_us, group.len());
                     for run in self.commit.newest_runs() {
@@ -258,7 +265,7 @@ impl Committer {
                         let (result, group) = file.write(flush, group, s.file_offset).await;
                         (s.sequence, result, group)
                     });
-                    sent = true;
+                    (sent, self.workers_were_idle) = (true, false);
                 }
                 Step::Roll { base, min_file_bytes } => {
                     let has_rolled = self.roll(base, min_file_bytes);
@@ -371,15 +378,34 @@ impl Committer {
         tokio::task::spawn_blocking(move || inbox.control(Control::FilePrepared(work())));
     }
 
+    fn wake_for(&self, delay: Option<Delay>) -> WakeFor {
+        match delay.zip(self.commit.adaptive_profile()) {
+            Some((Delay::BusyWorkers, profile)) => {
+                let bytes = BUSY_WAIT_BYTES_MAX.saturating_sub(self.commit.waiting_bytes());
+                WakeFor::Enough { profile, entries: u64::MAX, bytes }
+            }
+            Some((Delay::Producers { missing }, profile)) => {
+                WakeFor::Enough { profile, entries: missing, bytes: u64::MAX }
+            }
+            None => WakeFor::Any,
+        }
+    }
+
     async fn sleep(
         &mut self,
         until_us: Option<u64>,
         durable: &mut Vec<Done<Arc<dyn WalClient>, Bytes>>,
     ) -> io::Result<()> {
-        let accepts_entries = self.commit.has_free_slot();
-        if accepts_entries && !self.inbox.prepare_sleep() {
+        let delay = self.commit.delay();
+        if self.commit.has_free_slot() && !self.inbox.prepare_sleep(self.wake_for(delay)) {
             return Ok(());
         }
+        let idle = async {
+            match &self.options.workers {
+                Some(workers) if delay == Some(Delay::BusyWorkers) => workers.until_idle().await,
+                _ => std::future::pending().await,
+            }
+        };
         let wait = until_us.map(|until| Duration::from_micros(until.saturating_sub(self.now_us())));
         let timed = async {
             match wait {
@@ -391,12 +417,15 @@ impl Committer {
             biased;
             Some(done) = self.in_flight.join_next() => Some(done),
             () = self.inbox.wait() => None,
+            () = idle => {
+                self.workers_were_idle = true;
+                None
+            }
             result = timed => {
                 result?;
                 None
             }
         };
-        self.inbox.end_sleep();
         let mut done = done;
         while let Some(finished) = done {
             let (sequence, result, buf) = finished.map_err(io::Error::other)?;
@@ -425,22 +454,13 @@ impl Committer {
                 padding: group.padding,
                 queued_us: group.queued_us,
                 flush_us: group.flush_us,
+                delay: group.delay,
                 tallies: &group.tallies,
             });
             if !group.is_seal {
-                self.measure(group.tallies.iter().map(|tally| tally.bytes).sum());
+                let bytes = group.tallies.iter().map(|tally| tally.bytes).sum();
+                self.modes.flushed(bytes, group.flush_us, self.commit.is_contended(), self.now_us());
             }
-        }
-    }
-
-    /// Counts a durable group for the choice of the write mode.
-    fn measure(&mut self, bytes: u64) {
-        let busy = self.commit.in_flight() > 0 || self.commit.waiting() > 0;
-        if let Some(gain) = self.tuner.wrote(bytes, busy, self.now_us()) {
-            let (mode, previous) = (self.tuner.way(), self.options.mode.load().mode);
-            let reason = format!("measured under load: {gain:.2} times as fast as {previous}");
-            tracing::info!(wal = self.options.name, "the write-ahead log changes to {mode} ({reason})");
-            self.options.mode.store(Arc::new(ChosenMode { mode, reason }));
         }
     }
 

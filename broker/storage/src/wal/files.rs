@@ -120,7 +120,7 @@ fn fill_with_zeros(
 
 /// Writes both copies of a file's header and makes them durable.
 pub fn write_header(file: &File, header: &FileHeader) -> io::Result<()> {
-    let mut buf = AlignedBuf::new(2 * BLOCK, None);
+    let mut buf = AlignedBuf::zeroed(2 * BLOCK);
     let block = header.encode();
     buf.as_mut()[..BLOCK].copy_from_slice(&block);
     buf.as_mut()[BLOCK..].copy_from_slice(&block);
@@ -132,7 +132,7 @@ pub fn write_header(file: &File, header: &FileHeader) -> io::Result<()> {
 /// Returns the buffer, and the index of the first requested byte in it.
 pub fn read_aligned(file: &File, at: u64, len: usize) -> io::Result<(AlignedBuf, usize)> {
     let lead = (at % BLOCK as u64) as usize;
-    let mut buf = AlignedBuf::new(lead + len, None);
+    let mut buf = AlignedBuf::zeroed(lead + len);
     let start = at - lead as u64;
     let mut filled = 0;
     while filled < buf.as_ref().len() {

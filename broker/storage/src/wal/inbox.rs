@@ -1,6 +1,5 @@
 //! The queue of the WAL thread: many writers, and one reader that takes all entries at once.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -19,19 +18,44 @@ pub enum Control {
     Stop,
 }
 
+/// Which entries wake the sleeping thread. Not waking it for those that it could not write yet saves a system call for each.
+#[derive(Clone, Copy)]
+pub enum WakeFor {
+    Any,
+    /// So many entries or bytes of this profile, or one entry of another.
+    Enough {
+        profile: usize,
+        entries: u64,
+        bytes: u64,
+    },
+}
+
+impl WakeFor {
+    /// Counts an entry, and returns whether the thread has to wake up.
+    fn count(&mut self, entry: &Entry) -> bool {
+        match self {
+            WakeFor::Enough { profile, entries, bytes } if *profile == entry.profile => {
+                (*entries, *bytes) =
+                    (entries.saturating_sub(1), bytes.saturating_sub(entry.body.len() as u64));
+                *entries == 0 || *bytes == 0
+            }
+            _ => true,
+        }
+    }
+}
+
 #[derive(Default)]
 struct Waiting {
     entries: Vec<(Entry, Instant)>,
     controls: Vec<Control>,
+    /// `None` while the thread is awake, or the device is busy.
+    wake_for: Option<WakeFor>,
 }
 
 /// See the module's documentation.
 #[derive(Default)]
 pub struct Inbox {
     waiting: Mutex<Waiting>,
-    /// Whether a new entry should wake the thread. While the device is busy, the thread could not process the entry; not
-    /// waking it saves a system call per request.
-    wake_for_entries: AtomicBool,
     wake: Notify,
 }
 
@@ -42,9 +66,11 @@ impl Inbox {
 
     pub fn submit(&self, entry: Entry) {
         let now = Instant::now();
-        self.lock().entries.push((entry, now));
-        if self.wake_for_entries.load(Ordering::SeqCst) && self.wake_for_entries.swap(false, Ordering::SeqCst)
-        {
+        let mut waiting = self.lock();
+        let is_due = waiting.wake_for.take_if(|wake_for| wake_for.count(&entry)).is_some();
+        waiting.entries.push((entry, now));
+        drop(waiting);
+        if is_due {
             self.wake.notify_one();
         }
     }
@@ -57,24 +83,18 @@ impl Inbox {
     /// Takes all entries and messages. `entries` must be empty; its allocation is reused for the queue.
     pub fn take(&self, entries: &mut Vec<(Entry, Instant)>) -> Vec<Control> {
         let mut waiting = self.lock();
+        waiting.wake_for = None;
         std::mem::swap(&mut waiting.entries, entries);
         std::mem::take(&mut waiting.controls)
     }
 
-    /// Must be called before the thread sleeps, if new entries should wake it. Returns false if the queue is not empty.
-    pub fn prepare_sleep(&self) -> bool {
-        self.wake_for_entries.store(true, Ordering::SeqCst);
-        let waiting = self.lock();
-        let empty = waiting.entries.is_empty() && waiting.controls.is_empty();
-        if !empty {
-            self.wake_for_entries.store(false, Ordering::SeqCst);
-        }
-        empty
-    }
-
-    /// Must be called when the thread is awake again.
-    pub fn end_sleep(&self) {
-        self.wake_for_entries.store(false, Ordering::SeqCst);
+    /// Must be called before the thread sleeps, if new entries should wake it. Returns false if it must not sleep.
+    pub fn prepare_sleep(&self, mut wake_for: WakeFor) -> bool {
+        let mut waiting = self.lock();
+        let may_sleep =
+            waiting.controls.is_empty() && !waiting.entries.iter().any(|(entry, _)| wake_for.count(entry));
+        waiting.wake_for = may_sleep.then_some(wake_for);
+        may_sleep
     }
 
     /// Waits until an entry or a message wakes the thread.

@@ -8,14 +8,15 @@ pub mod committer;
 pub mod engine;
 pub mod files;
 pub mod inbox;
+mod mode;
 pub mod pacer;
 pub mod probe;
 pub mod progress;
 pub mod reader;
 mod timer;
+mod workers;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use chronik_core::planted::Bug;
+use chronik_core::wal::adaptive::Delay;
 use chronik_core::wal::commit::Tally;
 use chronik_core::wal::format::{self, Item};
 use chronik_core::wal::pool::Pool;
@@ -33,61 +35,11 @@ use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryE
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 pub use engine::{Engine, EngineChoice};
 pub use inbox::Inbox;
+pub use mode::{ChosenMode, FlushMode, WriteMode};
 pub use pacer::Pacer;
+pub use workers::Workers;
 
 pub type Entry = format::Entry<Arc<dyn WalClient>>;
-
-/// How a group is made durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FlushMode {
-    /// The file is opened with `O_DSYNC`: a write returns when the data is durable.
-    Dsync,
-    /// `fdatasync` after each complete write.
-    Fdatasync,
-    /// No flush. Only for tests, to prove that the power-loss test can fail.
-    #[cfg(debug_assertions)]
-    Never,
-}
-
-impl fmt::Display for FlushMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            FlushMode::Dsync => "O_DSYNC",
-            FlushMode::Fdatasync => "fdatasync",
-            #[cfg(debug_assertions)]
-            FlushMode::Never => "never (test switch)",
-        })
-    }
-}
-
-/// How groups are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WriteMode {
-    pub flush: FlushMode,
-    /// The number of groups written at the same time.
-    pub in_flight: usize,
-}
-
-impl fmt::Display for WriteMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let groups = if self.in_flight == 1 { "group" } else { "groups" };
-        write!(f, "{} with {} {groups} in flight", self.flush, self.in_flight)
-    }
-}
-
-/// The current write mode of a log, and why it was chosen.
-#[derive(Clone, Debug)]
-pub struct ChosenMode {
-    pub mode: WriteMode,
-    pub reason: String,
-}
-
-impl ChosenMode {
-    pub fn new(flush: FlushMode, in_flight: usize, reason: &str) -> Arc<ArcSwap<ChosenMode>> {
-        let mode = WriteMode { flush, in_flight };
-        Arc::new(ArcSwap::from_pointee(ChosenMode { mode, reason: reason.to_string() }))
-    }
-}
 
 /// A run of entries as it stands in the log.
 pub struct LoggedRun {
@@ -115,6 +67,8 @@ pub struct GroupFacts<'a> {
     pub padding: usize,
     pub queued_us: u64,
     pub flush_us: u64,
+    /// Why the adaptive policy has kept the group open.
+    pub delay: Option<Delay>,
     pub tallies: &'a [Tally],
 }
 
@@ -140,6 +94,8 @@ pub struct WalOptions {
     /// Other modes that the log may change to, if they write more under the current load.
     pub other_modes: Vec<WriteMode>,
     pub profiles: Vec<WalProfile>,
+    /// The threads that submit most entries, if adaptive profiles are to wait for them.
+    pub workers: Option<Arc<Workers>>,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -1,4 +1,4 @@
-//! Measures the device at startup, to choose the flush mode and the number of groups in flight.
+//! Measures a device: at startup to choose the flush mode, and in more detail for `chronik wal probe`.
 
 use std::fs::File;
 use std::io;
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::wal::format::BLOCK;
 use chronik_core::wal::pacing::Pressure;
+use chronik_core::wal::tuning::Speed;
 
 use super::Pacer;
 use super::buffer::AlignedBuf;
@@ -21,13 +22,9 @@ pub struct FlushTimes {
     pub fdatasync_us: u64,
 }
 
-/// With shorter flushes, one large group at a time is faster than several smaller ones.
-const SHORT_FLUSH_US: u64 = 500;
-
 impl FlushTimes {
-    /// Whether a flush is so short that one group in flight is best.
-    pub fn is_short(&self) -> bool {
-        self.dsync_us.min(self.fdatasync_us) <= SHORT_FLUSH_US
+    pub fn speed(&self) -> Speed {
+        Speed::of_flush(self.dsync_us.min(self.fdatasync_us))
     }
 
     /// The better mode. `fdatasync` is an additional operation for every group, which costs CPU time that this measurement
@@ -47,7 +44,7 @@ pub struct DepthRate {
 const ROUNDS: usize = 24;
 const GROUP_BLOCKS: usize = 12;
 pub const DEPTHS: [usize; 4] = [1, 2, 4, 8];
-/// No further group is begun after this time, so that a slow or busy disk does not delay the start.
+/// No further group is begun after this time, so that a slow or busy disk is measured quickly, too.
 const DEPTH_LIMIT: Duration = Duration::from_millis(100);
 
 /// A temporary file for measuring, which is already deleted from the directory.
@@ -68,25 +65,26 @@ async fn write_one(file: &GroupFile, flush: FlushMode, blocks: usize, n: usize) 
     let started = Instant::now();
     let at = (n * blocks * BLOCK) % (63 * GROUP_BLOCKS * BLOCK);
     let at = (at / BLOCK * BLOCK) as u64;
-    file.write(flush, AlignedBuf::new(blocks * BLOCK, None).into_bytes(), at).await.0?;
+    file.write(flush, AlignedBuf::zeroed(blocks * BLOCK).into_bytes(), at).await.0?;
     Ok(started.elapsed().as_micros() as u64)
 }
 
-/// Measures both flush modes with the given engine. Takes a few tens of milliseconds.
+/// Measures both flush modes with the given engine, in turns, so that other work on the disk delays both alike. Takes a few tens of
+/// milliseconds.
 pub fn flush_times(dir: &Path, engine: Engine) -> io::Result<FlushTimes> {
-    let time = |flush| -> io::Result<u64> {
-        let file = scratch(dir, flush)?;
-        block_on(engine, async {
-            let file = GroupFile::new(engine, 1, file);
-            let mut times = Vec::with_capacity(ROUNDS);
-            for n in 0..ROUNDS {
-                times.push(write_one(&file, flush, 1, n).await?);
+    let modes = [FlushMode::Dsync, FlushMode::Fdatasync];
+    let files = [scratch(dir, modes[0])?, scratch(dir, modes[1])?];
+    block_on(engine, async {
+        let files = files.map(|file| GroupFile::new(engine, 1, file));
+        let mut times = [[0; ROUNDS]; 2];
+        for n in 0..ROUNDS {
+            for (mode, times) in times.iter_mut().enumerate() {
+                times[n] = write_one(&files[mode], modes[mode], 1, n).await?;
             }
-            times.sort_unstable();
-            Ok(times[ROUNDS / 8])
-        })?
-    };
-    Ok(FlushTimes { dsync_us: time(FlushMode::Dsync)?, fdatasync_us: time(FlushMode::Fdatasync)? })
+        }
+        let [dsync_us, fdatasync_us] = times.map(|mut times| *times.select_nth_unstable(ROUNDS / 8).1);
+        Ok(FlushTimes { dsync_us, fdatasync_us })
+    })?
 }
 
 /// Measures the groups per second for each number of groups in flight in [`DEPTHS`].
@@ -115,17 +113,4 @@ pub fn depth_rates(dir: &Path, engine: Engine, flush: FlushMode) -> io::Result<V
         }
         Ok(rates)
     })?
-}
-
-/// Chooses how many groups to keep in flight. If flushes are short, one: more records gather for the next group meanwhile,
-/// and one large group costs less than several smaller ones (measured: a fast disk acknowledges fewer records with four in
-/// flight than with one). If flushes are long, several groups in flight hide the latency: the smallest number whose rate is
-/// within a tenth of the best.
-pub fn choose_in_flight(times: &FlushTimes, rates: &[DepthRate]) -> usize {
-    if times.is_short() {
-        return 1;
-    }
-    let best = rates.iter().map(|r| r.groups_per_second).max().unwrap_or(0);
-    let near = rates.iter().find(|r| r.groups_per_second * 10 >= best * 9);
-    near.map_or(1, |r| r.in_flight)
 }

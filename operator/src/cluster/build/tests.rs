@@ -228,7 +228,10 @@ fn a_tier_gives_settings_and_mounts_its_secrets() {
             cluster.metadata.name.as_ref().unwrap()
         ))
     );
-    assert_eq!(crate::cluster::settings::live(&cluster.spec).settings["chronik.tier.all.topics"], "true");
+    assert_eq!(
+        crate::cluster::settings::live(&cluster.spec, None).settings["chronik.tier.all.topics"],
+        "true"
+    );
 }
 
 #[test]

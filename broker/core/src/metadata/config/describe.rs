@@ -291,7 +291,7 @@ mod tests {
             (Some("7"), true)
         );
         assert!(find("num.partitions").read_only);
-        assert_eq!(find("chronik.wal.profile.high.policy").value.as_deref(), Some("pipelined"));
+        assert_eq!(find("chronik.wal.profile.high.policy").value.as_deref(), Some("adaptive"));
 
         let default: Vec<String> = describe_broker_default(&image).into_iter().map(|e| e.name).collect();
         assert_eq!(default, ["message.max.bytes"]);

@@ -131,6 +131,26 @@ function showBrokers({ cluster, caughtUpVoters, reports }) {
   ]);
 }
 
+let lastWals = new Map();
+
+/** What each broker's write-ahead log has chosen, and why groups were kept open since the last call. */
+function showCommit({ reports }) {
+  const [rows, before] = [reports.filter(({ wal }) => wal), lastWals];
+  lastWals = new Map(rows.map(({ brokerId, wal }) => [brokerId, wal]));
+  const share = (counter) => ({ brokerId, wal }) => {
+    const added = (counter) => wal[counter] - before.get(brokerId)?.[counter];
+    return added("groups") > 0 && added(counter) >= 0 ? `${Math.round((100 * added(counter)) / added("groups"))} %` : UNKNOWN;
+  };
+  fill("commit", rows, [
+    ["Broker", ({ brokerId }) => name(`${brokerId}`)],
+    ["Flush mode", ({ wal }) => wal.flushMode],
+    ["Groups in flight", ({ wal }) => count(wal.inFlight)],
+    ["Reason", ({ wal }) => wal.modeReason],
+    ["Groups kept open for busy workers", share("delayedForWorkers"), "number"],
+    ["For returning producers", share("delayedForProducers"), "number"],
+  ]);
+}
+
 function showTier({ reports }) {
   const state = ({ error, isBehind }) => {
     if (error) return span("", badge("bad", "failing"), span("cause", ` ${error}`));
@@ -227,7 +247,7 @@ export function show(status) {
   const note = missing.length ? span("warn", ` · without figures of broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  for (const part of [showTiles, showBrokers, showTier, showLinks, showPartitions, showTopics, showGroups]) part(status, rate);
+  for (const part of [showTiles, showBrokers, showCommit, showTier, showLinks, showPartitions, showTopics, showGroups]) part(status, rate);
 }
 
 /** An old verdict must not pass for a current one. */

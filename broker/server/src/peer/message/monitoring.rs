@@ -59,6 +59,21 @@ pub struct BrokerReport {
     /// Null without a tier.
     #[serde(default)]
     pub tier: Option<TierReport>,
+    /// Null if the broker runs an older version.
+    #[serde(default)]
+    pub wal: Option<WalReport>,
+}
+
+/// How the write-ahead log for records is written. The counters are those of `/metrics`.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WalReport {
+    pub flush_mode: String,
+    pub in_flight: usize,
+    pub mode_reason: String,
+    pub groups: u64,
+    pub delayed_for_workers: u64,
+    pub delayed_for_producers: u64,
 }
 
 /// A topic on one broker. The counters are those of `/metrics`.
