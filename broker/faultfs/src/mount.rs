@@ -353,6 +353,8 @@ impl Filesystem for Fuse {
     }
 
     fn fsync(&self, _req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        let delay = self.0.lock().faults_mut().flush_delay;
+        std::thread::sleep(delay);
         reply_empty(self.0.lock().flush(ino.0, Handle(fh.0)), reply);
     }
 

@@ -3,9 +3,13 @@
 //! Both servers run all the time, but only one of them is under load at a time. Each is warmed up before the first
 //! round. The table shows medians over all rounds. With `--cluster`, three brokers run beside three nodes of Kafka.
 
+mod chart;
 mod cluster;
 pub mod coordinators;
+mod counts;
 pub mod endurance;
+mod fetchers;
+mod grid;
 pub(crate) mod host;
 mod latency;
 mod life;
@@ -42,13 +46,13 @@ const SECURITY_LIMIT: Duration = Duration::from_secs(400);
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Rounds; the table shows medians [default: 5, with --cluster or --security 3].
+    /// Rounds; the table shows medians [default: 5, with --cluster, --security or --grid 3].
     #[arg(long)]
     rounds: Option<usize>,
     /// One short round, to check that everything works. The results are not meaningful.
     #[arg(long)]
     quick: bool,
-    /// Measured duration of each run, in seconds [default: 8, with --latency 30].
+    /// Measured duration of each run, in seconds [default: 8, with --latency 30, with --grid 3].
     #[arg(long)]
     duration: Option<f64>,
     /// Warm-up before each run, in seconds.
@@ -68,10 +72,22 @@ pub struct Args {
     /// Measure percentiles of the latency under even loads, and a saturated broker; about 12 minutes.
     #[arg(long, conflicts_with_all = ["cluster", "security", "rows", "rounds"])]
     latency: bool,
+    /// Compare the adaptive policy with fixed ones, for four loads and three disks; about 12 minutes, as root.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "rows", "previous"])]
+    grid: bool,
+    /// Count the instructions, system calls, allocations and wake-ups of a request; needs valgrind.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "rows", "previous"])]
+    counts: bool,
+    /// Measure replication by num.replica.fetchers, through proxies that limit each connection.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "rows", "previous"])]
+    fetchers: bool,
+    /// With --counts: fail if a request costs more than expected in the profile `ci`.
+    #[arg(long, requires = "counts")]
+    check: bool,
     /// Do not benchmark Kafka.
     #[arg(long)]
     no_kafka: bool,
-    /// Only these rows, such as pipelined,floor
+    /// Only these rows, such as adaptive,floor
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// Do not measure memory, startup and recovery.
@@ -95,6 +111,22 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let dir = args.place.run_dir(&out.join("run"))?;
     let disk = Disk::below(&dir)?;
     let program = args.place.program(|| build_dist(root))?;
+    if args.counts {
+        let count = if args.check { counts::check } else { counts::run };
+        count(&program, &dir, &args.place.set)?;
+        return Ok(fs::remove_dir_all(&dir)?);
+    }
+    if args.fetchers {
+        fetchers::run(&program, &dir, &args.place.set, args.duration.unwrap_or(8.0))?;
+        return Ok(fs::remove_dir_all(&dir)?);
+    }
+    if args.grid {
+        println!("{}", machine(&disk));
+        let size = Size { warmup: 1.0, duration: args.duration.unwrap_or(3.0), mib: 0 };
+        let rounds = args.rounds.unwrap_or(if args.quick { 1 } else { 3 });
+        grid::run(&mut Setup::new(&program, None, &dir, &disk), &args.place.set, rounds, size, &out)?;
+        return Ok(fs::remove_dir_all(&dir)?);
+    }
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read));
@@ -198,16 +230,7 @@ fn measure_all(
     results: &mut Results,
 ) -> Result<()> {
     let begun = Instant::now();
-    let mut setup = Setup {
-        program,
-        jars,
-        dir,
-        disk,
-        chronik: vec![],
-        previous: vec![],
-        kafka: vec![],
-        listeners: vec![],
-    };
+    let mut setup = Setup::new(program, jars, dir, disk);
     if args.security {
         security::start(&mut setup, chosen, &args.place.set)?;
         if !args.no_life {
@@ -225,14 +248,7 @@ fn measure_all(
         true => (1, Size { warmup: 1.0, duration: 2.0, mib: 32 }),
         false => (args.rounds.unwrap_or(if limit.is_some() { 3 } else { 5 }).max(1), size),
     };
-    let empty = |row: &&Row| Measured {
-        key: row.key,
-        title: row.title,
-        samples: Vec::new(),
-        verified: false,
-        failures: Vec::new(),
-    };
-    results.rows = chosen.iter().map(empty).collect();
+    results.rows = chosen.iter().copied().map(Measured::of).collect();
     let mut warm = vec![std::mem::discriminant(&Target::Floor)];
     for (row, measured) in chosen.iter().zip(&mut results.rows) {
         eprintln!("warm-up  {}", row.title);

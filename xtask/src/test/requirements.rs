@@ -50,6 +50,7 @@ fn programs(step: &Step) -> Vec<Program> {
         "e2e" => [&NODES[..], &NAMESPACES, &DOWNLOADS, &[OPENSSL]].concat(),
         "failover" => NAMESPACES.to_vec(),
         "fuzz" | "fuzzers" => vec![("g++", "g++")],
+        "counts" => vec![("valgrind", "valgrind"), ("perl", "perl")],
         "deny" => DOWNLOADS.to_vec(),
         _ => Vec::new(),
     }

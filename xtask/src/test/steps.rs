@@ -15,7 +15,7 @@ use crate::{cargo, programs};
 /// In the order in which they start. Kubernetes and Kafka's clients come last: their sessions and retries go by the clock, and by
 /// then the side lane is nearly done.
 #[rustfmt::skip]
-pub static STEPS: [Step; 22] = [
+pub static STEPS: [Step; 23] = [
     step("format", "rustfmt finds nothing to change", Main, &[], format),
     step("build", "builds the programs without optimisation", Main, &[], build),
     step("broker", "builds the optimised broker, simulator and crash tests", Side, &[], broker),
@@ -42,6 +42,7 @@ pub static STEPS: [Step; 22] = [
     step("link", "a link copies Kafka exactly, and an application moves", Side, &["broker"], link),
     step("tier", "real clients read from a real S3 server, over failovers", Side, &["broker"], tier),
     step("share", "real share consumers work through a queue, over failovers", Side, &["broker"], share),
+    step("counts", "a request costs no more instructions and allocations than expected", Side, &["broker"], counts),
     step("fuzz", "every decoder under libFuzzer, 5 s each", Side, &["fuzzers"], fuzz),
 ];
 
@@ -166,9 +167,13 @@ fn failover(shell: &Shell<'_>) -> Result<()> {
 
 /// No figure is judged, only that everything that measures runs, and that all acknowledged records are read back.
 fn bench(shell: &Shell<'_>) -> Result<()> {
-    let short = ["--quick", "--no-kafka", "--no-life", "--rows", "fixed,pipelined,floor"];
+    let short = ["--quick", "--no-kafka", "--no-life", "--rows", "fixed,adaptive,floor"];
     with_broker(shell, "bench", &short, "--program")?;
     with_broker(shell, "bench", &["--quick", "--no-kafka", "--latency", "--duration", "1"], "--program")
+}
+
+fn counts(shell: &Shell<'_>) -> Result<()> {
+    with_broker(shell, "bench", &["--counts", "--check"], "--program")
 }
 
 /// Two minutes of Chronik alone. Records, memory, descriptors and the disk are judged; times are not.

@@ -9,6 +9,8 @@ pub struct Faults {
     pub fail_flush_after: Option<u64>,
     /// So many more writes succeed, and then each fails with `EIO`.
     pub fail_write_after: Option<u64>,
+    /// How long a mounted file system takes for each flush of a file.
+    pub flush_delay: std::time::Duration,
     /// Everything that changes anything fails with `EROFS`.
     pub read_only: bool,
     /// Reading the block that holds this byte of a file fails with `EIO`.

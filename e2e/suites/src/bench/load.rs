@@ -79,7 +79,21 @@ pub struct Setup<'a> {
     pub listeners: Vec<Listeners>,
 }
 
-impl Setup<'_> {
+impl<'a> Setup<'a> {
+    /// Without any server.
+    pub fn new(program: &'a Path, jars: Option<&'a Path>, dir: &'a Path, disk: &'a Disk) -> Self {
+        Setup {
+            program,
+            jars,
+            dir,
+            disk,
+            chronik: vec![],
+            previous: vec![],
+            kafka: vec![],
+            listeners: vec![],
+        }
+    }
+
     fn servers(&self, target: Target) -> &[Server] {
         match target {
             Target::Chronik(_) => &self.chronik,

@@ -49,7 +49,14 @@ pub struct Row {
     pub secured: bool,
 }
 
-const fn row(key: &'static str, title: &'static str, target: Target, producers: u32, partitions: u32) -> Row {
+/// A row of one broker.
+pub const fn row(
+    key: &'static str,
+    title: &'static str,
+    target: Target,
+    producers: u32,
+    partitions: u32,
+) -> Row {
     Row { key, title, target, load: Load::Loop(producers), partitions, brokers: 1, secured: false }
 }
 
@@ -66,19 +73,19 @@ pub const CLUSTER: usize = 3;
 
 /// All rows, in the order in which they run in a round.
 pub const ROWS: [Row; 37] = [
-    row("pipelined", "Chronik, pipelined (profile high)", Target::Chronik("high"), 128, 3),
-    row("previous", "previous Chronik, pipelined", Target::Previous("high"), 128, 3),
+    row("adaptive", "Chronik, adaptive (profile high)", Target::Chronik("high"), 128, 3),
+    row("previous", "previous Chronik", Target::Previous("high"), 128, 3),
     row("kafka", "Kafka 4.4.0 as it ships (no flush)", Target::Kafka(false), 128, 3),
     row("floor", "floor: receive, write, flush, answer", Target::Floor, 128, 3),
     row("fixed", "Chronik, fixed 100 ms", Target::Chronik("bench-fixed"), 128, 3),
     row("kafka-flush", "Kafka 4.4.0, flush.messages=1", Target::Kafka(true), 128, 3),
     row("hybrid", "Chronik, hybrid", Target::Chronik("bench-hybrid"), 128, 3),
-    row("adaptive", "Chronik, adaptive", Target::Chronik("bench-adaptive"), 128, 3),
+    row("pipelined", "Chronik, pipelined", Target::Chronik("bench-pipelined"), 128, 3),
     row("thresholds", "Chronik, adaptive, old thresholds", Target::Chronik("bench-thresholds"), 128, 3),
-    row("partitions-1", "Chronik, pipelined, 1 partition", Target::Chronik("high"), 128, 1),
-    row("partitions-100", "Chronik, pipelined, 100 partitions", Target::Chronik("high"), 128, 100),
-    row("partitions-1000", "Chronik, pipelined, 1,000 partitions", Target::Chronik("high"), 128, 1000),
-    row("lone", "Chronik, pipelined, one producer", Target::Chronik("high"), 1, 1),
+    row("partitions-1", "Chronik, 1 partition", Target::Chronik("high"), 128, 1),
+    row("partitions-100", "Chronik, 100 partitions", Target::Chronik("high"), 128, 100),
+    row("partitions-1000", "Chronik, 1,000 partitions", Target::Chronik("high"), 128, 1000),
+    row("lone", "Chronik, one producer", Target::Chronik("high"), 1, 1),
     row("lone-previous", "previous Chronik, one producer", Target::Previous("high"), 1, 1),
     row("lone-floor", "floor, one producer", Target::Floor, 1, 1),
     cluster("cluster", "128 producers: Chronik", Target::Chronik("high"), Load::Loop(128)),
@@ -133,7 +140,7 @@ pub fn profiles() -> Vec<String> {
     let policies = [
         ("bench-fixed", "fixed"),
         ("bench-hybrid", "hybrid"),
-        ("bench-adaptive", "adaptive"),
+        ("bench-pipelined", "pipelined"),
         ("bench-thresholds", "adaptive-thresholds"),
     ];
     let mut settings = EARLY_ACKS.map(|ack| format!("chronik.wal.profile.{ack}.ack={ack}")).to_vec();
@@ -141,6 +148,8 @@ pub fn profiles() -> Vec<String> {
         settings.push(format!("chronik.wal.profile.{name}.policy={policy}"));
         settings.push(format!("chronik.wal.profile.{name}.max.delay.us=100000"));
     }
+    let short = ["policy=hybrid", "max.delay.us=400", "max.group.records=64"];
+    settings.extend(short.map(|field| format!("chronik.wal.profile.bench-short.{field}")));
     settings
 }
 
@@ -191,6 +200,17 @@ pub struct Measured {
 }
 
 impl Measured {
+    /// A row that has not run yet.
+    pub fn of(row: &Row) -> Measured {
+        Measured {
+            key: row.key,
+            title: row.title,
+            samples: Vec::new(),
+            verified: false,
+            failures: Vec::new(),
+        }
+    }
+
     /// The median of a value over all runs.
     pub fn median(&self, number: impl Fn(&Sample) -> Option<f64>) -> Option<f64> {
         median(self.samples.iter().filter_map(number))

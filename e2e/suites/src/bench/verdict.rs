@@ -63,7 +63,7 @@ impl Results {
         let times = |ratio: f64| format!("{ratio:.2} times");
         let seconds = |s: f64| format!("{s:.2} s");
         let mib = |mib: f64| format!("{mib:.1} MiB");
-        let high = "pipelined";
+        let high = "adaptive";
         let lone = self.p50("lone").zip(self.p50("lone-floor")).map(|(us, floor)| us / floor);
         let p99_ms = self.p99(high).map(|us| us / 1e3);
         let spread = self.spread();
@@ -76,9 +76,9 @@ impl Results {
                 per_second,
                 |r| (1_100.0..=1_400.0).contains(&r),
             ),
-            verdict("pipelined passes 50,000 records/s", self.rate(high), per_second, |r| r > 50_000.0),
-            verdict("pipelined has a p99 under 10 ms", p99_ms, |ms| format!("{ms:.2} ms"), |ms| ms < 10.0),
-            verdict("aim: pipelined at 108,000 records/s", self.rate(high), per_second, |r| r >= 108_000.0),
+            verdict("adaptive passes 50,000 records/s", self.rate(high), per_second, |r| r > 50_000.0),
+            verdict("adaptive has a p99 under 10 ms", p99_ms, |ms| format!("{ms:.2} ms"), |ms| ms < 10.0),
+            verdict("aim: adaptive at 108,000 records/s", self.rate(high), per_second, |r| r >= 108_000.0),
             verdict("aim: 0.8 of the floor", self.ratio(high, "floor"), times, |r| r >= 0.8),
             verdict("1.5 times Kafka as it ships", self.ratio(high, "kafka"), times, |r| r >= 1.5),
             verdict(
@@ -143,7 +143,7 @@ impl Results {
     /// The difference between the highest and the lowest rate for different numbers of partitions, relative to the
     /// highest.
     fn spread(&self) -> Option<f64> {
-        let keys = ["partitions-1", "pipelined", "partitions-100", "partitions-1000"];
+        let keys = ["partitions-1", "adaptive", "partitions-100", "partitions-1000"];
         let rates = keys.map(|key| self.rate(key)).into_iter().collect::<Option<Vec<_>>>()?;
         let highest = rates.iter().copied().fold(f64::MIN, f64::max);
         let lowest = rates.iter().copied().fold(f64::MAX, f64::min);
@@ -316,7 +316,7 @@ mod tests {
     fn goals_are_compared_with_medians() {
         let results = Results {
             rows: vec![
-                measured("pipelined", &[90_000.0, 110_000.0, 100_000.0], 1_000.0),
+                measured("adaptive", &[90_000.0, 110_000.0, 100_000.0], 1_000.0),
                 measured("kafka", &[70_000.0], 1_000.0),
                 measured("floor", &[120_000.0], 1_000.0),
                 measured("lone", &[5_000.0], 199.0),
@@ -329,8 +329,8 @@ mod tests {
         };
         let verdicts = results.verdicts();
         let of = |start: &str| verdicts.iter().find(|v| v.goal.starts_with(start)).unwrap().verdict;
-        assert_eq!(of("pipelined passes"), "met");
-        assert_eq!(of("aim: pipelined"), "FALLS SHORT");
+        assert_eq!(of("adaptive passes"), "met");
+        assert_eq!(of("aim: adaptive"), "FALLS SHORT");
         assert_eq!(of("aim: 0.8"), "met");
         assert_eq!(of("1.5 times"), "FALLS SHORT");
         assert_eq!(of("one producer: p50"), "met");
@@ -339,12 +339,12 @@ mod tests {
         assert_eq!(of("10 times"), "not measured");
         assert_eq!(of("1, 3, 100"), "not measured");
         let table = results.table();
-        assert!(table.contains("pipelined") && table.contains("100,000"), "{table}");
+        assert!(table.contains("adaptive") && table.contains("100,000"), "{table}");
     }
 
     #[test]
     fn the_spread_is_relative_to_the_highest_rate() {
-        let rows = [("partitions-1", 100.0), ("pipelined", 95.0), ("partitions-100", 90.0)];
+        let rows = [("partitions-1", 100.0), ("adaptive", 95.0), ("partitions-100", 90.0)];
         let mut results = Results::default();
         results.rows.extend(rows.map(|(key, rate)| measured(key, &[rate], 1.0)));
         assert_eq!(results.spread(), None);

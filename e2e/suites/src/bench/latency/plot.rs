@@ -5,17 +5,8 @@ use std::path::Path;
 use anyhow::Result;
 use plotters::prelude::*;
 
+use super::super::chart::{COLORS, FONT};
 use super::{Measured, RATES, grouped};
-
-const COLORS: [RGBColor; 6] = [
-    RGBColor(0, 114, 178),
-    RGBColor(0, 158, 115),
-    RGBColor(86, 180, 233),
-    RGBColor(213, 94, 0),
-    RGBColor(204, 121, 167),
-    BLACK,
-];
-const FONT: (&str, u32) = ("sans-serif", 16);
 
 pub fn draw(all: &[Measured], path: &Path) -> Result<()> {
     let image = SVGBackend::new(path, (960, 480)).into_drawing_area();
