@@ -2,6 +2,8 @@
 //!
 //! One producer sends one record at a time, so each request is a commit group of its own. The brokers run under callgrind.
 
+mod dump;
+
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -10,14 +12,17 @@ use anyhow::{Context, Result, ensure};
 use chronik_rig::process::Run;
 use chronik_rig::server::{Server, chronik_cluster};
 
+use self::dump::{Call, Dump};
 use super::verdict::{columns, grouped};
 
 /// The connection's task in the profile `ci`. Lower these when they have become too high.
-const EXPECTED: Counts = Counts { instructions: 1.0, system_calls: 2.0, allocations: 1.0 };
+const EXPECTED: Counts = Counts { instructions: 17_100.0, system_calls: 3.0, allocations: 11.1 };
 const TOLERANCE: f64 = 1.05;
 /// The function in which a connection's requests are read, handled and answered.
 const CONNECTION: &str = "chronik_server::net::connection::serve_requests::{{closure}}";
-const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+/// The functions of libc that use a socket, a file or a timer. Callgrind's own count has the clock, and depends on how it runs threads.
+const SYSTEM_CALLS: &str = "recv send recvmsg sendmsg read write readv writev pread pread64 pwrite pwrite64 open open64 close \
+                            fsync fdatasync statx statvfs epoll_wait epoll_ctl timerfd_settime getsockopt setsockopt ioctl";
 /// Enough to make the cost of connecting negligible.
 const REQUESTS_MIN: f64 = 3_000.0;
 
@@ -35,30 +40,26 @@ impl Counts {
         [self.instructions, self.system_calls, self.allocations]
     }
 
-    /// From a dump of callgrind, for each of so many requests.
-    fn parse(dump: &str, requests: f64) -> Result<Counts> {
-        let (mut callee, mut allocations, mut clock_reads, mut totals) = ("", 0.0, 0.0, Vec::new());
-        let numbers =
-            |text: &str| Vec::from_iter(text.split(' ').map_while(|number| number.parse::<f64>().ok()));
-        for line in dump.lines() {
-            if let Some(name) = line.strip_prefix("cfn=") {
-                callee = name;
-            } else if let Some(calls) =
-                line.strip_prefix("calls=").and_then(|rest| numbers(rest).first().copied())
-            {
-                allocations += if ALLOCATORS.contains(&callee) { calls } else { 0.0 };
-                clock_reads += if callee.starts_with("clock_gettime") { calls } else { 0.0 };
-            } else if let Some(rest) = line.strip_prefix("totals: ") {
-                totals = numbers(rest);
+    /// From callgrind's dumps of all threads, for each of so many requests.
+    fn parse(dumps: &[String], requests: f64) -> Result<Counts> {
+        let (mut instructions, mut system_calls, mut allocations) = (0.0, 0.0, 0.0);
+        for dump in dumps.iter().map(|text| Dump::parse(text)) {
+            instructions += dump.instructions;
+            for Call { caller, callee, count } in dump.calls {
+                if SYSTEM_CALLS.split_whitespace().any(|name| callee.split('@').next() == Some(name)) {
+                    system_calls += count;
+                }
+                if is_allocator(callee) && !is_allocator(caller) {
+                    allocations += count;
+                }
             }
         }
-        let [instructions, system_calls, ..] = totals[..] else {
-            anyhow::bail!("callgrind has counted nothing")
-        };
-        ensure!(allocations > 0.0, "callgrind has seen no call of {ALLOCATORS:?}");
-        // Reading the clock is a system call only under valgrind.
+        ensure!(
+            system_calls > 0.0 && allocations > 0.0,
+            "callgrind has counted no system call or no allocation"
+        );
         let [instructions, system_calls, allocations] =
-            [instructions, system_calls - clock_reads, allocations].map(|count| count / requests);
+            [instructions, system_calls, allocations].map(|count| count / requests);
         Ok(Counts { instructions, system_calls, allocations })
     }
 
@@ -72,6 +73,13 @@ impl Counts {
         }
         Ok(())
     }
+}
+
+/// The functions between the program and mimalloc. Which of them are inlined depends on the profile.
+fn is_allocator(name: &str) -> bool {
+    ["__rustc::__rust_alloc", "__rustc::__rust_alloc_zeroed", "__rustc::__rust_realloc"].contains(&name)
+        || name.starts_with("<mimalloc::MiMalloc") && !name.ends_with("dealloc")
+        || ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"].contains(&name)
 }
 
 /// Prints the counts of whole brokers: of one alone, and of each role among three.
@@ -115,13 +123,15 @@ fn count(
         Run::new("callgrind_control").args(args).args(pids).output()
     };
     control(&["--instr=on"])?;
-    produce(program, &brokers, 1.0)?;
-    control(&["--zero"])?;
     let requests = produce(program, &brokers, REQUESTS_MIN)?;
     control(&["--dump"])?;
     let read = |broker: &Server| {
-        let path = dir.join(format!("counts-{}.1", broker.pid()));
-        Counts::parse(&fs::read_to_string(&path).with_context(|| path.display().to_string())?, requests)
+        let prefix = format!("counts-{}.1-", broker.pid());
+        let files = fs::read_dir(dir)?
+            .flatten()
+            .filter(|file| file.file_name().to_string_lossy().starts_with(&prefix));
+        let dumps = files.map(|file| fs::read_to_string(file.path())).collect::<Result<Vec<_>, _>>()?;
+        Counts::parse(&dumps, requests)
     };
     let counts = brokers.iter().map(read).collect();
     drop(brokers);
@@ -134,7 +144,7 @@ fn under_callgrind(program: &Path, dir: &Path, only: Option<&str>) -> Result<Pat
     fs::create_dir_all(dir)?;
     symlink(program, dir.join("chronik"))?;
     let only = only.map_or_else(String::new, |function| format!("'--toggle-collect={function}'"));
-    let options = "--quiet --tool=callgrind --instr-atstart=no --collect-systime=yes --compress-strings=no";
+    let options = "--quiet --tool=callgrind --instr-atstart=no --separate-threads=yes --compress-strings=no";
     let text = format!(
         "#!/bin/sh\nhere=${{0%/*}}\nexec valgrind {options} {only} --callgrind-out-file=\"$here/counts-%p\" \"$here/chronik\" \"$@\"\n"
     );
@@ -213,8 +223,16 @@ mod tests {
     #[test]
     fn one_more_allocation_fails_the_check() {
         let dump = |allocations: u32| {
-            let clock = "cfn=clock_gettime@@GLIBC_2.17\ncalls=70 0\ncfn=mi_free\ncalls=99 0";
-            format!("fn=f\ncfn=mi_malloc_aligned\ncalls={allocations} 0\n0 5\n{clock}\ntotals: 9000 90 3\n")
+            let call = |callee, calls, cost| format!("cfn={callee}\ncalls={calls} 0\n0 {cost}\n");
+            let lines = [
+                "fn=send\n0 200\nfn=clock_gettime@@GLIBC_2.17\n+1 700\nfn=serve\n0 8100\n".to_owned(),
+                call("send", 20, 200),
+                call("clock_gettime@@GLIBC_2.17", 70, 700),
+                call("__rustc::__rust_alloc", allocations, 999),
+                "fn=__rustc::__rust_alloc\n".to_owned() + &call("mi_malloc_aligned", 500, 999),
+                "fn=another_task\n".to_owned() + &call("__rustc::__rust_alloc", 300, 0),
+            ];
+            [lines.concat()]
         };
         let expected = Counts::parse(&dump(120), 10.0).unwrap();
         assert_eq!(expected, Counts { instructions: 900.0, system_calls: 2.0, allocations: 12.0 });
