@@ -286,10 +286,9 @@ impl ProducerStateMap {
         self.producers.get(&id).is_some_and(|known| known.ongoing.is_some() && known.epoch == epoch)
     }
 
-    /// Whether a batch is known to have the same bytes as the one whose sequence it repeats.
-    pub fn is_exact_retry(&self, header: &BatchHeader) -> bool {
-        let original = self.producers.get(&header.producer_id).and_then(|known| known.duplicate_of(header));
-        original.is_some_and(|original| original.crc.0 == Some(header.crc))
+    /// Whether a batch has the same bytes as the one whose sequence it repeats. `None` if those are unknown.
+    pub fn is_exact_retry(&self, header: &BatchHeader) -> Option<bool> {
+        Some(self.producers.get(&header.producer_id)?.duplicate_of(header)?.crc.0? == header.crc)
     }
 
     /// The offset of a producer's last marker; -1 for none.
@@ -420,7 +419,8 @@ impl ProducerStateMap {
                 base_offset: stored.base_offset,
                 last_offset: stored.last_offset(),
                 append_time_ms: stored.max_timestamp,
-                crc: KnownCrc(Some(stored.crc)),
+                // Compaction may have changed its bytes.
+                crc: KnownCrc((stored.record_count > stored.last_offset_delta).then_some(stored.crc)),
             });
             if stored.is_transactional() && producer.ongoing.is_none() {
                 producer.ongoing = Some(stored.base_offset);

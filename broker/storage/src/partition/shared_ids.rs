@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::log::{AppendError, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, BatchSummary};
+use chronik_protocol::record_batch::{BatchHeader, BatchSummary, NO_TIMESTAMP};
 
 use super::{Accepted, Partition, Refused, check_open};
 use crate::handle::ReadError;
@@ -52,19 +52,26 @@ impl Partition {
         body: Bytes,
         duplicate: Accepted,
     ) -> Result<Accepted, Refused> {
-        if self.state().log.producers().is_exact_retry(&batch.header) {
+        let is_exact = self.state().log.producers().is_exact_retry(&batch.header);
+        if is_exact == Some(true) {
             return Ok(duplicate);
         }
         let end = duplicate.base_offset + i64::from(batch.record_count);
         if let Some(durable) = self.until_durable(end)? {
             durable.await.map_err(|_| AppendError::NotLeader)?;
         }
-        match self.has_same_records(batch.header, body, duplicate.base_offset, end).await {
-            Ok(true) => Ok(duplicate),
-            Ok(false) => {
+        // After a restart, only the timestamp of a deleted original is known. Refusing its retry would make the client write it twice.
+        let has_same_time = is_exact.is_none()
+            && batch.log_append_time_ms() == NO_TIMESTAMP
+            && batch.max_timestamp == duplicate.append_time_ms;
+        match (self.has_same_records(batch.header, body, duplicate.base_offset, end).await, has_same_time) {
+            (Ok(Some(true)), _) | (Ok(None), true) => Ok(duplicate),
+            (Ok(_), _) => {
                 Err(AppendError::from(ProducerError::SharedId { id: batch.header.producer_id }).into())
             }
-            Err(e) => Err(Refused::Storage(format!("the batch cannot be compared with its original: {e}"))),
+            (Err(e), _) => {
+                Err(Refused::Storage(format!("the batch cannot be compared with its original: {e}")))
+            }
         }
     }
 
@@ -80,19 +87,19 @@ impl Partition {
         }))
     }
 
-    /// Whether `body` has all records that compaction has left of the original. False if none is left.
+    /// Whether `body` has all records that compaction has left of the original. `None` if none is left.
     async fn has_same_records(
         self: &Arc<Self>,
         header: BatchHeader,
         body: Bytes,
         base: Offset,
         end: Offset,
-    ) -> Result<bool, ReadError> {
+    ) -> Result<Option<bool>, ReadError> {
         // From its last offset, since the log may start within it.
         let read =
             tokio::time::timeout(READ_LIMIT, self.clone().read_for_client(end - 1, end, 1, true, false));
         let stored = match read.await.unwrap_or(Err(ReadError::TierUnavailable)) {
-            Err(ReadError::OutOfRange { .. }) => return Ok(false),
+            Err(ReadError::OutOfRange { .. }) => return Ok(None),
             read => read?.pieces.into_iter().next().unwrap_or_default(),
         };
         let is_original = |it: &BatchHeader| {
@@ -100,10 +107,10 @@ impl Partition {
                 == (base, header.producer_id, header.base_sequence)
                 && it.record_count > 0
         };
-        let Some(original) = BatchHeader::parse(&stored).ok().filter(is_original) else { return Ok(false) };
+        let Some(original) = BatchHeader::parse(&stored).ok().filter(is_original) else { return Ok(None) };
         let compare = move || {
             let mut sent = record_hashes(&header, &body)?.into_iter();
-            Ok(record_hashes(&original, &stored)?.into_iter().all(|left| sent.any(|hash| hash == left)))
+            Ok(Some(record_hashes(&original, &stored)?.into_iter().all(|left| sent.any(|hash| hash == left))))
         };
         self.disk.readers.run(compare).await
     }
