@@ -109,6 +109,12 @@ pub const RULES: &[Rule] = &[
     ),
     allowed(
         "DescribeConfigs",
+        "Results[4,1].Configs[num.replica.fetchers].ReadOnly",
+        ["false", "true"],
+        "Chronik needs a restart to change it",
+    ),
+    allowed(
+        "DescribeConfigs",
         "Results[4,1].Configs[broker.id].ConfigSource",
         ["4", "5"],
         "Kafka is started with this setting, Chronik does not need it",
