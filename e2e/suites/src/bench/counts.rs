@@ -1,4 +1,4 @@
-//! `cargo xtask bench --counts`: what one Produce request costs, in units that hardly depend on the machine or its load.
+//! `cargo xtask bench --counts`: what one Produce request costs, in units that are less noisy than time.
 //!
 //! One producer sends one record at a time, so each request is a commit group of its own. The brokers run under callgrind.
 
