@@ -5,9 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord, NewTopic, Partition, batches};
+use chronik_client::{
+    Acks, BatchBuilder, Client, ClientError, NewRecord, NewTopic, Partition, Position, batches,
+};
 
 use crate::common::TIMEOUT;
+use crate::common::cluster::{Cluster, eventually};
 use crate::dev_cluster;
 
 const ANSWER: Duration = Duration::from_secs(10);
@@ -31,9 +34,6 @@ async fn write_numbers(servers: String, written: Arc<AtomicI64>, stop: Arc<Atomi
             let why = format!("{:#}", anyhow::Error::from(e));
             ensure!(!FATAL.iter().any(|fatal| why.contains(fatal)), "{number}: {why}");
             tokio::time::sleep(Duration::from_millis(20)).await;
-            if let Ok(again) = Client::connect(&servers, ANSWER).await {
-                client = again;
-            }
         }
         written.store(i64::from(number) + 1, Ordering::SeqCst);
         // Other tests need the processors, too.
@@ -125,6 +125,18 @@ impl Numbers {
         tokio::time::timeout(TIMEOUT, self.writing).await???;
         read_numbers(&self.servers, self.written.load(Ordering::SeqCst)).await
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_finds_the_successor_of_a_leader_that_is_down() -> Result<()> {
+    let mut cluster = Cluster::new(3, "broker.session.timeout.ms: 2000")?;
+    cluster.voters(&[1, 2, 3]).await?;
+    cluster.expect("topics create t --partitions 1", "").await?;
+    cluster.move_to("t", 0, &[3, 1, 2]).await?;
+    let mut client = cluster.client().await?;
+    eventually(async || Ok(client.list_offset("t", 0, Position::Latest).await?)).await?;
+    cluster.kill(3);
+    eventually(async || Ok(client.list_offset("t", 0, Position::Latest).await?)).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

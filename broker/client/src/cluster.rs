@@ -79,6 +79,8 @@ pub struct Client {
     brokers: BTreeMap<i32, Broker>,
     /// The last known addresses of the partition leaders.
     leaders: HashMap<(String, i32), String>,
+    /// Whether a connection has failed since `brokers` was read. That broker may have another address now.
+    may_have_moved: bool,
 }
 
 impl Client {
@@ -109,6 +111,7 @@ impl Client {
             preferred: String::new(),
             brokers: BTreeMap::new(),
             leaders: HashMap::new(),
+            may_have_moved: false,
         };
         client.any_connection().await?;
         Ok(client)
@@ -127,6 +130,7 @@ impl Client {
         let response = self.any_connection().await?.call(&request).await?;
         let cluster = read(response)?;
         self.brokers.clone_from(&cluster.brokers);
+        self.may_have_moved = false;
         for topic in &cluster.topics {
             for partition in &topic.partitions {
                 let key = (topic.name.clone(), partition.index);
@@ -207,7 +211,7 @@ impl Client {
     }
 
     async fn address_of(&mut self, id: i32) -> Result<Option<String>, ClientError> {
-        if !self.brokers.contains_key(&id) {
+        if self.may_have_moved || !self.brokers.contains_key(&id) {
             self.cluster(Some(&[])).await?;
         }
         Ok(self.brokers.get(&id).map(|broker| broker.address.clone()))
@@ -273,7 +277,13 @@ impl Client {
         match self.connections.entry(address.to_owned()) {
             std::collections::hash_map::Entry::Occupied(entry) => Ok(entry.into_mut()),
             std::collections::hash_map::Entry::Vacant(entry) => {
-                Ok(entry.insert(Connection::connect_with(address, self.timeout, &*self.transport).await?))
+                let connection = Connection::connect_with(address, self.timeout, &*self.transport).await;
+                if connection.is_err() {
+                    // A broker that is down cannot respond that it no longer leads.
+                    self.leaders.retain(|_, leader| leader != address);
+                    self.may_have_moved = true;
+                }
+                Ok(entry.insert(connection?))
             }
         }
     }
