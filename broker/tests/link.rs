@@ -291,6 +291,14 @@ async fn a_batch_with_a_shared_id_is_a_retry_only_if_it_has_the_same_records() -
     new.delete_records("short", 0, 1).await?;
     ensure!(send(&mut new, "short", time, "local").await? == Some(0));
     ensure!(send(&mut new, "short", time, "moved").await.is_err());
+    // Also from a checkpoint.
+    target.running.remove(&1).context("the broker")?.stop()?;
+    target.start(1)?;
+    for topic in ["t", "stamped", "own", "short"] {
+        ensure!(eventually(async || send(&mut new, topic, time, "local").await).await? == Some(0), "{topic}");
+        let refused = send(&mut new, topic, time, "moved").await.unwrap_err().to_string();
+        ensure!(refused.contains("OUT_OF_ORDER_SEQUENCE_NUMBER"), "{topic}: {refused}");
+    }
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::wal::format::{BLOCK, FileHeader, Item};
 use chronik_core::wal::recovery::{Event, PlantedBugs, Recovered, recover};
 use chronik_protocol::ids::{DiskUuid, WalPosition};
@@ -207,7 +208,8 @@ fn fenced(data_dir: &Path, accept_loss: &[String], json: bool, out: &mut impl Wr
     }
     let accepted = fenced.iter().any(|(_, accepted, _)| *accepted);
     if accepted {
-        durable::replace(data_dir, CHECKPOINT_FILE, &checkpoint.encode())?;
+        // It has only what its feature level has allowed.
+        durable::replace(data_dir, CHECKPOINT_FILE, &checkpoint.encode(FEATURE_LEVEL))?;
     }
     if json {
         let partitions = fenced

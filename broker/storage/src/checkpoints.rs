@@ -66,17 +66,15 @@ impl CheckpointWriter {
 
     /// The contents of the checkpoint's own file. A new base is written first when the changes have cost as much as it does.
     fn encode(&mut self, disk: &Disk, checkpoint: &Checkpoint, pressure: Pressure) -> Vec<u8> {
+        let level = disk.live.load().feature_level;
         if let Some(base) = self.base.as_ref().filter(|_| self.change_bytes < self.whole_bytes) {
-            return checkpoint.encode_changes(base);
+            return checkpoint.encode_changes(base, level);
         }
-        let whole = checkpoint.encode();
+        let whole = checkpoint.encode(level);
         (self.whole_bytes, self.change_bytes) = (whole.len(), 0);
         self.are_old_bases_removed &= self.base.take().is_none();
         let is_large = whole.len() as u64 * WAL_BYTES_PER_WHOLE_BYTE > disk.wal.capacity();
-        if !is_large
-            || disk.live.load().feature_level < EARLY_ACKS_LEVEL
-            || disk.space.refuses_produce().is_some()
-        {
+        if !is_large || level < EARLY_ACKS_LEVEL || disk.space.refuses_produce().is_some() {
             return whole;
         }
         let base = Base::new(checkpoint.clone(), &whole);
@@ -88,7 +86,7 @@ impl CheckpointWriter {
             disk.wal.pacer(),
             pressure,
         ) {
-            Ok(()) => checkpoint.encode_changes(self.base.insert(base)),
+            Ok(()) => checkpoint.encode_changes(self.base.insert(base), level),
             Err(e) => {
                 tracing::debug!("cannot write a base for checkpoints: {e}");
                 // The checkpoint may need the space of the unfinished file.

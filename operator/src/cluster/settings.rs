@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core::metadata::ADAPTIVE_HIGH_LEVEL;
 use chronik_core::metadata::config::tier::{ALL_TOPICS, decides_retention};
 
 use crate::crd::ChronikClusterSpec;
@@ -93,9 +94,6 @@ pub const BUILT_IN_PROFILES: [(&str, [&str; 7]); 4] = [
     ("medium", ["adaptive", "10000", "5000", "10000000", "20000", "33554432", "durable"]),
     ("ultra", ["hybrid", "5000", "50000", "50000000", "100000", "134217728", "durable"]),
 ];
-
-/// Below this feature level, brokers may be of a version in which `high` is `pipelined`, and `adaptive` delays lone producers.
-const ADAPTIVE_HIGH_LEVEL: u16 = 11;
 
 pub const DATA_DIR: &str = "/var/lib/chronik/data";
 const WAL_DIR: &str = "/var/lib/chronik-wal/wal";

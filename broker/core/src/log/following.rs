@@ -171,9 +171,9 @@ impl PartitionLog {
     }
 
     /// The state for a replica that begins at `offset`.
-    pub fn start_state(&self, offset: Offset) -> StartState {
+    pub fn start_state(&self, offset: Offset, feature_level: u16) -> StartState {
         let (state, producers) = self.state_at(offset);
-        StartState { producers: producers.encode().into(), ..state }
+        StartState { producers: producers.encode(feature_level).into(), ..state }
     }
 
     /// Has the next `Truncate` entry for `offset` replace this log by an empty one with this state.

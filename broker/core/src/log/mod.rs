@@ -34,7 +34,7 @@ pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use linked::{LINKED_PRODUCER_IDS, Writers};
 pub use partition_log::{Advanced, AppendError, Appended, LogError, PartitionLog, Recovered};
 pub use producer_budget::{PRODUCERS_MIN, ProducerBudget};
-pub use producer_state::{ActiveProducer, Checked, ProducerError, ProducerStateMap};
+pub use producer_state::{ActiveProducer, Checked, KnownCrc, ProducerError, ProducerStateMap};
 pub use read::{
     OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampAndOffset, TimestampPlan, find_timestamp,
     trim_run,

@@ -11,7 +11,7 @@ use super::early::Early;
 use super::following::{Replacement, Truncation};
 use super::leader_epochs::LeaderEpochs;
 use super::linked::Writers;
-use super::producer_state::{Checked, ProducerError, ProducerStateMap};
+use super::producer_state::{Checked, KnownCrc, ProducerError, ProducerStateMap};
 use super::removals::Removals;
 use super::sealed::Sealed;
 use super::tail::{Run, Tail, TailError};
@@ -53,7 +53,7 @@ pub enum Appended {
     New { base_offset: Offset, last_offset: Offset, leader_epoch: LeaderEpoch, append_time_ms: i64 },
     /// The batch is in the log already. The response must wait for the same condition as the original's:
     /// the flush, and for `acks=all` the high watermark.
-    Duplicate { base_offset: Offset, last_offset: Offset, append_time_ms: i64 },
+    Duplicate { base_offset: Offset, last_offset: Offset, append_time_ms: i64, crc: KnownCrc },
 }
 
 /// Why a batch is not appended.
@@ -426,8 +426,10 @@ impl PartitionLog {
     /// See [`AppendError`]; nothing has changed then.
     pub fn append(&mut self, batch: &BatchSummary, now_ms: i64) -> Result<Appended, AppendError> {
         let leader_epoch = self.writable_epoch()?;
-        if let Checked::Duplicate { base_offset, last_offset, append_time_ms } = self.check_producer(batch)? {
-            return Ok(Appended::Duplicate { base_offset, last_offset, append_time_ms });
+        if let Checked::Duplicate { base_offset, last_offset, append_time_ms, crc } =
+            self.check_producer(batch)?
+        {
+            return Ok(Appended::Duplicate { base_offset, last_offset, append_time_ms, crc });
         }
         let base_offset = self.log_end;
         let next = base_offset.checked_add(i64::from(batch.record_count));

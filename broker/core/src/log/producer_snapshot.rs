@@ -5,21 +5,32 @@ use std::collections::{BTreeMap, VecDeque};
 use chronik_protocol::ids::{ProducerEpoch, ProducerId};
 
 use super::codec::{Reader, SnapshotError, Writer};
-use super::producer_state::{BATCHES_KEPT, Batch, Producer, ProducerStateMap};
+use super::producer_state::{BATCHES_KEPT, Batch, KnownCrc, Producer, ProducerStateMap};
+use crate::metadata::BATCH_CHECKSUMS_LEVEL;
 
-/// Version 1 had no transactions.
-const VERSION: u16 = 2;
+/// Version 1 had no transactions, version 2 no checksums of batches. The [`UndoLog`](super::UndoLog) has the same versions.
+pub(super) const VERSION: u16 = 3;
+
+/// The oldest version that has all of `batches`, as far as the feature level allows.
+pub(super) fn version_for<'a>(feature_level: u16, mut batches: impl Iterator<Item = &'a Batch>) -> u16 {
+    if feature_level >= BATCH_CHECKSUMS_LEVEL && batches.any(|batch| batch.crc.0.is_some()) {
+        VERSION
+    } else {
+        2
+    }
+}
 
 impl ProducerStateMap {
     /// A snapshot at `end_offset`. It may be used only with a log that reaches that offset: before writing it, wait
     /// until all earlier batches are durable.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::new(VERSION);
+    pub fn encode(&self, feature_level: u16) -> Vec<u8> {
+        let version = version_for(feature_level, self.producers.values().flat_map(|it| &it.batches));
+        let mut out = Writer::new(version);
         out.put(self.end_offset.to_be_bytes());
         out.put((self.len() as i32).to_be_bytes());
         for (id, producer) in &self.producers {
             out.put(id.0.to_be_bytes());
-            write_producer(&mut out, producer);
+            write_producer(&mut out, producer, version);
         }
         out.seal()
     }
@@ -39,32 +50,40 @@ impl ProducerStateMap {
     }
 }
 
-pub(super) fn write_producer(out: &mut Writer, producer: &Producer) {
+pub(super) fn write_producer(out: &mut Writer, producer: &Producer, version: u16) {
     out.put(producer.epoch.0.to_be_bytes());
     out.put(producer.last_append_ms.to_be_bytes());
     out.put(producer.ongoing.unwrap_or(-1).to_be_bytes());
     out.put(producer.marker_offset.to_be_bytes());
     out.put(producer.coordinator_epoch.to_be_bytes());
     out.put([producer.batches.len() as u8]);
-    producer.batches.iter().for_each(|batch| write_batch(out, batch));
+    producer.batches.iter().for_each(|batch| write_batch(out, batch, version));
 }
 
-pub(super) fn write_batch(out: &mut Writer, batch: &Batch) {
+pub(super) fn write_batch(out: &mut Writer, batch: &Batch, version: u16) {
     out.put(batch.base_sequence.to_be_bytes());
     out.put(batch.last_sequence.to_be_bytes());
     out.put(batch.base_offset.to_be_bytes());
     out.put(batch.last_offset.to_be_bytes());
     out.put(batch.append_time_ms.to_be_bytes());
+    if version >= 3 {
+        out.put([u8::from(batch.crc.0.is_some())]);
+        batch.crc.0.iter().for_each(|crc| out.put(crc.to_be_bytes()));
+    }
 }
 
-pub(super) fn read_batch(reader: &mut Reader<'_>) -> Result<Batch, SnapshotError> {
+pub(super) fn read_batch(reader: &mut Reader<'_>, version: u16) -> Result<Batch, SnapshotError> {
     Ok(Batch {
         base_sequence: reader.i32()?,
         last_sequence: reader.i32()?,
         base_offset: reader.i64()?,
         last_offset: reader.i64()?,
         append_time_ms: reader.i64()?,
-        crc: Default::default(),
+        crc: KnownCrc(match if version >= 3 { reader.u8()? } else { 0 } {
+            0 => None,
+            1 => Some(u32::from_be_bytes(reader.take()?)),
+            _ => return Err(SnapshotError::Malformed),
+        }),
     })
 }
 
@@ -83,7 +102,7 @@ pub(super) fn read_producer(reader: &mut Reader<'_>, version: u16) -> Result<Pro
     }
     producer.batches = VecDeque::with_capacity(BATCHES_KEPT);
     for _ in 0..count {
-        producer.batches.push_back(read_batch(reader)?);
+        producer.batches.push_back(read_batch(reader, version)?);
     }
     Ok(producer)
 }

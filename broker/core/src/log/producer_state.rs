@@ -34,6 +34,7 @@ pub enum Checked {
         base_offset: Offset,
         last_offset: Offset,
         append_time_ms: i64,
+        crc: KnownCrc,
     },
 }
 
@@ -88,9 +89,10 @@ pub(super) struct Batch {
     pub crc: KnownCrc,
 }
 
-/// The checksum of a batch that this process has seen. It is not stored, so states are equal with and without it.
+/// The checksum of a batch. The leader has it as it was sent, others as it is stored, and older snapshots lack it. So it does not
+/// count when states are compared.
 #[derive(Clone, Copy, Debug, Default, Eq)]
-pub(super) struct KnownCrc(Option<u32>);
+pub struct KnownCrc(pub Option<u32>);
 
 impl PartialEq for KnownCrc {
     fn eq(&self, _: &KnownCrc) -> bool {
@@ -286,11 +288,6 @@ impl ProducerStateMap {
         self.producers.get(&id).is_some_and(|known| known.ongoing.is_some() && known.epoch == epoch)
     }
 
-    /// Whether a batch has the same bytes as the one whose sequence it repeats. `None` if those are unknown.
-    pub fn is_exact_retry(&self, header: &BatchHeader) -> Option<bool> {
-        Some(self.producers.get(&header.producer_id)?.duplicate_of(header)?.crc.0? == header.crc)
-    }
-
     /// The offset of a producer's last marker; -1 for none.
     pub fn marker_offset(&self, id: ProducerId) -> Offset {
         self.producers.get(&id).map_or(-1, |known| known.marker_offset)
@@ -333,6 +330,7 @@ impl ProducerStateMap {
                 base_offset: first.base_offset,
                 last_offset: first.last_offset,
                 append_time_ms: first.append_time_ms,
+                crc: first.crc,
             });
         }
         let stale = |current| Err(ProducerError::StaleEpoch { id, epoch, current });

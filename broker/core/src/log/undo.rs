@@ -6,10 +6,11 @@ use chronik_protocol::ids::{Offset, ProducerId};
 use chronik_protocol::record_batch::BatchHeader;
 
 use super::codec::{Reader, SnapshotError, Writer};
-use super::producer_snapshot::{read_batch, read_producer, write_batch, write_producer};
+use super::producer_snapshot::{
+    VERSION, read_batch, read_producer, version_for, write_batch, write_producer,
+};
 use super::producer_state::{BATCHES_KEPT, Batch, Producer, ProducerStateMap};
 
-const VERSION: u16 = 2;
 /// A client has five batches in flight. This limits the memory for those that do not wait for their commit.
 const ENTRIES_MAX: usize = 16_384;
 /// The memory that an idle partition keeps, in entries.
@@ -22,6 +23,17 @@ enum Before {
     /// It had the same epoch and marker. With five batches, the oldest one was displaced.
     Continued(Option<Batch>),
     Whole(Box<Producer>),
+}
+
+impl Before {
+    fn batches(&self) -> impl Iterator<Item = &Batch> {
+        let (displaced, whole) = match self {
+            Before::Unknown => (None, None),
+            Before::Continued(displaced) => (displaced.as_ref(), None),
+            Before::Whole(producer) => (None, Some(&producer.batches)),
+        };
+        displaced.into_iter().chain(whole.into_iter().flatten())
+    }
 }
 
 /// See the module's documentation. Ordered by the offsets of the batches.
@@ -80,11 +92,13 @@ impl UndoLog {
     }
 
     /// Empty if there is nothing to undo.
-    pub fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self, feature_level: u16) -> Vec<u8> {
         if self.0.is_empty() {
             return Vec::new();
         }
-        let mut out = Writer::new(VERSION);
+        let batches = self.0.iter().flat_map(|(.., before)| before.batches());
+        let version = version_for(feature_level, batches);
+        let mut out = Writer::new(version);
         out.put((self.0.len() as i32).to_be_bytes());
         for (offset, id, before) in &self.0 {
             out.put(offset.to_be_bytes());
@@ -94,11 +108,11 @@ impl UndoLog {
                 Before::Continued(None) => out.put([1]),
                 Before::Continued(Some(batch)) => {
                     out.put([2]);
-                    write_batch(&mut out, batch);
+                    write_batch(&mut out, batch, version);
                 }
                 Before::Whole(producer) => {
                     out.put([3]);
-                    write_producer(&mut out, producer);
+                    write_producer(&mut out, producer, version);
                 }
             }
         }
@@ -118,7 +132,7 @@ impl UndoLog {
             let before = match reader.u8()? {
                 0 => Before::Unknown,
                 1 => Before::Continued(None),
-                2 => Before::Continued(Some(read_batch(&mut reader)?)),
+                2 => Before::Continued(Some(read_batch(&mut reader, version)?)),
                 3 => Before::Whole(Box::new(read_producer(&mut reader, version)?)),
                 _ => return Err(SnapshotError::Malformed),
             };

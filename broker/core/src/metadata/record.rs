@@ -85,6 +85,12 @@ pub const REMINDERS_LEVEL: u16 = 11;
 /// A follower may have several replication sessions with one leader (`num.replica.fetchers`).
 pub const FETCHERS_LEVEL: u16 = 11;
 
+/// From this feature level on, the stored state of producers has the checksums of their last batches.
+pub const BATCH_CHECKSUMS_LEVEL: u16 = 11;
+
+/// Below this feature level, brokers may be of a version in which `high` is `pipelined`, and `adaptive` delays lone producers.
+pub const ADAPTIVE_HIGH_LEVEL: u16 = 11;
+
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SecurityProtocol {

@@ -130,7 +130,7 @@ pub enum RestartReason {
 impl FetchResult {
     /// The answer to a follower whose log does not diverge. `batches` were read where [`Leader::fetched`] has said, and before
     /// this is called: so they were read from the log as it is, or the follower learns that they were not.
-    pub fn records(to: &Fetch, batches: Bytes, log: &PartitionLog) -> FetchResult {
+    pub fn records(to: &Fetch, batches: Bytes, log: &PartitionLog, feature_level: u16) -> FetchResult {
         let (log_start, removals) = (log.log_start(), log.removals());
         // The log may start within a batch.
         let first = BatchHeader::parse(&batches).ok().map(|first| first.base_offset);
@@ -154,7 +154,7 @@ impl FetchResult {
             return FetchResult::bounds(log.leader_epochs().mark_starts(batches, to.from), log);
         };
         let begins = log.tiered_end().unwrap_or(begins.min(log_start));
-        let mut state = log.start_state(begins);
+        let mut state = log.start_state(begins, feature_level);
         if Bug::TieredReplicaWithoutProducers.is_planted() && log.tiered_end().is_some() {
             state.producers.clear();
         }

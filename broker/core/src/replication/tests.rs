@@ -13,6 +13,7 @@ use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Crc, En
 use super::*;
 use crate::log::{Effect, PartitionLog, Replica};
 use crate::metadata::PartitionImage;
+use crate::metadata::record::FEATURE_LEVEL;
 use crate::wal::format::{EntryKind, Item};
 
 const LAG_MAX_MS: i64 = 10_000;
@@ -113,7 +114,7 @@ impl Node {
                 Ok(from) => {
                     let next = at.batches.iter().filter(|batch| offset_of(batch) >= from);
                     let batches = next.take(2).flatten().copied().collect::<Vec<u8>>();
-                    FetchResult::records(&fetch, batches.into(), at.log())
+                    FetchResult::records(&fetch, batches.into(), at.log(), FEATURE_LEVEL)
                 }
                 Err(found) => found,
             };
@@ -437,13 +438,17 @@ fn deleted_records_are_not_waited_for() {
     let to = fetch(2, 4, 4);
     assert_eq!(leader.fetched(BrokerId(3), &to, node.log(), 0), Some(Ok(6)));
     let sixth = || Bytes::from(node.batches[6].clone());
-    let deleted = FetchResult::records(&to, sixth(), node.log());
+    let deleted = FetchResult::records(&to, sixth(), node.log(), FEATURE_LEVEL);
     assert_eq!(deleted, FetchResult::Deleted { begins: 6, restart: None });
     assert!(matches!(
-        FetchResult::records(&fetch(2, 6, 6), sixth(), node.log()),
+        FetchResult::records(&fetch(2, 6, 6), sixth(), node.log(), FEATURE_LEVEL),
         FetchResult::Records { .. }
     ));
-    assert_eq!(FetchResult::records(&to, Bytes::new(), node.log()), deleted, "nothing is left");
+    assert_eq!(
+        FetchResult::records(&to, Bytes::new(), node.log(), FEATURE_LEVEL),
+        deleted,
+        "nothing is left"
+    );
 
     let mut behind = Node::with(&[(1, 4)]);
     behind.replica.follow(LeaderEpoch(2)).unwrap();

@@ -246,7 +246,7 @@ impl Checkpoint {
         crc.is_some_and(|crc| crc.len() == 8 && crc.bytes().all(|digit| digit.is_ascii_hexdigit()))
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self, feature_level: u16) -> Vec<u8> {
         let has_others = |p: &PartitionState| p.high_watermark.is_some() || p.truncated_at.0 > 0;
         seal(&File {
             version: if self.partitions.values().any(has_others) {
@@ -257,12 +257,12 @@ impl Checkpoint {
             position: self.position.0,
             base: None,
             removed: Vec::new(),
-            partitions: self.partitions.iter().map(|(id, p)| Row::of(id, p, None)).collect(),
+            partitions: self.partitions.iter().map(|(id, p)| Row::of(id, p, None, feature_level)).collect(),
         })
     }
 
     /// Encodes only what differs from `base`.
-    pub fn encode_changes(&self, base: &Base) -> Vec<u8> {
+    pub fn encode_changes(&self, base: &Base, feature_level: u16) -> Vec<u8> {
         let old = &base.checkpoint.partitions;
         let changed = self.partitions.iter().filter(|(id, p)| old.get(id) != Some(p));
         let removed = old.keys().filter(|id| !self.partitions.contains_key(id));
@@ -271,7 +271,7 @@ impl Checkpoint {
             position: self.position.0,
             base: Some(base.crc),
             removed: removed.map(|id| (id.topic_id, id.partition)).collect(),
-            partitions: changed.map(|(id, p)| Row::of(id, p, old.get(id))).collect(),
+            partitions: changed.map(|(id, p)| Row::of(id, p, old.get(id), feature_level)).collect(),
         })
     }
 
@@ -366,7 +366,12 @@ fn split(bytes: &[u8]) -> Option<(u32, &[u8])> {
 }
 
 impl Row {
-    fn of(id: &TopicIdPartition, p: &PartitionState, base: Option<&PartitionState>) -> Row {
+    fn of(
+        id: &TopicIdPartition,
+        p: &PartitionState,
+        base: Option<&PartitionState>,
+        feature_level: u16,
+    ) -> Row {
         let changes = p.producers.as_ref().zip(base.and_then(|base| base.producers.as_ref()));
         let (changed, producers_gone) = changes.map(|(now, before)| now.changes_since(before)).unzip();
         Row {
@@ -379,7 +384,7 @@ impl Row {
             producers: changed
                 .as_ref()
                 .or(p.producers.as_ref())
-                .map(|it| to_hex(&it.encode()))
+                .map(|it| to_hex(&it.encode(feature_level)))
                 .unwrap_or_default(),
             producers_gone,
             aborted: p
@@ -393,7 +398,7 @@ impl Row {
             uncommitted: p.uncommitted.iter().map(uncommitted_row).collect(),
             truncated_at: p.truncated_at.0,
             incomplete: p.incomplete,
-            undo: to_hex(&p.undo.encode()),
+            undo: to_hex(&p.undo.encode(feature_level)),
             removals: (p.cleaned_to > 0 || p.removals != Removals::default()).then_some(p.removals),
         }
     }

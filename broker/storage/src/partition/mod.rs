@@ -102,6 +102,8 @@ pub struct Accepted {
     /// The batch was submitted to the write-ahead log, so its room in the queue is released when it is durable. False for
     /// duplicates.
     pub queued: bool,
+    /// For a duplicate: the checksum of its original, if that is known.
+    pub original_crc: Option<u32>,
 }
 
 pub(super) type State = Replica<Waiter>;
@@ -312,7 +314,7 @@ impl Partition {
             Acknowledge::When(waiting)
         };
         match state.append(batch, now_ms)? {
-            Appended::Duplicate { base_offset, last_offset, append_time_ms } => {
+            Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
                 let until =
                     if Bug::DuplicatesNotCommitted.is_planted() { Some(Until::Durable) } else { until };
                 let acknowledge = wait_for(
@@ -320,7 +322,14 @@ impl Partition {
                     last_offset,
                     until.filter(|_| !Bug::AnswerDuplicatesEarly.is_planted()),
                 );
-                Ok(Accepted { base_offset, append_time_ms, log_start, acknowledge, queued: false })
+                Ok(Accepted {
+                    base_offset,
+                    append_time_ms,
+                    log_start,
+                    acknowledge,
+                    queued: false,
+                    original_crc: crc.0,
+                })
             }
             Appended::New { base_offset, last_offset, leader_epoch, append_time_ms } => {
                 let acknowledge = wait_for(&mut state, last_offset, until);
@@ -348,7 +357,14 @@ impl Partition {
                 if is_sent_ahead {
                     self.notify_subscribers();
                 }
-                Ok(Accepted { base_offset, append_time_ms, log_start, acknowledge, queued: true })
+                Ok(Accepted {
+                    base_offset,
+                    append_time_ms,
+                    log_start,
+                    acknowledge,
+                    queued: true,
+                    original_crc: None,
+                })
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Tells a retry from the batch of another producer with the same id (ADR 0014).
 //!
 //! A producer that has moved here from a link's source may have an id that this cluster gave out before its first link. So a duplicate
-//! is acknowledged only if it has the checksum of its original, or else the same records.
+//! is acknowledged only if it has the checksum of its original, or else the same records. If the original is gone and its checksum is
+//! unknown, because it is from before feature level 11 or was compacted before this replica got it, its timestamp decides.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::log::{AppendError, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, BatchSummary, NO_TIMESTAMP};
+use chronik_protocol::record_batch::{BatchHeader, BatchSummary, NO_TIMESTAMP, Stamp};
 
 use super::{Accepted, Partition, Refused, check_open};
 use crate::handle::ReadError;
@@ -39,6 +40,20 @@ fn record_hashes(header: &BatchHeader, batch: &Bytes) -> io::Result<Vec<u64>> {
     })
 }
 
+/// The checksum that a batch gets if the broker changes its timestamp to that of the original.
+fn stored_crc(batch: &BatchSummary, body: &[u8], duplicate: &Accepted) -> Option<u32> {
+    let stamp = match batch.stamp {
+        Stamp::Keep => return None,
+        Stamp::LogAppendTime(_) => Stamp::LogAppendTime(duplicate.append_time_ms),
+        stamp @ Stamp::MaxTimestamp(_) => stamp,
+    };
+    let mut stored = body.to_vec();
+    BatchSummary { stamp, ..*batch }
+        .patch(&mut stored, duplicate.base_offset, batch.header.leader_epoch)
+        .ok()?;
+    Some(BatchHeader::parse(&stored).ok()?.crc)
+}
+
 impl Partition {
     /// Whether two producers may have the id of this batch.
     pub(crate) fn may_share_id(&self, batch: &BatchHeader) -> bool {
@@ -52,16 +67,17 @@ impl Partition {
         body: Bytes,
         duplicate: Accepted,
     ) -> Result<Accepted, Refused> {
-        let is_exact = self.state().log.producers().is_exact_retry(&batch.header);
-        if is_exact == Some(true) {
+        let is_exact =
+            |crc: u32| crc == batch.header.crc || Some(crc) == stored_crc(batch, &body, &duplicate);
+        if duplicate.original_crc.is_some_and(is_exact) {
             return Ok(duplicate);
         }
         let end = duplicate.base_offset + i64::from(batch.record_count);
         if let Some(durable) = self.until_durable(end)? {
             durable.await.map_err(|_| AppendError::NotLeader)?;
         }
-        // After a restart, only the timestamp of a deleted original is known. Refusing its retry would make the client write it twice.
-        let has_same_time = is_exact.is_none()
+        // Refusing a true retry would make the client write it twice.
+        let has_same_time = duplicate.original_crc.is_none()
             && batch.log_append_time_ms() == NO_TIMESTAMP
             && batch.max_timestamp == duplicate.append_time_ms;
         match (self.has_same_records(batch.header, body, duplicate.base_offset, end).await, has_same_time) {

@@ -102,7 +102,10 @@ impl Partition {
         if producers.len() > PRODUCERS_MIN {
             producers.expire(self.disk.now(), PRODUCERS_SILENT_MS);
         }
-        (aborted, StartState { producers: producers.encode().into(), ..state })
+        (
+            aborted,
+            StartState { producers: producers.encode(self.disk.live.load().feature_level).into(), ..state },
+        )
     }
 
     /// For the time in which a new backup of a compacted log is made.

@@ -31,7 +31,8 @@ fn batches_are_appended_as_the_leader_has_stored_them() {
     assert_eq!((log.log_end(), log.last_epoch(), log.durable_end()), (6, Some(LeaderEpoch(3)), 0));
     // A retry after an election finds the original.
     let again = BatchHeader::parse(&batch(2, 1)).unwrap();
-    let known = Checked::Duplicate { base_offset: 2, last_offset: 3, append_time_ms: 2 };
+    let known =
+        Checked::Duplicate { base_offset: 2, last_offset: 3, append_time_ms: 2, crc: Default::default() };
     assert_eq!(log.producers().check(&again, None, Verified::Not), Ok(known));
     // The leader has compacted its log.
     assert_eq!(log.replicate(&batch(10, 3), 7).unwrap()[0].first, 6);

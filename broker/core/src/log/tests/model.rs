@@ -10,6 +10,7 @@ use chronik_protocol::record_batch::{
 use proptest::prelude::*;
 
 use crate::log::*;
+use crate::metadata::record::FEATURE_LEVEL;
 
 const PRODUCERS: usize = 100;
 
@@ -507,7 +508,7 @@ impl Model {
             }
         };
         apply(&mut map, &mut ended, &self.stored[..snapshot]);
-        let mut map = ProducerStateMap::decode(&map.encode(), PRODUCERS).unwrap();
+        let mut map = ProducerStateMap::decode(&map.encode(FEATURE_LEVEL), PRODUCERS).unwrap();
         let mut ended = EndedTransactions::of(ended.aborted_below(map.end_offset()));
         apply(&mut map, &mut ended, &self.stored[..to]);
         (map, ended)

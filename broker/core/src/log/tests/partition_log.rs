@@ -88,7 +88,10 @@ fn log_append_time_is_answered_and_kept_for_duplicates() {
     assert_eq!(appended, Appended::New { base_offset: 0, last_offset: 0, leader_epoch, append_time_ms: 500 });
     let again = check_produced(&bytes, &limits(TimestampType::LogAppendTime, 900)).unwrap();
     let appended = log.append(&again, 900).unwrap();
-    assert_eq!(appended, Appended::Duplicate { base_offset: 0, last_offset: 0, append_time_ms: 500 });
+    assert_eq!(
+        appended,
+        Appended::Duplicate { base_offset: 0, last_offset: 0, append_time_ms: 500, crc: Default::default() }
+    );
 }
 
 #[test]

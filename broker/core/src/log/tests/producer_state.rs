@@ -3,8 +3,10 @@
 use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, EndMarker, Verified};
 
+use crate::log::UndoLog;
 use crate::log::producer_state::*;
 use crate::log::transactions::EndedTransactions;
+use crate::metadata::record::{BATCH_CHECKSUMS_LEVEL, FEATURE_LEVEL};
 
 /// The header of a batch of `count` records, as stored at `base_offset`.
 fn batch(id: i64, epoch: i16, sequence: i32, count: i32, base_offset: Offset) -> BatchHeader {
@@ -28,7 +30,12 @@ fn offer(map: &mut ProducerStateMap, id: i64, epoch: i16, sequence: i32, count: 
 
 fn duplicate(base_offset: Offset, count: i64) -> Result<Checked, i16> {
     let last_offset = base_offset + count - 1;
-    Ok(Checked::Duplicate { base_offset, last_offset, append_time_ms: 1000 + base_offset })
+    Ok(Checked::Duplicate {
+        base_offset,
+        last_offset,
+        append_time_ms: 1000 + base_offset,
+        crc: Default::default(),
+    })
 }
 
 /// Kafka 4.3.1 returns the same results for this sequence of requests.
@@ -131,7 +138,7 @@ fn snapshots_survive_replay_and_damage_is_refused() {
     for (id, sequence) in [(1, 0), (2, 7), (1, 3)] {
         assert_eq!(offer(&mut map, id, 4, sequence, 3), Ok(Checked::Accept));
     }
-    let bytes = map.encode();
+    let bytes = map.encode(FEATURE_LEVEL);
     let mut again = ProducerStateMap::decode(&bytes, 100).unwrap();
     assert_eq!(again, map);
     again.apply(&batch(1, 4, 3, 3, 6), None, 5);
@@ -350,11 +357,33 @@ fn transactions_survive_snapshots_replay_and_truncation() {
         map.apply(header, marker.as_ref(), 0);
         let cut = t.map.clone().truncated(map.end_offset(), &t.ended);
         assert_eq!(cut.first_undecided(), map.first_undecided(), "cut at {}", map.end_offset());
-        let again = ProducerStateMap::decode(&cut.encode(), 100).unwrap();
+        let again = ProducerStateMap::decode(&cut.encode(FEATURE_LEVEL), 100).unwrap();
         assert_eq!(again, cut);
         assert_eq!(replayed(again), t.map, "cut at {}", map.end_offset());
     }
     assert_eq!(map, t.map);
+}
+
+#[test]
+fn checksums_are_stored_from_their_feature_level_on() {
+    let (mut map, mut undo) = (ProducerStateMap::new(0, 100), UndoLog::default());
+    let first = batch(1, 4, 0, 1, 0);
+    for sequence in 0..=5 {
+        let header = batch(1, 4, sequence, 1, sequence.into());
+        undo.record(&map, &header);
+        map.apply(&header, None, 0);
+    }
+    for (level, version, expected) in
+        [(BATCH_CHECKSUMS_LEVEL - 1, 2, None), (BATCH_CHECKSUMS_LEVEL, 3, Some(first.crc))]
+    {
+        let (snapshot, displaced) = (map.encode(level), undo.encode(level));
+        assert_eq!([snapshot[1], displaced[1]], [version; 2]);
+        let mut read = ProducerStateMap::decode(&snapshot, 100).unwrap();
+        assert_eq!(read.encode(FEATURE_LEVEL), snapshot);
+        UndoLog::decode(&displaced).unwrap().rewind(&mut read, 5);
+        let checked = read.check(&first, None, Verified::Not);
+        assert!(matches!(checked, Ok(Checked::Duplicate { crc, .. }) if crc.0 == expected), "{checked:?}");
+    }
 }
 
 /// A snapshot written before transactions were supported.
@@ -362,7 +391,7 @@ fn transactions_survive_snapshots_replay_and_truncation() {
 fn older_snapshots_are_read() {
     let mut map = ProducerStateMap::new(0, 100);
     map.apply(&batch(1, 4, 7, 3, 0), None, 9);
-    let new = map.encode();
+    let new = map.encode(BATCH_CHECKSUMS_LEVEL - 1);
     // Version, checksum, end, count, id, epoch, time; then 20 bytes that version 1 did not have.
     let mut old = [&new[..36], &new[56..]].concat();
     old[1] = 1;

@@ -55,13 +55,16 @@ fn a_copy_in_progress_continues_only_while_nothing_more_is_removed() {
     node.replica.log.removed_below(6, 77);
     let mut leader = node.lead_all(2, &[1]);
     let copying = Fetch { high_watermark: Some(2), copy_of: Some(77), ..fetch(2, 2, 2) };
-    assert!(matches!(FetchResult::records(&copying, Bytes::new(), node.log()), FetchResult::Records { .. }));
+    assert!(matches!(
+        FetchResult::records(&copying, Bytes::new(), node.log(), FEATURE_LEVEL),
+        FetchResult::Records { .. }
+    ));
     report(&mut leader, &node, 2, copying);
     assert_eq!([0, 700_000].map(|now_ms| leader.needed_from(node.log(), now_ms)), [0, Offset::MAX]);
     // A marker below the last removal, of a transaction whose records the copy has.
     node.replica.log.removed_below(4, 78);
     assert!(matches!(
-        FetchResult::records(&copying, Bytes::new(), node.log()),
+        FetchResult::records(&copying, Bytes::new(), node.log(), FEATURE_LEVEL),
         FetchResult::Deleted { begins: 0, .. }
     ));
 }

@@ -8,6 +8,7 @@ use chronik_protocol::ids::{
 use chronik_protocol::record_batch::{BatchBuilder, patch_base};
 
 use crate::log::{Effect, EndMarker, PartitionLog, ProducerStateMap, Replica, ReplicationError};
+use crate::metadata::record::FEATURE_LEVEL;
 use crate::store::checkpoint::{Checkpoint, PartitionState};
 use crate::store::replay::Replay;
 use crate::wal::format::{EntryKind, GroupHeader, Item};
@@ -66,7 +67,8 @@ impl Disk {
         let state = PartitionState::of(log, producers.reaching(end), Vec::new(), 0);
         // What can be read back is the same.
         let position = WalPosition(0);
-        let bytes = Checkpoint { position, partitions: BTreeMap::from([(TP, state.clone())]) }.encode();
+        let bytes =
+            Checkpoint { position, partitions: BTreeMap::from([(TP, state.clone())]) }.encode(FEATURE_LEVEL);
         assert_eq!(Checkpoint::decode(&bytes, &mut |_| None).unwrap().partitions[&TP], state);
         state
     }

@@ -3,6 +3,7 @@
 pub(super) mod delete_records;
 pub mod fetch;
 pub(super) mod leader_hint;
+mod lengths;
 pub(super) mod list_offsets;
 pub(super) mod metadata;
 pub(super) mod offset_for_leader_epoch;

@@ -8,6 +8,7 @@ use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 
+use super::super::lengths::{put_array_length, put_string, put_varint};
 use crate::api::data::leader_hint::Endpoint;
 use crate::api::{Frame, FrameError, RequestHead};
 use crate::broker::fetch_sessions::TopicKey;
@@ -79,33 +80,16 @@ struct Writer {
 }
 
 impl Writer {
-    fn varint(&mut self, mut value: u32) {
-        while value >= 0x80 {
-            self.buffer.put_u8((value & 0x7f) as u8 | 0x80);
-            value >>= 7;
-        }
-        self.buffer.put_u8(value as u8);
+    fn varint(&mut self, value: u32) {
+        put_varint(&mut self.buffer, value);
     }
 
     fn array(&mut self, length: usize) -> Result<(), FrameError> {
-        let length = i32::try_from(length).map_err(|_| FrameError::TooLarge(length))?;
-        if self.flexible {
-            self.varint(length as u32 + 1)
-        } else {
-            self.buffer.put_i32(length)
-        }
-        Ok(())
+        put_array_length(&mut self.buffer, length, self.flexible).ok_or(FrameError::TooLarge(length))
     }
 
     fn string(&mut self, value: &str) -> Result<(), FrameError> {
-        let length = i16::try_from(value.len()).map_err(|_| FrameError::TooLarge(value.len()))?;
-        if self.flexible {
-            self.varint(length as u32 + 1)
-        } else {
-            self.buffer.put_i16(length)
-        }
-        self.buffer.put_slice(value.as_bytes());
-        Ok(())
+        put_string(&mut self.buffer, value, self.flexible).ok_or(FrameError::TooLarge(value.len()))
     }
 
     fn no_tags(&mut self) {

@@ -10,6 +10,7 @@ use kafka_protocol::messages::produce_response::{
 };
 
 use super::super::leader_hint::{current_leader, endpoints};
+use super::super::lengths::{put_array_length, put_string};
 use super::{BY_ID, Outcome};
 use crate::api::{Frame, FrameError, RequestHead, Responder};
 
@@ -52,28 +53,20 @@ fn all_accepted(head: &RequestHead, topics: &[TopicProduceData], outcomes: &[Out
         MESSAGES_FROM => &[0, 0, 0, 0, 0xff, 0xff],
         _ => &[],
     };
-    let put_count = |out: &mut BytesMut, count: usize| match is_flexible {
-        true => put_compact_length(out, count),
-        false => out.put_u32(count as u32),
-    };
     let names: usize = topics.iter().map(|topic| topic.name.len()).sum();
     let mut out = BytesMut::with_capacity(20 + names + 24 * topics.len() + 36 * outcomes.len());
     out.put_i32(0);
     out.put_i32(head.correlation_id);
     out.put_slice(no_tags);
-    put_count(&mut out, topics.len());
+    put_array_length(&mut out, topics.len(), is_flexible)?;
     let mut outcomes = outcomes.iter();
     for topic in topics {
         if version >= BY_ID {
             out.put_slice(topic.topic_id.as_bytes());
         } else {
-            match is_flexible {
-                true => put_compact_length(&mut out, topic.name.len()),
-                false => out.put_i16(topic.name.len().try_into().ok()?),
-            }
-            out.put_slice(topic.name.as_bytes());
+            put_string(&mut out, &topic.name, is_flexible)?;
         }
-        put_count(&mut out, topic.partition_data.len());
+        put_array_length(&mut out, topic.partition_data.len(), is_flexible)?;
         for partition in &topic.partition_data {
             let accepted = outcomes.next()?.as_ref().ok()?;
             out.put_i32(partition.index);
@@ -93,15 +86,6 @@ fn all_accepted(head: &RequestHead, topics: &[TopicProduceData], outcomes: &[Out
     let size = i32::try_from(out.len() - 4).ok()?;
     out[..4].copy_from_slice(&size.to_be_bytes());
     Some(Frame { pieces: vec![out.freeze()] })
-}
-
-fn put_compact_length(out: &mut BytesMut, len: usize) {
-    let mut rest = len + 1;
-    while rest >= 0x80 {
-        out.put_u8(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.put_u8(rest as u8);
 }
 
 fn build(version: i16, topics: Vec<TopicProduceData>, outcomes: Vec<Outcome>) -> ProduceResponse {
@@ -190,6 +174,7 @@ mod tests {
                 log_start: n,
                 acknowledge,
                 queued: true,
+                original_crc: None,
             })
         };
         let long = "n".repeat(249);
