@@ -6,18 +6,21 @@ use std::path::Path;
 use super::values::Values;
 use super::{Config, Source, find};
 
-/// The buffers, and by what the limit is divided for each. At 1 GiB, the first four have their defaults.
-const SHARES: [(&str, u64); 6] = [
-    ("chronik.request.memory.bytes", 4),
-    ("chronik.fetch.memory.bytes", 8),
-    ("chronik.tail.cache.bytes", 8),
-    ("log.cleaner.dedupe.buffer.size", 8),
-    ("chronik.tier.memory.bytes", 8),
-    ("chronik.producer.memory.bytes", 4),
+const REQUESTS: &str = "chronik.request.memory.bytes";
+const TAIL_CACHE: &str = "chronik.tail.cache.bytes";
+const CLEANER: &str = "log.cleaner.dedupe.buffer.size";
+const TIER: &str = "chronik.tier.memory.bytes";
+/// The buffers, by what the limit is divided for each, and by what for those that grow beyond their defaults. At 1 GiB, the first four
+/// have their defaults. Of a large limit, most is left to the page cache.
+const SHARES: [(&str, u64, Option<u64>); 6] = [
+    (REQUESTS, 4, Some(16)),
+    ("chronik.fetch.memory.bytes", 8, Some(32)),
+    (TAIL_CACHE, 8, Some(12)),
+    (CLEANER, 8, None),
+    (TIER, 8, None),
+    ("chronik.producer.memory.bytes", 4, None),
 ];
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
-/// The buffers that grow beyond their defaults, and by what the limit is divided for each. Most memory is left to the page cache.
-const LARGE_SHARES: [(&str, u64); 3] = [(SHARES[0].0, 16), (SHARES[1].0, 32), (SHARES[2].0, 12)];
 /// A start after a crash replays about as much as the cache holds.
 const BUFFER_BYTES_MAX: u64 = 2 << 30;
 const WAL_SIZE: &str = "chronik.wal.size.bytes";
@@ -53,12 +56,11 @@ pub(super) fn disk_bytes(dir: &Path) -> Option<u64> {
 /// Gives the buffers that were not set their shares of `limit`.
 pub(super) fn fit(config: &mut Config, values: &mut Values, limit: u64) {
     let has_tier = config.tier.location.is_some();
-    for (name, divisor) in SHARES.into_iter().filter(|(name, _)| has_tier || *name != SHARES[4].0) {
+    for (name, divisor, large) in SHARES.into_iter().filter(|(name, ..)| has_tier || *name != TIER) {
         let Some(key) = find(name).filter(|_| !values.set.contains_key(name)) else { continue };
         let Ok(default) = key.default.parse::<u64>() else { continue };
-        let least = if name == SHARES[0].0 { config.request_bytes_max as u64 } else { 0 };
-        let large =
-            LARGE_SHARES.iter().find(|(large, _)| *large == name).map_or(0, |(_, divisor)| limit / divisor);
+        let least = if name == REQUESTS { config.request_bytes_max as u64 } else { 0 };
+        let large = large.map_or(0, |divisor| limit / divisor);
         let most = default.max(large.min(BUFFER_BYTES_MAX) & !(BUFFER_BYTES_MIN - 1));
         let share = (limit / divisor).max(least).max(BUFFER_BYTES_MIN).min(most);
         if share != default && key.apply(config, &share.to_string()).is_ok() {
@@ -75,7 +77,7 @@ pub(super) fn fit_wal(config: &mut Config, values: &mut Values, disk_bytes: u64)
     let is_set = values.set.get(WAL_SIZE).is_some_and(|(_, source)| !matches!(source, Source::Raised(_)));
     if !is_set && bytes > config.wal_size_bytes {
         config.wal_size_bytes = bytes;
-        values.set.insert(WAL_SIZE.to_string(), (bytes.to_string(), Source::Raised(SHARES[2].0)));
+        values.set.insert(WAL_SIZE.to_string(), (bytes.to_string(), Source::Raised(TAIL_CACHE)));
     }
 }
 
@@ -113,8 +115,7 @@ mod tests {
                 ..ProcessContext::default()
             };
             let config = Config::load(&args, &process).unwrap();
-            let keys =
-                config.local().settings.get(SHARES[3].0).map_or(128 << 20, |bytes| bytes.parse().unwrap());
+            let keys = config.local().settings.get(CLEANER).map_or(128 << 20, |bytes| bytes.parse().unwrap());
             let producers = config.producer_memory_bytes;
             [config.request_memory_bytes, config.fetch_memory_bytes, config.tail_cache_bytes, keys, producers]
                 .map(|bytes| bytes >> 20)
