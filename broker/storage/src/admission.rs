@@ -4,32 +4,48 @@
 //! and slows the client down through TCP; no request fails because a queue is full.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
 #[derive(Debug)]
-struct Room {
-    records: u64,
-    bytes: u64,
-    max_records: u64,
-    max_bytes: u64,
+struct Usage {
+    records: AtomicU64,
+    bytes: AtomicU64,
+    max_records: AtomicU64,
+    max_bytes: AtomicU64,
 }
 
-impl Room {
+impl Usage {
+    fn held(&self) -> (u64, u64) {
+        (self.records.load(SeqCst), self.bytes.load(SeqCst))
+    }
+
     /// A request larger than the whole queue is admitted when the queue is empty.
-    fn fits(&self, records: u64, bytes: u64) -> bool {
-        self.records + records <= self.max_records && self.bytes + bytes <= self.max_bytes
-            || (self.records, self.bytes) == (0, 0)
+    fn fits(&self, held: (u64, u64), records: u64, bytes: u64) -> bool {
+        held.0 + records <= self.max_records.load(Relaxed) && held.1 + bytes <= self.max_bytes.load(Relaxed)
+            || held == (0, 0)
     }
 
-    fn take(&mut self, records: u64, bytes: u64) {
-        self.records += records;
-        self.bytes += bytes;
+    /// Returns what was held before.
+    fn add(&self, records: u64, bytes: u64) -> (u64, u64) {
+        (self.records.fetch_add(records, SeqCst), self.bytes.fetch_add(bytes, SeqCst))
     }
 
-    fn try_take(&mut self, records: u64, bytes: u64) -> bool {
-        self.fits(records, bytes).then(|| self.take(records, bytes)).is_some()
+    fn subtract(&self, records: u64, bytes: u64) {
+        self.records.update(SeqCst, SeqCst, |held| held.saturating_sub(records));
+        self.bytes.update(SeqCst, SeqCst, |held| held.saturating_sub(bytes));
+    }
+
+    /// An attempt that fails holds its room for a moment, which can make others fail, too.
+    fn try_add(&self, records: u64, bytes: u64) -> bool {
+        let fits = self.fits(self.add(records, bytes), records, bytes);
+        if !fits {
+            self.subtract(records, bytes);
+        }
+        fits
     }
 }
 
@@ -40,70 +56,56 @@ struct Waiter {
     admitted: oneshot::Sender<()>,
 }
 
+/// Counts the records and bytes in one bounded queue. All workers share it, so it takes its lock only while requests wait.
 #[derive(Debug)]
-struct State {
-    room: Room,
-    /// The oldest first. None of them fits.
-    waiters: VecDeque<Waiter>,
+pub struct Admission {
+    usage: Usage,
+    /// The oldest first.
+    waiters: Mutex<VecDeque<Waiter>>,
+    /// A waiter sets this before it reads the usage, and whoever lowers the usage reads it afterwards. So one sees the other.
+    has_waiters: AtomicBool,
 }
-
-impl State {
-    /// Reserves room for the waiters that fit, and wakes only those.
-    fn admit_waiters(&mut self) {
-        let mut at = 0;
-        while let Some(&Waiter { records, bytes, .. }) = self.waiters.get(at)
-            && self.room.fits(1, 1)
-        {
-            if !self.room.fits(records, bytes) {
-                at += 1;
-            } else if self.waiters.remove(at).is_some_and(|waiter| waiter.admitted.send(()).is_ok()) {
-                self.room.take(records, bytes);
-            }
-        }
-    }
-}
-
-/// Counts the records and bytes in one bounded queue.
-#[derive(Debug)]
-pub struct Admission(Mutex<State>);
 
 impl Admission {
     pub fn new(max_records: u64, max_bytes: u64) -> Admission {
-        let room = Room { records: 0, bytes: 0, max_records, max_bytes };
-        Admission(Mutex::new(State { room, waiters: VecDeque::new() }))
+        let [records, bytes, max_records, max_bytes] = [0, 0, max_records, max_bytes].map(AtomicU64::new);
+        let usage = Usage { records, bytes, max_records, max_bytes };
+        Admission { usage, waiters: Mutex::default(), has_waiters: AtomicBool::new(false) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn waiters(&self) -> MutexGuard<'_, VecDeque<Waiter>> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn set_limits(&self, max_records: u64, max_bytes: u64) {
-        let mut state = self.lock();
-        (state.room.max_records, state.room.max_bytes) = (max_records, max_bytes);
-        state.admit_waiters();
+        self.usage.max_records.store(max_records, Relaxed);
+        self.usage.max_bytes.store(max_bytes, Relaxed);
+        self.admit_waiters();
     }
 
     /// Reserves room if there is enough.
     pub fn try_admit(&self, records: u64, bytes: u64) -> bool {
-        self.lock().room.try_take(records, bytes)
+        let is_admitted = self.usage.try_add(records, bytes);
+        if !is_admitted && self.has_waiters.load(SeqCst) {
+            self.admit_waiters();
+        }
+        is_admitted
     }
 
     /// Reserves room even if the queue is full. The caller must limit how often this happens.
     pub fn force(&self, records: u64, bytes: u64) {
-        self.lock().room.take(records, bytes);
+        self.usage.add(records, bytes);
     }
 
     /// Waits for room and reserves it. If it is cancelled, nothing stays reserved.
     pub async fn admit(&self, records: u64, bytes: u64) {
-        let admitted = {
-            let mut state = self.lock();
-            if state.room.try_take(records, bytes) {
-                return;
-            }
-            let (sender, admitted) = oneshot::channel();
-            state.waiters.push_back(Waiter { records, bytes, admitted: sender });
-            admitted
-        };
+        if self.try_admit(records, bytes) {
+            return;
+        }
+        let (sender, admitted) = oneshot::channel();
+        self.waiters().push_back(Waiter { records, bytes, admitted: sender });
+        // Room may have been released meanwhile.
+        self.admit_waiters();
         let mut wait = Wait { queue: self, records, bytes, admitted };
         // The sender is dropped only after it has sent.
         let _ = (&mut wait.admitted).await;
@@ -111,16 +113,31 @@ impl Admission {
 
     /// Releases reserved room.
     pub fn release(&self, records: u64, bytes: u64) {
-        let mut state = self.lock();
-        state.room.records = state.room.records.saturating_sub(records);
-        state.room.bytes = state.room.bytes.saturating_sub(bytes);
-        state.admit_waiters();
+        self.usage.subtract(records, bytes);
+        if self.has_waiters.load(SeqCst) {
+            self.admit_waiters();
+        }
     }
 
     /// The records and bytes in the queue.
     pub fn held(&self) -> (u64, u64) {
-        let state = self.lock();
-        (state.room.records, state.room.bytes)
+        self.usage.held()
+    }
+
+    /// Reserves room for the waiters that fit, and wakes only those.
+    fn admit_waiters(&self) {
+        let (usage, mut waiters, mut at) = (&self.usage, self.waiters(), 0);
+        self.has_waiters.store(true, SeqCst);
+        while let Some(&Waiter { records, bytes, .. }) = waiters.get(at)
+            && usage.fits(usage.held(), 1, 1)
+        {
+            if !(usage.fits(usage.held(), records, bytes) && usage.try_add(records, bytes)) {
+                at += 1;
+            } else if waiters.remove(at).is_none_or(|waiter| waiter.admitted.send(()).is_err()) {
+                usage.subtract(records, bytes);
+            }
+        }
+        self.has_waiters.store(!waiters.is_empty(), SeqCst);
     }
 }
 
@@ -140,7 +157,7 @@ impl Drop for Wait<'_> {
         self.admitted.close();
         match self.admitted.try_recv() {
             Ok(()) => self.queue.release(self.records, self.bytes),
-            Err(_) => self.queue.lock().waiters.retain(|waiter| !waiter.admitted.is_closed()),
+            Err(_) => self.queue.waiters().retain(|waiter| !waiter.admitted.is_closed()),
         }
     }
 }
@@ -194,6 +211,28 @@ mod tests {
         assert!(!is_ready(&mut last));
         drop(cancelled_late);
         assert!(is_ready(&mut last));
-        assert_eq!((queue.held(), queue.lock().waiters.len()), ((1, 0), 0));
+        assert_eq!((queue.held(), queue.waiters().len()), ((1, 0), 0));
+    }
+
+    #[test]
+    fn competing_threads_keep_the_limits_and_are_all_admitted() {
+        let (queue, inside) = (Admission::new(2, 100), AtomicU64::new(0));
+        let work = async |bytes: u64| {
+            for _ in 0..5_000 {
+                queue.admit(1, bytes).await;
+                let before = inside.fetch_add(bytes, SeqCst);
+                assert!(before == 0 || before + bytes <= 100, "{bytes} bytes beside {before}");
+                inside.fetch_sub(bytes, SeqCst);
+                queue.release(1, bytes);
+            }
+        };
+        std::thread::scope(|scope| {
+            for bytes in [10, 50, 60, 200] {
+                scope.spawn(move || {
+                    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(work(bytes))
+                });
+            }
+        });
+        assert_eq!(queue.held(), (0, 0));
     }
 }
