@@ -85,7 +85,9 @@ impl ModeChooser {
 
     /// Counts a durable group. `is_contended` tells whether entries wait for each other's flushes.
     pub fn flushed(&mut self, bytes: u64, flush_us: u64, is_contended: bool, now_us: u64) {
-        if let Some(speed) = self.speed.flushed(bytes, flush_us, now_us) {
+        // After a pause, as with a profile that waits, even a fast disk flushes slowly.
+        let is_typical = is_contended || Speed::of_flush(flush_us) == Speed::Fast;
+        if is_typical && let Some(speed) = self.speed.flushed(bytes, flush_us, now_us) {
             let mode = WriteMode { in_flight: speed.in_flight(), ..self.chosen.load().mode };
             if self.allowed.contains(&mode) && mode != self.chosen.load().mode {
                 let reason = if speed == Speed::Fast { "flushes are fast" } else { "flushes are slow" };
@@ -118,19 +120,23 @@ mod tests {
 
     #[test]
     fn the_groups_in_flight_follow_the_disk_unless_they_are_configured() {
-        let after_each_second = |others: &[WriteMode]| {
+        let after_each_second = |others: &[WriteMode], is_contended: bool| {
             let mut chooser = ModeChooser::new(ChosenMode::new(FlushMode::Dsync, 1, "test"), others);
             let mut now_us = 0;
             [100, 5_000, 100].map(|flush_us| {
                 for _ in 0..1_000_000 / flush_us {
                     now_us += flush_us;
-                    chooser.flushed(4096, flush_us, false, now_us);
+                    chooser.flushed(4096, flush_us, is_contended, now_us);
                 }
-                assert_eq!(chooser.mode(), chooser.chosen.load().mode);
-                chooser.mode().in_flight
+                chooser.chosen.load().mode.in_flight
             })
         };
-        assert_eq!(after_each_second(&[WriteMode { flush: FlushMode::Dsync, in_flight: 4 }]), [1, 4, 1]);
-        assert_eq!(after_each_second(&[WriteMode { flush: FlushMode::Fdatasync, in_flight: 1 }]), [1, 1, 1]);
+        let deeper = [WriteMode { flush: FlushMode::Dsync, in_flight: 4 }];
+        assert_eq!(after_each_second(&deeper, true), [1, 4, 1]);
+        assert_eq!(after_each_second(&deeper, false), [1, 1, 1], "nobody waits for the slow flushes");
+        assert_eq!(
+            after_each_second(&[WriteMode { flush: FlushMode::Fdatasync, in_flight: 1 }], true),
+            [1, 1, 1]
+        );
     }
 }
