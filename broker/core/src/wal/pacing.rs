@@ -63,6 +63,13 @@ impl Pressure {
         usual + ((PIECE_BYTES_MAX - usual) as f64 * self.excess().min(1.0).powi(2)) as usize
     }
 
+    /// The smallest piece of the segment writer, if it copies within the last `window` bytes of the log. Without pauses, small pieces
+    /// only cost syncs. So with a large cache, each of a thousand partitions then needs just one.
+    pub fn piece_bytes_min(self, window: u64) -> usize {
+        let share = if self.is_high() { window >> 10 } else { 0 };
+        share.clamp(PIECE_BYTES_MIN as u64, PIECE_BYTES_MAX as u64) as usize
+    }
+
     /// How long the log has to take for each MiB at least, if its records are copied at this rate.
     pub fn time_per_mib(self, rate: &Rate) -> Duration {
         let seconds = f64::from(1 << 20) / rate.bytes_per_second().max(RATE_MIN);
@@ -116,6 +123,13 @@ mod tests {
         let mut rate = Rate::default();
         rate.add(mib_per_second * MIB, Duration::from_secs(1));
         rate
+    }
+
+    #[test]
+    fn only_a_large_cache_under_pressure_enlarges_the_smallest_piece() {
+        assert_eq!(Pressure(0.5).piece_bytes_min(2 << 30), 2 << 20);
+        assert_eq!(Pressure(0.4).piece_bytes_min(2 << 30), PIECE_BYTES_MIN);
+        assert_eq!(Pressure::FULL.piece_bytes_min(128 << 20), PIECE_BYTES_MIN);
     }
 
     #[test]

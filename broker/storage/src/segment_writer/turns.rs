@@ -17,7 +17,7 @@ use crate::copying::{Copying, UnreadableWal};
 use crate::partition::Partition;
 use crate::replica::OwnRecords;
 
-/// What the partitions copy together in one turn. Until its end, their records count twice as used space.
+/// What the partitions copy together in one turn, unless a large cache makes their pieces larger. Until its end, their records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
 /// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
 const THREADS: usize = 16;
@@ -87,10 +87,14 @@ impl SegmentWriter {
         partitions: Vec<&Arc<Partition>>,
         pressure: Pressure,
     ) -> Vec<io::Result<Copied>> {
-        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.copy_rate, pressure);
+        let least = pressure.piece_bytes_min(self.copy_range_bytes());
+        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.copy_rate, pressure).max(least);
         // A turn without pressure has pauses, in which the pressure may rise.
-        let bytes =
-            if pressure.is_high() { TURN_BYTES / partitions.len() } else { TURN_BYTES.min(8 * piece_bytes) };
+        let bytes = if pressure.is_high() {
+            least.max(TURN_BYTES / partitions.len())
+        } else {
+            TURN_BYTES.min(8 * piece_bytes)
+        };
         let turn = Turn { bytes, piece_bytes: piece_bytes.min(bytes), pressure };
         let job = |partition: &Arc<Partition>| {
             let partition = partition.clone();
