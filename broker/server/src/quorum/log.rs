@@ -207,9 +207,14 @@ impl LogStore {
         self.state().last()
     }
 
+    /// The last vote.
+    pub fn vote(&self) -> Option<Vote> {
+        self.state().vote
+    }
+
     /// The term of the last vote.
     pub fn term(&self) -> u64 {
-        self.state().vote.map_or(0, |vote| vote.leader_id.term)
+        self.vote().map_or(0, |vote| vote.leader_id.term)
     }
 
     /// The entries that a snapshot up to `last` does not replace; `None` if some of them were purged.

@@ -14,6 +14,7 @@ use openraft::raft::{
 };
 use tokio::sync::watch;
 
+use super::log::LogStore;
 use super::resignation::Resignation;
 use crate::peer::message::quorum::{QuorumRequest, QuorumResponse};
 use crate::peer::message::raft::{LogId, NodeId, Raft, TypeConfig, Vote, Voter, broker_id};
@@ -29,6 +30,7 @@ pub struct Network {
     pub resignation: Arc<Resignation>,
     /// For [`follow_newer_leaders`].
     pub newer_leader: watch::Sender<Vote>,
+    pub log: LogStore,
 }
 
 /// Another member of the quorum.
@@ -37,6 +39,7 @@ pub struct Remote {
     peers: Option<Arc<Peers>>,
     resignation: Arc<Resignation>,
     newer_leader: watch::Sender<Vote>,
+    log: LogStore,
     /// The end of the last message with entries, until it is answered.
     unanswered: Option<LogId>,
     /// The last candidate of which it has told.
@@ -52,6 +55,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             peers: self.peers.clone(),
             resignation: self.resignation.clone(),
             newer_leader: self.newer_leader.clone(),
+            log: self.log.clone(),
             unanswered: None,
             candidate: None,
         }
@@ -155,6 +159,13 @@ impl RaftNetwork<TypeConfig> for Remote {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
+        // openraft keeps this task after a leader has stepped down, while the log is purged and truncated under it.
+        if self.log.vote().is_some_and(|own| own.leader_id > rpc.vote.leader_id) {
+            return Err(Unreachable::new(&io::Error::other(
+                "this broker is no longer the active controller",
+            ))
+            .into());
+        }
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let repeated = self.unanswered.filter(|end| Some(*end) > rpc.prev_log_id && Some(*end) <= last);
         if let Some(end) = repeated {
@@ -214,5 +225,48 @@ impl RaftNetwork<TypeConfig> for Remote {
 
     fn backoff(&self) -> Backoff {
         Backoff::new(std::iter::repeat(RETRY))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::storage::RaftLogStorage;
+    use openraft::{CommittedLeaderId, EntryPayload};
+
+    use super::super::store::MetadataStore;
+    use super::super::wal::MemoryWal;
+    use super::*;
+    use crate::peer::message::raft::Entry;
+
+    /// As a leader of `term` sends it after it has purged the entries in between.
+    fn entry_100_after(prev_log_id: Option<LogId>, term: u64) -> AppendEntriesRequest<TypeConfig> {
+        let entry =
+            Entry { log_id: LogId::new(CommittedLeaderId::new(term, 2), 100), payload: EntryPayload::Blank };
+        AppendEntriesRequest {
+            vote: Vote::new_committed(term, 2),
+            prev_log_id,
+            entries: vec![entry],
+            leader_commit: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_deposed_leader_sends_no_entries() {
+        let mut log = LogStore::recover(Arc::new(MemoryWal::default()), &[]).unwrap();
+        log.save_vote(&Vote::new(3, 1)).await.unwrap();
+        let newer_leader = watch::channel(Vote::default()).0;
+        let mut network = Network { peers: None, resignation: Arc::default(), newer_leader, log };
+        let mut remote = network.new_client(1, &Voter::default()).await;
+        let sent = remote.append_entries(entry_100_after(None, 2), RPCOption::new(RETRY)).await;
+        assert!(sent.unwrap_err().to_string().contains("no longer the active controller"));
+    }
+
+    #[tokio::test]
+    async fn a_member_refuses_entries_that_would_leave_a_gap() {
+        let store = MetadataStore::in_memory(Arc::default(), "cluster").await.unwrap();
+        let before = store.raft.metrics().borrow().clone();
+        let request = QuorumRequest::Append(entry_100_after(before.last_applied, 9));
+        assert!(store.answer_member(before.id, request).await.is_err());
+        assert!(store.leading_term().is_some(), "the request has had no effect");
     }
 }

@@ -20,7 +20,7 @@ use chronik_protocol::ids::{BrokerId, DiskUuid, ProducerId, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
 use openraft::raft::InstallSnapshotRequest;
-use openraft::{Config, RaftMetrics, ServerState, SnapshotPolicy};
+use openraft::{Config, LogIdOptionExt, RaftMetrics, ServerState, SnapshotPolicy};
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -304,8 +304,12 @@ impl MetadataStore {
         let config = Arc::new(config.validate().map_err(failed)?);
         let resignation = Arc::new(Resignation::default());
         let (newer_leader, newer_leaders) = tokio::sync::watch::channel(Vote::default());
-        let network =
-            Network { peers: options.peers.clone(), resignation: resignation.clone(), newer_leader };
+        let network = Network {
+            peers: options.peers.clone(),
+            resignation: resignation.clone(),
+            newer_leader,
+            log: log.clone(),
+        };
         let control = options.peers.as_ref().map_or_else(Handle::current, |peers| peers.control().clone());
         // All of its tasks run where this one does.
         let raft = control.spawn(Raft::new(me, config, network, log.clone(), machine));
@@ -965,6 +969,15 @@ impl MetadataStore {
         }
         let raft = &self.raft;
         match request {
+            // From a deposed leader whose log was purged meanwhile. openraft would store them, and leave a gap in the log.
+            QuorumRequest::Append(rpc)
+                if rpc
+                    .entries
+                    .first()
+                    .is_some_and(|first| first.log_id.index != rpc.prev_log_id.next_index()) =>
+            {
+                Err(ServiceError::refused("the entries do not follow the one that the request names"))
+            }
             QuorumRequest::Append(rpc) => {
                 let is_newer = |last: &Option<Vote>| last.is_none_or(|last| last < rpc.vote);
                 if let Ok(mut last) = self.last_sender.lock()
