@@ -106,12 +106,11 @@ fn differ(one: &BatchHeader, other: &BatchHeader) -> bool {
     let identity = |it: &BatchHeader| {
         (it.base_offset, it.last_offset_delta, it.producer_id, it.producer_epoch, it.base_sequence)
     };
-    let is_original = |it: &BatchHeader| is_whole(it) && it.delete_horizon_ms().is_none();
     other.next_offset() > one.base_offset
         && !is_placeholder(one)
         && !is_placeholder(other)
         && (identity(one) != identity(other)
-            || is_original(one) && is_original(other) && one.crc != other.crc)
+            || one.is_unchanged() && other.is_unchanged() && one.crc != other.crc)
 }
 
 /// A copy of whole batches with this leader epoch, which their checksums do not cover.

@@ -417,8 +417,7 @@ impl ProducerStateMap {
                 base_offset: stored.base_offset,
                 last_offset: stored.last_offset(),
                 append_time_ms: stored.max_timestamp,
-                // Compaction may have changed its bytes.
-                crc: KnownCrc((stored.record_count > stored.last_offset_delta).then_some(stored.crc)),
+                crc: KnownCrc(stored.is_unchanged().then_some(stored.crc)),
             });
             if stored.is_transactional() && producer.ongoing.is_none() {
                 producer.ongoing = Some(stored.base_offset);

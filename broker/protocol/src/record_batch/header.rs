@@ -143,6 +143,11 @@ impl BatchHeader {
         self.base_offset.saturating_add(i64::from(self.last_offset_delta))
     }
 
+    /// Whether it has all its records, and compaction has not rewritten it to set a delete horizon.
+    pub fn is_unchanged(&self) -> bool {
+        self.record_count > self.last_offset_delta && self.delete_horizon_ms().is_none()
+    }
+
     /// The offset after this batch.
     pub fn next_offset(&self) -> Offset {
         self.last_offset().saturating_add(1)

@@ -76,10 +76,11 @@ impl Partition {
         if let Some(durable) = self.until_durable(end)? {
             durable.await.map_err(|_| AppendError::NotLeader)?;
         }
-        // Refusing a true retry would make the client write it twice.
+        // Refusing a true retry would make the client write it twice. Compaction may have removed its last records.
         let has_same_time = duplicate.original_crc.is_none()
             && batch.log_append_time_ms() == NO_TIMESTAMP
-            && batch.max_timestamp == duplicate.append_time_ms;
+            && (batch.header.base_timestamp.min(batch.max_timestamp)..=batch.max_timestamp)
+                .contains(&duplicate.append_time_ms);
         match (self.has_same_records(batch.header, body, duplicate.base_offset, end).await, has_same_time) {
             (Ok(Some(true)), _) | (Ok(None), true) => Ok(duplicate),
             (Ok(_), _) => {

@@ -386,6 +386,18 @@ fn checksums_are_stored_from_their_feature_level_on() {
     }
 }
 
+#[test]
+fn a_batch_that_compaction_has_rewritten_has_no_checksum_to_compare() {
+    let sent = batch(1, 4, 0, 2, 0);
+    let with_delete_horizon = BatchHeader { attributes: 1 << 6, ..sent };
+    for stored in [BatchHeader { record_count: 1, ..sent }, with_delete_horizon] {
+        let mut map = ProducerStateMap::new(0, 100);
+        map.apply(&stored, None, 0);
+        let checked = map.check(&sent, None, Verified::Not);
+        assert!(matches!(checked, Ok(Checked::Duplicate { crc: KnownCrc(None), .. })), "{checked:?}");
+    }
+}
+
 /// A snapshot written before transactions were supported.
 #[test]
 fn older_snapshots_are_read() {
