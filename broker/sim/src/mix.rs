@@ -58,7 +58,7 @@ listed! {
         QuorumRecovery,
         /// Before the restore or the recovery, copies of all disks from the beginning are put back.
         OldDisks,
-        /// A link copies a topic from another cluster that changes and is truncated. It is promoted, and turned round.
+        /// A link copies a topic from another cluster that changes, deletes by retention and compaction, and is truncated. It is promoted, and turned round.
         Links,
         /// Write-ahead logs and caches of a few groups, and frequent snapshots of the metadata.
         TinyLogs,

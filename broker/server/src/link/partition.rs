@@ -105,6 +105,12 @@ fn steady(time_ms: i64) -> i64 {
     steady_ms() - now_ms().saturating_sub(time_ms).clamp(0, i64::MAX / 2)
 }
 
+/// The latest time at which a copy is known to have been up to date, for a leader that has not seen that itself. A time in the future
+/// proves nothing: a clock is wrong, and the copy may be of any age.
+fn last_exact_ms(created_ms: i64, newest_record_ms: Option<i64>, now_ms: i64) -> i64 {
+    newest_record_ms.into_iter().chain([created_ms]).filter(|ms| *ms <= now_ms).max().unwrap_or(0)
+}
+
 impl PartitionCopy {
     pub fn new(partition: Arc<Partition>, epoch: LeaderEpoch, linked: &LinkedTopic) -> PartitionCopy {
         let index = usize::try_from(partition.id.partition).unwrap_or(usize::MAX);
@@ -206,7 +212,7 @@ impl PartitionCopy {
         state.last = last;
         let newest_ms = last.map(|last| last.max_timestamp).filter(|ms| *ms > 0);
         state.newest_ms = state.newest_ms.or(newest_ms.map(steady));
-        state.exact_ms.get_or_insert_with(|| steady(self.created_ms.max(newest_ms.unwrap_or(0))));
+        state.exact_ms.get_or_insert_with(|| steady(last_exact_ms(self.created_ms, newest_ms, now_ms())));
         if state.is_active {
             state.cursor = Some(Cursor {
                 leader,
@@ -523,5 +529,16 @@ impl State {
         }
         (self.source_end, self.problem, self.retry_at, self.shorter_since) =
             (Some(source_end), None, None, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_was_set_back_does_not_make_a_copy_seem_up_to_date() {
+        let at = |now_ms| last_exact_ms(100, Some(200), now_ms);
+        assert_eq!([300, 150, 50].map(at), [200, 100, 0]);
     }
 }

@@ -18,7 +18,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use self::admin::LinkAdmin;
-use self::writer::{ABORTED, Writer, batch, key_of};
+use self::writer::{ABORTED, Writer, batch, is_tombstone, key_of};
 use super::admin::delete_topic;
 use super::consumer::{fetch, list_offset, visible};
 use super::offsets::fetch_request;
@@ -26,7 +26,7 @@ use super::operator::Operator;
 use super::producer::{BY_ID, produce_request, result_of};
 use super::{Route, text};
 use crate::faults::STORM;
-use crate::mix::Feature;
+use crate::mix::{Fault, Feature};
 use crate::oracle::RecordId;
 use crate::os::world;
 use crate::random::{number, one_in, pause};
@@ -61,17 +61,21 @@ pub async fn copy_and_promote(run: &Run) {
         may_change = disturb(run, &mut source, &mut route, &admin).await;
         pause(0..=300).await;
     }
-    // Force does not wait until a truncation is found.
-    let is_forced = may_change && !source.was_truncated && one_in(2);
+    // Force does not wait until a difference is found.
+    let failures = source.possible_failures();
+    let is_forced = may_change && failures.is_empty() && one_in(2);
     if is_forced {
         source.transact(None).await;
         pause(0..=2000).await;
     }
-    if !admin.promote(is_forced).await {
-        ensure!(source.was_truncated, "links continue", "{:?}", admin.status().await);
-        admin.expect_alert("chronik_link_problems", "truncated").await;
+    let mut is_promoted = admin.promote(is_forced).await;
+    while !is_promoted {
+        ensure!(!failures.is_empty(), "links continue", "{:?}", admin.status().await);
+        admin.expect_alert("chronik_link_problems", &failures).await;
         delete_topic(&mut route, topic_id).await;
-        ensure!(admin.promote(false).await, "links continue", "{:?}", admin.status().await);
+        is_promoted = admin.promote(false).await;
+        // The new copy may fall behind the source's compaction, too.
+        ensure!(is_promoted || source.removes_tombstones, "links continue", "{:?}", admin.status().await);
         topic_id = copied_topic(&mut route, topic_id).await;
     }
     count_feature(Feature::Links);
@@ -86,9 +90,15 @@ pub async fn copy_and_promote(run: &Run) {
         let (_, original) =
             read(&mut Route::to(source::HOST), source_id, is_read_committed, source_start..0).await;
         ensure!(start <= source_start, "no loss", "{TOPIC} starts at {start}, its source at {source_start}");
-        compare(run, &copy.split_off(&source_start), &original, is_read_committed, is_forced);
+        let copy = copy.split_off(&source_start);
+        compare(run, &copy, &original, is_read_committed, is_forced);
+        // A clock that is set back by less than the copy's absence makes that seem shorter.
+        let must_warn = source.removes_tombstones && !run.mix.faults.contains(&Fault::ClockStep);
+        if is_read_committed && must_warn && has_deleted_key(&copy, &original) {
+            admin.expect_alert("chronik_link_warnings", &["it may have keys"]).await;
+        }
         if original.range(end..).next().is_some() {
-            admin.expect_alert("chronik_link_warnings", "uncopied records").await;
+            admin.expect_alert("chronik_link_warnings", &["uncopied records"]).await;
         }
     }
     let (copied, committed) = (committed_offset(&mut route).await, source.committed);
@@ -100,7 +110,7 @@ pub async fn copy_and_promote(run: &Run) {
     if !is_forced {
         metadata::check(run, &mut source.session).await;
     }
-    if one_in(3) {
+    if !source.removes_tombstones && one_in(3) {
         turn_round(run, &mut source, (&mut route, topic_id), last + 1).await;
     }
     ensure!(
@@ -143,6 +153,10 @@ async fn copied_topic(route: &mut Route, deleted: Uuid) -> Uuid {
 
 /// Returns whether the source may still change.
 async fn disturb(run: &Run, source: &mut Writer, route: &mut Route, admin: &LinkAdmin<'_>) -> bool {
+    let pause_or_resume = async |within_ms| {
+        pause(0..=within_ms).await;
+        admin.attempt(if one_in(2) { "pause" } else { "resume" }).await;
+    };
     match number(0..=39) {
         0 => world(|world| world.cut_power(source::HOST)),
         1 | 2 => _ = admin.attempt("pause").await,
@@ -152,16 +166,14 @@ async fn disturb(run: &Run, source: &mut Writer, route: &mut Route, admin: &Link
             let copied = list_offset(route, TopicName(text(TOPIC)), 0, LATEST).await;
             source.delete_before(number(0..=copied.max(0).unsigned_abs()) as i64).await;
         }
-        9 | 10 => metadata::change_setting(&mut source.session).await,
+        9 | 10 => source.set(metadata::SETTING, number(100_000..=200_000)).await,
         11..=15 => metadata::change_rights(&mut source.session).await,
         16..=19 => source.delete_group().await,
-        20 if one_in(2) => {
-            source
-                .truncate(async {
-                    pause(0..=500).await;
-                    admin.attempt(if one_in(2) { "pause" } else { "resume" }).await;
-                })
-                .await;
+        // Records that are gone from the source cannot show a truncation.
+        20 if !source.removes_tombstones && one_in(2) => source.truncate(pause_or_resume(500)).await,
+        22 if !source.was_truncated && one_in(2) => source.shorten_retention(pause_or_resume(3000)).await,
+        23 if run.mix.has(Feature::Compaction) && !source.was_truncated && !source.removes_tombstones => {
+            source.remove_tombstones().await;
         }
         21 => return begin_and_cancel(source, admin).await,
         _ => {}
@@ -253,13 +265,21 @@ fn compare(run: &Run, copy: &Records, original: &Records, is_read_committed: boo
     let copied_end =
         if is_forced { copy.last_key_value().map_or(0, |(offset, _)| *offset) } else { i64::MAX };
     for (offset, id) in original.range(..copied_end).filter(|(offset, _)| !copy.contains_key(offset)) {
-        let is_replaced = copy.range(offset..).any(|(_, later)| key_of(*later) == key_of(*id));
+        let has_key = |later: &RecordId| key_of(*later) == key_of(*id);
+        let is_replaced = copy.range(offset..).any(|(_, later)| has_key(later))
+            || original.range(offset..).any(|(_, later)| has_key(later) && is_tombstone(*later));
         ensure!(
             is_compacted && (is_replaced || !is_read_committed),
             "no loss",
             "{TOPIC} lacks {id} at {offset}"
         );
     }
+}
+
+/// Whether the copy's last record of a key is a value that the source no longer has.
+fn has_deleted_key(copy: &Records, original: &Records) -> bool {
+    let last: BTreeMap<_, _> = copy.iter().map(|(offset, id)| (key_of(*id), (offset, *id))).collect();
+    last.values().any(|(offset, id)| !is_tombstone(*id) && !original.contains_key(offset))
 }
 
 async fn committed_offset(route: &mut Route) -> i64 {

@@ -61,14 +61,17 @@ impl LinkAdmin<'_> {
         self.status().await.warnings().any(|text| text.contains("uncopied records"))
     }
 
-    /// Waits until a metric of the chart's alerts is above zero, and the status has these words.
-    pub async fn expect_alert(&self, metric: &str, words: &str) {
+    /// Waits until a metric of the chart's alerts is above zero, and the status has one of these texts.
+    pub async fn expect_alert(&self, metric: &str, words: &[&str]) {
         let deadline = now() + PATIENCE;
         let fires =
             |page: &String| page.lines().any(|line| line.starts_with(metric) && !line.ends_with(" 0"));
         loop {
             let status = self.status().await;
-            if status.all_problems().chain(status.warnings()).any(|text| text.contains(words))
+            if status
+                .all_problems()
+                .chain(status.warnings())
+                .any(|text| words.iter().any(|it| text.contains(it)))
                 && self.0.metrics().await.iter().any(fires)
             {
                 return;

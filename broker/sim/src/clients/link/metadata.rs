@@ -1,4 +1,4 @@
-//! Changes a setting and the rights on the source of a link, and checks them on the target.
+//! Changes the rights on the source of a link, and checks them and a setting on the target.
 
 use std::collections::BTreeSet;
 
@@ -11,14 +11,7 @@ use crate::random::{number, one_in};
 use crate::report::ensure;
 use crate::run::{PATIENCE, Run, now};
 
-const SETTING: &str = "max.message.bytes";
-
-pub async fn change_setting(source: &mut Session) {
-    let change = [(SETTING.to_owned(), Some(number(100_000..=200_000).to_string()))];
-    source
-        .retry(async |client| client.alter_configs(&Resource::Topic(TOPIC.to_owned()), &change).await)
-        .await;
-}
+pub const SETTING: &str = "max.message.bytes";
 
 /// Adds or removes a right, or the fence for the source's producers.
 pub async fn change_rights(source: &mut Session) {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use chronik_client::{
     Acks, BatchBuilder, Client, ClientError, CommittedOffset, NewRecord, NewTopic, Position, Producer,
+    Resource,
 };
 use chronik_storage::clock::now_ms;
 use kafka_protocol::error::ResponseError;
@@ -24,14 +25,18 @@ pub fn key_of(id: RecordId) -> RecordId {
     if (OWN..ABORTED).contains(&id) { id } else { id % KEYS }
 }
 
+pub fn is_tombstone(id: RecordId) -> bool {
+    id < OWN && id % 5 == 4
+}
+
 pub fn batch(mut builder: BatchBuilder, ids: impl IntoIterator<Item = RecordId>) -> Bytes {
     for id in ids {
-        let (key, value, id) =
-            (key_of(id).to_be_bytes(), vec![b'v'; number(0..=300) as usize], id.to_string());
+        let value = (!is_tombstone(id)).then(|| vec![b'v'; number(0..=300) as usize]);
+        let (key, id) = (key_of(id).to_be_bytes(), id.to_string());
         builder.push(NewRecord {
             timestamp: now_ms(),
             key: Some(&key),
-            value: Some(&value),
+            value: value.as_deref(),
             headers: &[("id", Some(id.as_bytes()))],
         });
     }
@@ -47,6 +52,10 @@ pub struct Writer {
     pub committed: i64,
     /// Whether a copy may have records that the source has lost.
     pub was_truncated: bool,
+    /// Whether retention may have deleted records before they were copied.
+    pub had_retention: bool,
+    /// Whether compaction removes tombstones and markers, perhaps before they are copied.
+    pub removes_tombstones: bool,
 }
 
 impl Writer {
@@ -57,6 +66,8 @@ impl Writer {
             producers: [None; 2],
             committed: -1,
             was_truncated: false,
+            had_retention: false,
+            removes_tombstones: false,
         }
     }
 
@@ -150,6 +161,35 @@ impl Writer {
         });
         self.was_truncated = true;
         self.commit().await;
+    }
+
+    pub async fn set(&mut self, setting: &str, value: impl ToString) {
+        let (topic, change) =
+            (Resource::Topic(TOPIC.to_owned()), [(setting.to_owned(), Some(value.to_string()))]);
+        self.session.retry(async |client| client.alter_configs(&topic, &change).await).await;
+    }
+
+    /// Has a short retention until `meanwhile` has ended, and then keeps its records again.
+    pub async fn shorten_retention(&mut self, meanwhile: impl Future<Output = ()>) {
+        self.had_retention = true;
+        self.set("retention.ms", number(1000..=8000)).await;
+        meanwhile.await;
+        self.set("retention.ms", -1).await;
+    }
+
+    pub async fn remove_tombstones(&mut self) {
+        self.removes_tombstones = true;
+        self.set("delete.retention.ms", number(500..=3000)).await;
+    }
+
+    /// Words of the failures that the source has given a reason for.
+    pub fn possible_failures(&self) -> Vec<&'static str> {
+        let failures = [
+            (self.was_truncated, "truncated"),
+            (self.had_retention, "before they were copied"),
+            (self.removes_tombstones, "outcome of a transaction"),
+        ];
+        failures.into_iter().filter_map(|(is_possible, words)| is_possible.then_some(words)).collect()
     }
 
     pub async fn delete_before(&mut self, offset: i64) {
