@@ -9,9 +9,9 @@ use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{GroupId, ShareFetchRequest};
 
 use crate::common::cluster::{Cluster, eventually};
-use crate::logs::{now_ms, produce, read, topic};
+use crate::logs::{now_ms, produce, read, segment_files, topic};
 use crate::tier;
-use crate::transactions::Producer;
+use crate::transactions::{Producer, begin_transaction};
 
 const SMALL: &str = "offsets.topic.num.partitions: 2\nshare.coordinator.state.topic.num.partitions: 2\n\
     group.share.min.record.lock.duration.ms: 1000\ngroup.share.assignment.interval.ms: 0\n";
@@ -298,6 +298,55 @@ async fn records_come_from_the_tier_and_a_restore_keeps_what_is_done() -> Result
     worker.take("b2 d2").await?;
     write(&new, "e").await?;
     worker.take("e1").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_whose_output_was_not_restored_is_delivered_again() -> Result<()> {
+    let store = tempfile::tempdir()?;
+    let more = "chronik.tier.all.topics: true\ntransaction.state.log.num.partitions: 1";
+    let settings = tier::settings(store.path(), more).replace("offsets.topic.num.partitions: 2\n", "");
+    let old = start(1, &settings, "a", "").await?;
+    let mut worker = Worker::new(&old).await?;
+    topic(&mut worker.0, "output", &[]).await?;
+    let done = worker.take("a1").await?;
+    worker.say(&done, |_| Verdict::Accept).await?;
+    write(&old, "b").await?;
+    let id = tier::await_recovery_point(&store).await?;
+    // Another application's transaction holds back the upload of the output.
+    begin_transaction(&old, "other", "output").await?;
+    let input = worker.take("b1").await?;
+    produce(&mut worker.0, "output", &[(now_ms(), b"k", Some(b"B"))]).await?;
+    worker.say(&input, |_| Verdict::Accept).await?;
+    tier::backups::await_backups(&store, &id, 6).await?;
+    drop(old);
+
+    let new = Cluster::new(1, &format!("{SMALL}{settings}\nchronik.restore.from: \"{id}\""))?;
+    Worker::new(&new).await?.take("b1").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_partition_does_not_starve_the_others() -> Result<()> {
+    let mut cluster = start(1, "", "damaged", "").await?;
+    cluster.running.remove(&1).context("the broker")?.stop()?;
+    for file in segment_files(&cluster.dir(1))?.into_keys() {
+        let mut bytes = std::fs::read(&file)?;
+        if let Some(at) = bytes.windows(7).position(|it| it == b"damaged") {
+            bytes[at] ^= 1;
+            std::fs::write(file, bytes)?;
+        }
+    }
+    cluster.start(1)?;
+    cluster.expect("topics alter t --partitions 2", "").await?;
+    let mut worker = Worker::new(&cluster).await?;
+    for value in ["a", "b", "c"] {
+        eventually(async || cluster.shell.output("produce --topic t --partition 1", value.as_bytes()))
+            .await?;
+        let acquired = worker.take(&format!("{value}1")).await?;
+        worker.say(&acquired, |_| Verdict::Accept).await?;
+        // Longer than a lease, so that the healthy partition has to renew its own.
+        tokio::time::sleep(Duration::from_millis(600)).await;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
