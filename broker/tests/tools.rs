@@ -221,6 +221,9 @@ fn closed_pipes_end_quietly(shell: &Shell, dir: &Path) -> Result<()> {
 }
 
 fn an_interrupted_benchmark_leaves_nothing(shell: &Shell) -> Result<()> {
+    let table = shell.output("bench standard --threads 2 --warmup 0 --duration 0.2", b"")?;
+    ensure!(table.starts_with("1 broker, 12 partitions, 1 replica, acks=all\nLOAD"), "{table}");
+    ensure!(table.lines().count() == 7 && table.contains("128 producers"), "{table}");
     let own = || Ok::<_, anyhow::Error>(shell.output("topics list", b"")?.contains("bench-"));
     ensure!(!own()?, "the benchmarks before this one have deleted their topics");
     let mut bench = shell.command("bench --quiet --producers 1 --partitions 1 --duration 3600").spawn()?;

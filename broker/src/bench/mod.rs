@@ -16,6 +16,7 @@ mod plan;
 mod producer;
 mod report;
 mod response;
+mod standard;
 mod stats;
 mod verify;
 mod wire;
@@ -94,6 +95,8 @@ enum BenchCommand {
     Compare(compare::CompareArgs),
     /// Measure how many connections a broker accepts and authenticates per second, or keep many of them open
     Connections(connections::ConnectionsArgs),
+    /// Run the standard loads against a cluster of Chronik or Kafka, and print a table to compare or to size it
+    Standard(standard::StandardArgs),
 }
 
 /// Options of `chronik bench floor`.
@@ -238,6 +241,7 @@ pub fn run(args: BenchArgs) -> Result<()> {
         Some(BenchCommand::Endurance(endurance)) => endurance::run(endurance),
         Some(BenchCommand::Compare(compare)) => compare::run(compare),
         Some(BenchCommand::Connections(connections)) => connections::run(connections),
+        Some(BenchCommand::Standard(standard)) => standard::run(standard),
         None => run_broker(&args),
     }
 }

@@ -285,7 +285,7 @@ pub fn grouped(count: u64) -> String {
 }
 
 /// Formats microseconds in a suitable unit.
-fn duration(us: f64) -> String {
+pub(super) fn duration(us: f64) -> String {
     match us {
         us if us < 1_000.0 => format!("{us:.0} us"),
         us if us < 100_000.0 => format!("{:.2} ms", us / 1e3),
