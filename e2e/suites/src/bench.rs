@@ -11,6 +11,7 @@ pub mod endurance;
 mod fetchers;
 mod grid;
 pub(crate) mod host;
+mod large;
 mod latency;
 mod life;
 mod load;
@@ -18,6 +19,7 @@ pub mod partitions;
 pub(crate) mod perf_tools;
 mod rows;
 mod security;
+mod starts;
 pub mod throughput;
 pub(crate) mod tier;
 mod used;
@@ -81,6 +83,12 @@ pub struct Args {
     /// Measure replication by num.replica.fetchers, through proxies that limit each connection.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "rows", "previous"])]
     fetchers: bool,
+    /// Start a broker twenty times beside a busy disk, and compare the sizes of its groups.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "rows", "previous"])]
+    starts: bool,
+    /// Measure what a GiB costs with the buffers of a large machine; needs strace, and 16 GiB in /dev/shm.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "starts", "rows"])]
+    large: bool,
     /// With --counts: fail if a request costs more than expected in the profile `ci`.
     #[arg(long, requires = "counts")]
     check: bool,
@@ -118,6 +126,14 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     }
     if args.fetchers {
         fetchers::run(&program, &dir, &args.place.set, args.duration.unwrap_or(8.0))?;
+        return Ok(fs::remove_dir_all(&dir)?);
+    }
+    if args.starts {
+        starts::run(&mut Setup::new(&program, None, &dir, &disk), &args.place.set)?;
+        return Ok(fs::remove_dir_all(&dir)?);
+    }
+    if args.large {
+        large::run(&program, args.previous.as_deref(), &dir, &args.place.set)?;
         return Ok(fs::remove_dir_all(&dir)?);
     }
     if args.grid {
@@ -313,12 +329,9 @@ fn measure_life(
         results.kafka_life = Some(life::life(times.min(3), program, &dir.join("kafka-life"), start)?);
     }
     eprintln!("recovery of Chronik");
-    let start = |dir: &Path, pool: &str| {
-        let mut settings = args.place.set.clone();
-        settings.push(pool.to_owned());
-        Server::chronik(program, dir, &settings)
-    };
-    results.recovery = Some(life::recovery(program, &dir.join("chronik-life"), start)?);
+    let settings = [&args.place.set[..], &[life::RECOVERY_POOL.to_owned()]].concat();
+    let start = |dir: &Path| Server::chronik(program, dir, &settings);
+    results.recovery = Some(life::recovery(program, &dir.join("chronik-life"), life::RECOVERY_BYTES, start)?);
     Ok(())
 }
 

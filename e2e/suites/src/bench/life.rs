@@ -15,9 +15,9 @@ use super::rows::median;
 /// How long a server is idle before its memory is measured.
 const IDLE: Duration = Duration::from_secs(5);
 /// How much is written before the crash, for measuring the recovery.
-const RECOVERY_BYTES: f64 = (1u64 << 30) as f64;
+pub const RECOVERY_BYTES: f64 = (1u64 << 30) as f64;
 /// A WAL size with which all of that stays in the WAL.
-const RECOVERY_POOL: &str = "chronik.wal.size.bytes=8589934592";
+pub const RECOVERY_POOL: &str = "chronik.wal.size.bytes=8589934592";
 
 /// Memory and startup times of a server; medians.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -68,18 +68,23 @@ pub fn life(times: usize, tool: &Path, dir: &Path, start: impl Fn(&Path) -> Resu
     Ok(Life { idle_mib: median(idle), first_ack_new_s: median(fresh), first_ack_again_s: median(again) })
 }
 
-/// Writes about 1 GiB, kills the broker, and measures its recovery.
+/// Writes at least `bytes_min`, kills the broker, and measures its recovery.
 ///
 /// # Errors
 /// When the broker does not start again.
-pub fn recovery(tool: &Path, dir: &Path, start: impl Fn(&Path, &str) -> Result<Server>) -> Result<Recovery> {
+pub fn recovery(
+    tool: &Path,
+    dir: &Path,
+    bytes_min: f64,
+    start: impl Fn(&Path) -> Result<Server>,
+) -> Result<Recovery> {
     let dir = dir.join("recovery");
-    let mut server = start(&dir, RECOVERY_POOL)?;
+    let mut server = start(&dir)?;
     server.wait_ready()?;
     first_ack(tool, &mut server)?;
     let json = dir.join("fill.json");
     let mut bytes = 0.0;
-    while bytes < RECOVERY_BYTES {
+    while bytes < bytes_min {
         let shape = ["--records-per-batch", "64", "--record-bytes", "1024", "--in-flight", "4"];
         let output = Command::new(tool)
             .args(["bench", "--quiet", "--topic", "recovery", "--warmup", "0", "--duration", "1"])
@@ -95,7 +100,7 @@ pub fn recovery(tool: &Path, dir: &Path, start: impl Fn(&Path, &str) -> Result<S
     let wal_mib = bytes / 1_048_576.0;
     server.kill()?;
     let begun = Instant::now();
-    let mut server = start(&dir, RECOVERY_POOL)?;
+    let mut server = start(&dir)?;
     server.wait_ready()?;
     let ready_s = begun.elapsed().as_secs_f64();
     first_ack(tool, &mut server)?;

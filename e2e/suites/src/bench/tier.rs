@@ -113,7 +113,7 @@ impl Bench<'_> {
 
     /// The median and the p99 of a light load on another topic, in milliseconds.
     fn latency(&self) -> Result<[f64; 2]> {
-        let load = "bench -q --producers 4 --rate 250 --accumulate 64 --record-bytes 1024 --acks all --partitions 6 --replication-factor 3";
+        let load = "bench -q --producers 4 --rate 1000 --accumulate 64 --record-bytes 1024 --acks all --partitions 6 --replication-factor 3";
         let report: Value = serde_json::from_str(&self.chronik(&format!("{load} --duration 40 --json -"))?)?;
         Ok(["p50_us", "p99_us"].map(|name| report["latency"][name].as_f64().unwrap_or(f64::NAN) / 1000.0))
     }

@@ -8,6 +8,15 @@ use plotters::prelude::*;
 use super::super::chart::{COLORS, FONT};
 use super::{Cell, DISKS, POLICIES, PRODUCERS, grouped};
 
+/// A logarithmic axis has room only for the numbers that begin with 1, 2 or 5.
+fn label(value: f64) -> String {
+    match format!("{value:.0e}").chars().next() {
+        Some('1' | '2' | '5') if value < 1.0 => format!("{value:.1}"),
+        Some('1' | '2' | '5') => grouped(value),
+        _ => String::new(),
+    }
+}
+
 pub fn draw(cells: &[Cell], path: &Path) -> Result<()> {
     let image = SVGBackend::new(path, (1140, 680)).into_drawing_area();
     image.fill(&WHITE)?;
@@ -32,7 +41,7 @@ pub fn draw(cells: &[Cell], path: &Path) -> Result<()> {
             .x_desc("producers")
             .y_desc(if is_rate { "records a second" } else { "p99, ms" })
             .x_label_formatter(&|x| PRODUCERS.get(*x).map_or_else(String::new, u32::to_string))
-            .y_label_formatter(&|y: &f64| if *y < 1.0 { format!("{y:.1}") } else { grouped(*y) })
+            .y_label_formatter(&|y| label(*y))
             .draw()?;
         // The adaptive policy last, so that it hides the others where they are equal.
         for (policy, (title, _)) in POLICIES.iter().enumerate().rev() {
