@@ -29,7 +29,7 @@ pub fn first_seed_for(bug: Bug) -> u64 {
     match bug {
         Bug::DropTombstonesEarly => 59,
         Bug::EpochsBeforeDurable => 28,
-        Bug::DecidedOnOldMetadata => 22,
+        Bug::DecidedOnOldMetadata => 161,
         _ => 0,
     }
 }
