@@ -224,6 +224,9 @@ impl Plan<'_> {
                 self.findings
                     .notes
                     .push(format!("Topic {name} was promoted and deleted, and is not copied again. Another link can copy it."));
+            } else if found.partitions > 0 && found.starts.is_empty() {
+                // It still existed when the source was read. Without its starts, records deleted long ago would count as lost.
+                self.problem(name, "It was just deleted here, and will be created again.");
             } else if unprotected.contains(name.as_str()) {
                 self.problem(name, "It waits until the source's ACLs can be read, since those that were copied would give access to it.");
             } else if !new.is_empty()

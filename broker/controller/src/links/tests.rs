@@ -94,6 +94,14 @@ fn clients_do_not_create_the_topics_that_a_link_selects() {
 }
 
 #[test]
+fn a_topic_is_created_only_when_the_starts_of_its_source_are_known() {
+    let mut source = source(&["a", "b", "c"]);
+    source.topics.get_mut("c").unwrap().starts.clear();
+    let (image, findings) = followed(&linked(), &source);
+    assert!(image.topic("c").is_none() && findings.problems.contains_key("c"));
+}
+
+#[test]
 fn topics_partitions_and_settings_follow_the_source() {
     let image = with_topics(&linked(), &[topic("c", 1)]);
     let mut source = source(&["a", "b", "c"]);
