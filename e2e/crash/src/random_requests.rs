@@ -1,6 +1,8 @@
 //! A client that sends random requests of every API of groups and transactions: well formed, but with values that no
 //! real client sends. The broker must respond, keep its memory within bounds, and serve normal clients as before.
 
+use std::time::UNIX_EPOCH;
+
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chronik_faultfs::seed::Seed;
@@ -105,7 +107,9 @@ fn transact(broker: &mut Connection, number: i64) -> Result<()> {
     broker.find_coordinator("honest", 0)?;
     let mut me = broker.init_transactions("honest", true)?;
     let value = format!("honest-{number}").into_bytes();
-    let code = broker.write_in_transaction(&me, (TOPIC, 0), 0, value.clone(), 1_700_000_000_000)?;
+    // An old timestamp would let retention delete it, if the test is still running at the first check.
+    let now_ms = UNIX_EPOCH.elapsed()?.as_millis() as i64;
+    let code = broker.write_in_transaction(&me, (TOPIC, 0), 0, value.clone(), now_ms)?;
     ensure!(code == 0, "Produce: error {code}");
     let code = broker.commit_in_transaction(&me, "honest", TOPIC, number)?;
     ensure!(code == 0, "TxnOffsetCommit: error {code}");
