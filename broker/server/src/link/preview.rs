@@ -59,7 +59,8 @@ impl LinkService {
         let filters = spec.check().map_err(anyhow::Error::msg)?;
         let mut client = SourceClient::new(spec, None);
         let (source_cluster_id, topology) = (client.cluster_id().await?, client.topology(None).await?);
-        let source = client.survey(&topology, |topic| filters.has_topic(topic)).await?;
+        let mut source = client.survey(&topology, |topic| filters.has_topic(topic)).await?;
+        client.read_starts(&topology, &mut source, false, |_| true).await?;
         let put =
             LinkChange::Put { spec: Box::new(spec.clone()), source_cluster_id: source_cluster_id.clone() };
         let mut findings =
