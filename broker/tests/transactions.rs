@@ -144,7 +144,7 @@ impl Producer {
         let batch = BatchBuilder::new()
             .producer(Id(id), ProducerEpoch(epoch), self.sequence)
             .transactional()
-            .record(now_ms(), None, Some(value.as_bytes()))
+            .record(1_700_000_000_000, None, Some(value.as_bytes()))
             .build();
         let data = PartitionProduceData::default().with_index(0).with_records(Some(batch.into()));
         let topic =
