@@ -128,7 +128,8 @@ mod tests {
                     now_us += flush_us;
                     chooser.flushed(4096, flush_us, is_contended, now_us);
                 }
-                chooser.chosen.load().mode.in_flight
+                assert_eq!(chooser.mode(), chooser.chosen.load().mode);
+                chooser.mode().in_flight
             })
         };
         let deeper = [WriteMode { flush: FlushMode::Dsync, in_flight: 4 }];
