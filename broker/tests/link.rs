@@ -296,14 +296,17 @@ async fn a_batch_with_a_shared_id_is_a_retry_only_if_it_has_the_same_records() -
     target.start(1)?;
     for topic in ["t", "stamped", "own", "short"] {
         ensure!(eventually(async || send(&mut new, topic, time, "local").await).await? == Some(0), "{topic}");
-        let refused = send(&mut new, topic, time, "moved").await.unwrap_err().to_string();
-        ensure!(refused.contains("OUT_OF_ORDER_SEQUENCE_NUMBER"), "{topic}: {refused}");
+        // Without the original, these two look alike. Clients would resend after an error about the sequence.
+        for (time, value) in [(time, "moved"), (time + 7, "local")] {
+            let refused = send(&mut new, topic, time, value).await.unwrap_err().to_string();
+            ensure!(refused.contains("UNKNOWN_SERVER_ERROR"), "{topic}: {refused}");
+        }
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_is_recognized_by_an_original_that_is_compacted_or_in_the_tier() -> Result<()> {
+async fn a_retry_is_recognized_by_an_original_in_the_tier_but_not_by_a_part_of_it() -> Result<()> {
     let store = tempfile::tempdir()?;
     let (source, _, target) = start(1, &tier_settings(&store)).await?;
     let mut client = target.client().await?;
@@ -313,25 +316,29 @@ async fn a_retry_is_recognized_by_an_original_that_is_compacted_or_in_the_tier()
     topic(&mut client, "keys", &[stamped, ("cleanup.policy", "compact"), ("segment.ms", "50")]).await?;
     topic(&mut client, "tiered", &[stamped, ("remote.storage.enable", "true"), ("local.retention.ms", "0")])
         .await?;
-    let batch = |last: &[u8]| {
+    let batch = |values: [&[u8]; 2]| {
         let mut batch = BatchBuilder::new().producer(producer, 0);
-        for value in [b"a", last] {
+        for value in values {
             batch.push(NewRecord { timestamp: now_ms(), key: Some(b"k"), value: Some(value), headers: &[] });
         }
         batch.build()
     };
     for topic in ["keys", "tiered"] {
-        client.produce(topic, 0, Acks::All, batch(b"b")).await?;
+        client.produce(topic, 0, Acks::All, batch([b"a", b"b"])).await?;
     }
     has(&target, "keys", "1:b").await?;
     eventually(async || (client.local_start("tiered", 0).await? == 2).then_some(()).context("not uploaded"))
         .await?;
-    for topic in ["keys", "tiered"] {
-        ensure!(
-            eventually(async || Ok(client.produce(topic, 0, Acks::All, batch(b"b")).await?)).await?
-                == Some(0)
-        );
-        ensure!(client.produce(topic, 0, Acks::All, batch(b"other")).await.is_err());
+    let retried =
+        eventually(async || Ok(client.produce("tiered", 0, Acks::All, batch([b"a", b"b"])).await?));
+    ensure!(retried.await? == Some(0));
+    for (topic, values, error) in [
+        ("tiered", [b"x", b"b"], "OUT_OF_ORDER_SEQUENCE_NUMBER"),
+        ("keys", [b"a", b"x"], "OUT_OF_ORDER_SEQUENCE_NUMBER"),
+        ("keys", [b"x", b"b"], "UNKNOWN_SERVER_ERROR"),
+    ] {
+        let refused = client.produce(topic, 0, Acks::All, batch(values.map(|it| &it[..]))).await;
+        ensure!(refused.as_ref().is_err_and(|e| e.to_string().contains(error)), "{topic}: {refused:?}");
     }
     Ok(())
 }

@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::link::status::{State, some_of};
-use chronik_core::link::{Filters, Findings, Source, SourceSetting, SourceTopic, is_cluster_specific};
+use chronik_core::link::{
+    Filters, Findings, Source, SourceSetting, SourceTopic, TombstoneRetention, is_cluster_specific,
+};
 use chronik_core::metadata::config::{table, topic_fallbacks};
 use chronik_core::metadata::link::{COPY_ANEW, Copied, Link, LinkedTopic};
+use chronik_core::metadata::record::LINK_DETAILS_LEVEL;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::TopicId;
 
@@ -65,7 +68,15 @@ pub fn follow_source(
                 let why = format!("It was deleted and created again on the source. {COPY_ANEW}");
                 return (fail(image, (topic, linked), &why), plan.findings);
             }
-            Some(found) => plan.follow_topic(topic, linked, found),
+            Some(found) => {
+                let next = LinkedTopic {
+                    source_id: linked.source_id.or(found.id),
+                    source_tombstones: plan.tombstones(linked.source_tombstones, source, &topic.name, now_ms),
+                    ..linked.clone()
+                };
+                plan.records.extend((next != *linked).then(|| next.record(topic.id)));
+                plan.follow_topic(topic, found);
+            }
             None => plan.problem(
                 &topic.name,
                 "The source does not have it, or does not let the link describe it. If it was deleted there, delete it here too, or promote it by force.",
@@ -160,11 +171,20 @@ impl Plan<'_> {
         Some(wanted)
     }
 
-    fn follow_topic(&mut self, topic: &TopicImage, linked: &LinkedTopic, found: &SourceTopic) {
+    fn tombstones(
+        &self,
+        known: TombstoneRetention,
+        source: &Source,
+        topic: &str,
+        now_ms: i64,
+    ) -> TombstoneRetention {
+        let compaction =
+            source.compaction.get(topic).filter(|_| self.image.feature_level() >= LINK_DETAILS_LEVEL);
+        compaction.map_or(known, |compaction| known.observe(*compaction, now_ms))
+    }
+
+    fn follow_topic(&mut self, topic: &TopicImage, found: &SourceTopic) {
         let name = &*topic.name;
-        if linked.source_id.is_none() && found.id.is_some() {
-            self.records.push(LinkedTopic { source_id: found.id, ..linked.clone() }.record(topic.id));
-        }
         if let (0, Err(why)) = (found.partitions, &found.settings) {
             return self.problem(name, why);
         }
@@ -275,6 +295,7 @@ impl Plan<'_> {
                 source_ends: Vec::new(),
                 deadline_ms: None,
                 source_epochs: Vec::new(),
+                source_tombstones: self.tombstones(TombstoneRetention::default(), source, &name, now_ms),
             };
             match result {
                 Ok(created) => self.records.push(linked.record(created.topic_id)),

@@ -1,7 +1,9 @@
 //! The source changes while a link is paused. The copy follows, or the link says that it differs.
 
+use std::ops::Range;
+
 use anyhow::{Context, Result, ensure};
-use chronik_client::{CommittedOffset, Position};
+use chronik_client::{Client, CommittedOffset, Position};
 
 use super::{SMALL, create, has, refuses, start, write};
 use crate::common::cluster::{Cluster, copy_dir, eventually};
@@ -58,39 +60,87 @@ async fn a_truncation_is_noticed_if_the_last_records_are_only_in_the_tier() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_marker_that_was_compacted_away_fails_a_copy_with_other_settings() -> Result<()> {
+async fn a_marker_that_was_compacted_away_commits_no_aborted_record() -> Result<()> {
+    let (source, mut old, target) = with_compacted_source().await?;
+    begin_transaction(&source, "app", "t").await?;
+    target.expect(&format!("{} --settings message.*", create(&source)), "mirroring").await?;
+    has(&target, "t", "0:app").await?;
+    target.expect("link pause l", "paused").await?;
+    // Its start aborts the first transaction.
+    let next = begin_transaction(&source, "app", "t").await?;
+    old.end_transaction("app", next, true).await?;
+    compact_away(&mut old, 0..2).await?;
+    source.expect("topics alter t --config delete.retention.ms=86400000", "t").await?;
+    resume_to_the_end(&target, &mut old).await?;
+    let visible = Producer::connect(&target.running[&1], "reader")?.committed()?;
+    ensure!(visible.iter().filter(|value| *value == "app").count() == 1, "{visible:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gap_does_not_end_a_transaction_whose_records_the_source_has() -> Result<()> {
+    let (source, mut old, target) = with_compacted_source().await?;
+    let open = begin_transaction(&source, "app", "t").await?;
+    target.expect(&format!("{} --settings message.*", create(&source)), "mirroring").await?;
+    has(&target, "t", "0:app").await?;
+    target.expect("link pause l", "paused").await?;
+    produce(&mut old, "t", &[(now_ms(), b"fill", Some(b"fill"))]).await?;
+    old.end_transaction("app", open, true).await?;
+    compact_away(&mut old, 1..2).await?;
+    resume_to_the_end(&target, &mut old).await?;
+    ensure!(Producer::connect(&target.running[&1], "reader")?.committed()?.contains(&"app".to_owned()));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missed_tombstone_is_named_although_the_source_has_changed_its_settings_since() -> Result<()> {
+    for change in ["delete.retention.ms=86400000", "cleanup.policy=delete"] {
+        let (source, mut old, mut target) = with_compacted_source().await?;
+        write(&mut old, "t", "a").await?;
+        target.expect(&create(&source), "mirroring").await?;
+        has(&target, "t", "0:a").await?;
+        target.kill(1);
+        produce(&mut old, "t", &[(now_ms(), b"k", None)]).await?;
+        compact_away(&mut old, 0..2).await?;
+        source.expect(&format!("topics alter t --config {change}"), "t").await?;
+        target.start(1)?;
+        target.expect("link status l", "it may have keys").await?;
+    }
+    Ok(())
+}
+
+/// Like `start`, with a source that compacts `t` at once.
+async fn with_compacted_source() -> Result<(Cluster, Client, Cluster)> {
     let source =
         Cluster::new(1, &format!("{SMALL}log.cleaner.backoff.ms: 50\nlog.retention.check.interval.ms: 50"))?;
-    let (target, mut old) = (Cluster::new(1, SMALL)?, source.client().await?);
+    let mut client = source.client().await?;
     let compacted = [
         ("cleanup.policy", "compact"),
         ("delete.retention.ms", "200"),
         ("segment.ms", "50"),
         ("min.cleanable.dirty.ratio", "0.01"),
     ];
-    topic(&mut old, "t", &compacted).await?;
-    begin_transaction(&source, "app", "t").await?;
-    target
-        .expect(
-            &format!("{} --exclude-settings cleanup.policy|delete.retention.ms", create(&source)),
-            "mirroring",
-        )
-        .await?;
-    has(&target, "t", "0:app").await?;
-    target.expect("link pause l", "paused").await?;
-    // Its start aborts the first transaction.
-    let next = begin_transaction(&source, "app", "t").await?;
-    old.end_transaction("app", next, true).await?;
+    topic(&mut client, "t", &compacted).await?;
+    Ok((source, client, Cluster::new(1, SMALL)?))
+}
+
+/// Writes until compaction has removed these offsets.
+async fn compact_away(client: &mut Client, offsets: Range<i64>) -> Result<()> {
     eventually(async || {
-        produce(&mut old, "t", &[(now_ms(), b"k", Some(b"fill"))]).await?;
-        ensure!(read(&mut old, "t", 0).await?.iter().all(|record| record.offset > 1));
+        produce(client, "t", &[(now_ms(), b"fill", Some(b"fill"))]).await?;
+        ensure!(read(client, "t", 0).await?.iter().all(|record| !offsets.contains(&record.offset)));
         Ok(())
     })
-    .await?;
+    .await
+}
+
+async fn resume_to_the_end(target: &Cluster, source: &mut Client) -> Result<()> {
     target.expect("link resume l", "").await?;
-    target.expect("link status l", "the outcome of a transaction is unknown").await?;
-    ensure!(Producer::connect(&target.running[&1], "reader")?.committed()?.is_empty());
-    Ok(())
+    let (end, mut copy) = (source.list_offset("t", 0, Position::Latest).await?, target.client().await?);
+    eventually(async || {
+        (copy.list_offset("t", 0, Position::Latest).await? == end).then_some(()).context("behind")
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,8 +258,14 @@ async fn a_dry_run_counts_the_bytes_in_the_tier_of_the_source() -> Result<()> {
     let (mut old, value) = (source.client().await?, "x".repeat(100 << 10));
     topic(&mut old, "tiered", &[("remote.storage.enable", "true"), ("local.retention.ms", "0")]).await?;
     write(&mut old, "tiered", &[value.as_str(); 4].join(" ")).await?;
-    eventually(async || (old.local_start("tiered", 0).await? == 4).then_some(()).context("not uploaded"))
-        .await?;
+    // The segment is deleted after the local start has moved, unless it gets another record before.
+    eventually(async || {
+        ensure!(
+            old.local_start("tiered", 0).await? == 4 && old.sizes().await?.largest("tiered", 0) == Some(0)
+        );
+        Ok(())
+    })
+    .await?;
     source.expect("topics alter tiered --config local.retention.ms=600000", "").await?;
     write(&mut old, "tiered", &value).await?;
     let shown = target.expect(&format!("{} --dry-run", create(&source)), "(500").await?;

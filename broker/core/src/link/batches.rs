@@ -1,9 +1,7 @@
 //! Decides which of the batches from a source continue a copy of its log.
 
-use std::collections::BTreeSet;
-
 use bytes::{Bytes, BytesMut};
-use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
+use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{BatchError, BatchHeader, Batches, Crc, empty_batch, patch_base};
 use thiserror::Error;
 
@@ -31,25 +29,6 @@ pub struct NewBatches {
     pub is_compacted: bool,
 }
 
-impl NewBatches {
-    /// Whether a batch is missing before the markers of these producers, whose transactions are open at `end`.
-    pub fn has_gap_in_transaction(&self, mut end: Offset, mut open: BTreeSet<ProducerId>) -> bool {
-        for (header, _) in Batches::new(&self.bytes, Crc::Skip).flatten() {
-            if open.is_empty() {
-                break;
-            }
-            if header.base_offset > end || is_placeholder(&header) {
-                return true;
-            }
-            if header.is_control() {
-                open.remove(&header.producer_id);
-            }
-            end = header.next_offset();
-        }
-        false
-    }
-}
-
 /// Selects the batches that follow a copy which ends at `end` with the batch `last`. To be compared with that one, they must have
 /// been fetched from before `end`.
 ///
@@ -66,7 +45,7 @@ pub fn new_batches(fetched: &Bytes, end: Offset, last: Option<&BatchHeader>) -> 
             _ => return Err(Mismatch::Damaged(end)),
         };
         if header.base_offset >= next {
-            new.is_compacted |= header.base_offset > next || !is_whole(&header);
+            new.is_compacted |= header.base_offset > next || header.record_count <= header.last_offset_delta;
             new.ends = Some([new.ends.map_or(header, |[first, _]| first), header]);
             (new.bytes, next) = (fetched.slice(from..range.end), header.next_offset());
         } else if new.ends.is_some() {
@@ -92,12 +71,8 @@ fn is_plausible(header: &BatchHeader) -> bool {
         && (0..=i64::from(header.last_offset_delta) + 1).contains(&header.record_count.into())
 }
 
-fn is_whole(header: &BatchHeader) -> bool {
-    header.record_count.checked_sub(1) == Some(header.last_offset_delta)
-}
-
 /// Whether this is an [`empty_batch`].
-fn is_placeholder(header: &BatchHeader) -> bool {
+pub(super) fn is_placeholder(header: &BatchHeader) -> bool {
     header.record_count == 0 && header.last_offset_delta == 0 && !header.has_producer()
 }
 
@@ -125,8 +100,7 @@ pub fn with_epoch(batches: &[u8], epoch: LeaderEpoch) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use chronik_protocol::ids::ProducerEpoch;
-    use chronik_protocol::record_batch::{BatchBuilder, BatchRewriter, EndMarker};
+    use chronik_protocol::record_batch::{BatchBuilder, BatchRewriter};
 
     use super::*;
 
@@ -138,28 +112,6 @@ mod tests {
     fn after(last: &[u8], fetched: &[&[u8]]) -> Result<NewBatches, Mismatch> {
         let last = BatchHeader::parse(last).unwrap();
         new_batches(&fetched.concat().into(), last.next_offset(), Some(&last))
-    }
-
-    #[test]
-    fn a_gap_counts_only_before_the_marker_of_an_open_transaction() {
-        let marker = |offset| {
-            let mut batch = EndMarker {
-                producer_id: ProducerId(7),
-                producer_epoch: ProducerEpoch(0),
-                coordinator_epoch: 0,
-                commit: true,
-            }
-            .batch(1);
-            patch_base(&mut batch, offset, LeaderEpoch(3)).unwrap();
-            batch
-        };
-        let has_gap = |fetched: [Vec<u8>; 2]| {
-            new_batches(&fetched.concat().into(), 4, None)
-                .unwrap()
-                .has_gap_in_transaction(4, [ProducerId(7)].into())
-        };
-        assert!(!has_gap([marker(4), batch(9, &["a"])]));
-        assert!(has_gap([batch(4, &["a"]), marker(9)]));
     }
 
     #[test]

@@ -4,10 +4,14 @@
 //! log ([`new_batches`]), and what is reported ([`status`]). The controller's decisions are in `controller/links`.
 
 mod batches;
+mod compaction;
+mod markers;
 mod source;
 mod spec;
 pub mod status;
 
 pub use batches::{Mismatch, NewBatches, new_batches, with_epoch};
+pub use compaction::{SourceCompaction, TombstoneRetention};
+pub use markers::{producers_with_gap, with_markers};
 pub use source::{Findings, Source, SourceSetting, SourceTopic};
 pub use spec::{Filters, LinkSpec, check_name, is_cluster_specific, topic_filter};

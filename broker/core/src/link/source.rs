@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_protocol::ids::{Offset, Uuid};
 
+use super::SourceCompaction;
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 
@@ -11,6 +12,8 @@ use crate::security::quota::{Entity, Kind, Rate};
 #[derive(Clone, Debug, Default)]
 pub struct Source {
     pub topics: BTreeMap<String, SourceTopic>,
+    /// By topic, also where no settings are copied.
+    pub compaction: BTreeMap<String, SourceCompaction>,
     /// Why ACLs or quotas cannot be read.
     pub problems: Vec<String>,
     /// Also those that are not selected. `None` if they were not read.

@@ -52,6 +52,11 @@ pub enum ProducerError {
         "producer id {id} is in use by two producers; restart the one that has moved from another cluster"
     )]
     SharedId { id: ProducerId },
+    /// The batch has the sequence of an earlier one that is gone, and the id may be shared.
+    #[error(
+        "producer id {id} may be in use by two producers, and the earlier batch with this sequence is deleted or compacted; this batch is not stored, unless it is a retry of that one"
+    )]
+    UnverifiedRetry { id: ProducerId },
     /// The transaction was not verified with its coordinator, or has ended since.
     #[error("the batch of producer {id} belongs to no ongoing transaction")]
     NotInTransaction { id: ProducerId },
@@ -70,6 +75,8 @@ impl ProducerError {
             ProducerError::OutOfOrder { .. } | ProducerError::SharedId { .. } => {
                 ResponseError::OutOfOrderSequenceNumber
             }
+            // After an error about the sequence, clients would send the batch again with a new epoch.
+            ProducerError::UnverifiedRetry { .. } => ResponseError::UnknownServerError,
             ProducerError::NotInTransaction { .. } | ProducerError::InTransaction { .. } => {
                 ResponseError::InvalidTxnState
             }

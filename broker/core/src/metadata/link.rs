@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::image::{MetadataImage, TopicImage};
 use super::record::{LINK_DETAILS_LEVEL, MetadataRecord};
-use crate::link::LinkSpec;
 use crate::link::status::State;
+use crate::link::{LinkSpec, TombstoneRetention};
 use crate::log::Writers;
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind};
@@ -57,6 +57,8 @@ pub struct LinkedTopic {
     /// By partition: the newest leader epoch of the source in which records may have been copied, or -1.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub source_epochs: Vec<i32>,
+    #[serde(default, skip_serializing_if = "TombstoneRetention::is_default")]
+    pub source_tombstones: TombstoneRetention,
 }
 
 /// What a link has added to this cluster.
@@ -142,6 +144,7 @@ impl LinkedTopic {
             failure: None,
             deadline_ms: None,
             source_epochs: Vec::new(),
+            source_tombstones: TombstoneRetention::default(),
             own_epochs,
             source_starts: Vec::new(),
             ..self.clone()

@@ -128,7 +128,7 @@ async fn round(
     let (began, mut written, mut out_of_range) = (Instant::now(), Written::default(), Vec::new());
     for ((copy, cursor), data) in answers {
         match ResponseError::try_from_code(data.error_code) {
-            None => written.durable.extend(copy.answered(copier, cursor.clone(), data).await),
+            None => written.durable.extend(copy.answered(copier, connection, cursor, data).await?),
             Some(ResponseError::OffsetOutOfRange) => out_of_range.push((copy, cursor)),
             Some(error) => copy.interrupt(Some(source::refusal(error, "Read"))),
         }

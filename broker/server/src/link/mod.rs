@@ -8,6 +8,7 @@ mod epochs;
 mod fetch_limits;
 mod fetcher;
 mod late_records;
+mod markers;
 mod offsets;
 mod partition;
 mod preview;

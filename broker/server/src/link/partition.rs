@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_client::Connection;
 use chronik_controller::LinkReport;
 use chronik_core::link::status::Lag;
-use chronik_core::link::{Mismatch, NewBatches, new_batches};
+use chronik_core::link::{Mismatch, NewBatches, SourceCompaction, TombstoneRetention, new_batches};
 use chronik_core::metadata::link::{COPY_ANEW, LinkedTopic};
 use chronik_protocol::ids::{LeaderEpoch, Offset, Uuid};
 use chronik_protocol::record_batch::{BatchHeader, empty_batch, patch_base};
@@ -24,8 +25,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::copier::Copier;
-use super::rebuilt;
-use super::source::{Leader, SourceCompaction};
+use super::source::Leader;
+use super::{markers, rebuilt};
 use crate::peer::message::link::PartitionProgress;
 
 /// Shorter problems, such as the election of a leader, are not shown.
@@ -56,6 +57,8 @@ struct State {
     /// The last batch, so that opening the copy again needs no read.
     last: Option<BatchHeader>,
     source_compaction: Option<SourceCompaction>,
+    /// As the metadata has it. The controller may see a change later than this broker.
+    source_tombstones: TombstoneRetention,
     /// The reason, and since when there has been one.
     problem: Option<(String, Instant)>,
     retry_at: Option<Instant>,
@@ -75,17 +78,15 @@ struct State {
     complete_ms: Option<i64>,
     /// Before that: when the newest copied record was written.
     newest_ms: Option<i64>,
-    /// No record that the copy has was removed from the source before this.
-    exact_ms: Option<i64>,
-    /// When the copy last had no open transaction.
-    decided_ms: Option<i64>,
+    /// The copy has all tombstones that were written before this.
+    up_to_date_ms: Option<i64>,
 }
 
 /// Where the next fetch begins.
 #[derive(Clone, PartialEq)]
 pub(super) struct Cursor {
     pub leader: Leader,
-    end: Offset,
+    pub end: Offset,
     last: Option<BatchHeader>,
     is_verified: bool,
     /// The source's log begins here, after `end`.
@@ -107,7 +108,7 @@ fn steady(time_ms: i64) -> i64 {
 
 /// The latest time at which a copy is known to have been up to date, for a leader that has not seen that itself. A time in the future
 /// proves nothing: a clock is wrong, and the copy may be of any age.
-fn last_exact_ms(created_ms: i64, newest_record_ms: Option<i64>, now_ms: i64) -> i64 {
+fn last_up_to_date_ms(created_ms: i64, newest_record_ms: Option<i64>, now_ms: i64) -> i64 {
     newest_record_ms.into_iter().chain([created_ms]).filter(|ms| *ms <= now_ms).max().unwrap_or(0)
 }
 
@@ -128,6 +129,7 @@ impl PartitionCopy {
         let mut state = lock(&self.state);
         (state.is_active, state.can_commit, state.source_id) =
             (linked.state.is_active(), can_commit, linked.source_id);
+        state.source_tombstones = linked.source_tombstones;
         if !state.is_active {
             (state.problem, state.retry_at, state.shorter_since, state.unserved_since) =
                 (None, None, None, None);
@@ -212,7 +214,9 @@ impl PartitionCopy {
         state.last = last;
         let newest_ms = last.map(|last| last.max_timestamp).filter(|ms| *ms > 0);
         state.newest_ms = state.newest_ms.or(newest_ms.map(steady));
-        state.exact_ms.get_or_insert_with(|| steady(last_exact_ms(self.created_ms, newest_ms, now_ms())));
+        state
+            .up_to_date_ms
+            .get_or_insert_with(|| steady(last_up_to_date_ms(self.created_ms, newest_ms, now_ms())));
         if state.is_active {
             state.cursor = Some(Cursor {
                 leader,
@@ -290,38 +294,68 @@ impl PartitionCopy {
     }
 
     /// Appends what the source has answered to `cursor`. The result resolves when that is durable.
+    ///
+    /// # Errors
+    /// If the connection fails.
     pub async fn answered(
         &self,
         copier: &Copier,
-        cursor: Cursor,
+        connection: &mut Connection,
+        cursor: &Cursor,
         data: PartitionData,
-    ) -> Option<Confirmation> {
-        if self.cursor().as_ref() != Some(&cursor) {
-            return None;
+    ) -> anyhow::Result<Option<Confirmation>> {
+        if !self.is_at(copier, cursor) {
+            return Ok(None);
         }
-        if !copier.is_active(self.partition.id)
-            || self.partition.copied_log(self.epoch).is_none_or(|log| log.end != cursor.end)
-        {
-            self.interrupt(None);
-            return None;
-        }
-        let new = self.select(&cursor, &data).await?;
+        let Some(new) = self.select(cursor, &data).await else { return Ok(None) };
         if new.is_verified || data.high_watermark <= cursor.offset() {
             lock(&self.state).unserved_since = None;
         }
+        let is_adjacent = new.ends.is_some_and(|[first, _]| first.base_offset <= cursor.end);
         let batches = match cursor.source_start {
-            None if self.may_lack_marker(&cursor, &new) => {
-                let why = "the source was compacted while the copy was behind for longer than delete.retention.ms, and the outcome of a transaction is unknown";
-                self.fail(why, COPY_ANEW);
-                return None;
+            Some(start) if !is_adjacent => self.skip_to(start, copier, cursor, &new),
+            _ => {
+                markers::complete(
+                    copier,
+                    connection,
+                    (self, cursor),
+                    (new.bytes.clone(), data.log_start_offset),
+                )
+                .await?
             }
-            Some(start) => self.skip_to(start, copier, &cursor, &new)?,
-            None => new.bytes.clone(),
         };
+        Ok(match batches.filter(|_| self.is_at(copier, cursor)) {
+            Some(batches) => self.append(copier, cursor, &data, &new, batches).await,
+            None => None,
+        })
+    }
+
+    /// Whether what was fetched for `cursor` is still wanted.
+    fn is_at(&self, copier: &Copier, cursor: &Cursor) -> bool {
+        if self.cursor().as_ref() != Some(cursor) {
+            return false;
+        }
+        let is_at = copier.is_active(self.partition.id)
+            && self.partition.copied_log(self.epoch).is_some_and(|log| log.end == cursor.end);
+        if !is_at {
+            self.interrupt(None);
+        }
+        is_at
+    }
+
+    /// `batches` are those of `new`, with the markers that were added.
+    async fn append(
+        &self,
+        copier: &Copier,
+        cursor: &Cursor,
+        data: &PartitionData,
+        new: &NewBatches,
+        batches: Bytes,
+    ) -> Option<Confirmation> {
         let (bytes, mut durable) = (batches.len() as u64, None);
         if !batches.is_empty() {
             // Before the append, which may be cancelled.
-            self.check_tombstones(&cursor, &new);
+            self.check_tombstones(cursor, new);
             let appended = self.partition.append_copied(self.epoch, batches).await;
             durable = appended
                 .inspect_err(|e| self.interrupt(Some(format!("Its records cannot be stored here: {e}."))))
@@ -338,14 +372,14 @@ impl PartitionCopy {
                 state.newest_ms.max((last.max_timestamp > 0).then(|| steady(last.max_timestamp)));
         }
         if cursor.end == 0 {
-            state.exact_ms = Some(steady_ms());
+            state.up_to_date_ms = Some(steady_ms());
         }
         if copier.follows_retention || cursor.end == 0 {
             state.delete_below =
                 state.delete_below.max(data.log_start_offset).max(cursor.source_start.unwrap_or(0));
         }
         state.reached(next.end, data.high_watermark);
-        if state.cursor.as_ref() == Some(&cursor) {
+        if state.cursor.as_ref() == Some(cursor) {
             state.cursor = Some(next);
         }
         durable
@@ -392,9 +426,6 @@ impl PartitionCopy {
         let [first, _] = new.ends?;
         let is_backlog = cursor.end == 0 || copier.follows_retention && self.first_offset != Offset::MAX;
         let needed = if is_backlog { self.first_offset.max(cursor.end) } else { cursor.end };
-        if first.base_offset <= cursor.end {
-            return Some(new.bytes.clone());
-        }
         let is_loss = start.min(first.base_offset) > needed;
         let why = format!(
             "the source has deleted the offsets {} to {} before they were copied",
@@ -434,33 +465,13 @@ impl PartitionCopy {
         Some(batches.into())
     }
 
-    /// Whether compaction may have removed the marker of a transaction that is open in the copy. The next marker of its producer would
-    /// decide it then.
-    fn may_lack_marker(&self, cursor: &Cursor, new: &NewBatches) -> bool {
-        let source = self.source_compaction();
-        let (open, mut state) = (self.partition.abort_markers(), lock(&self.state));
-        if open.is_empty() {
-            state.decided_ms = Some(steady_ms());
-            return false;
-        }
-        let is_late = state
-            .exact_ms
-            .max(state.decided_ms)
-            .is_some_and(|ms| steady_ms() - ms > source.delete_retention_ms);
-        // Whatever its policy is now: the gap shows that it was compacted.
-        is_late && new.has_gap_in_transaction(cursor.end, open.iter().map(|it| it.producer_id).collect())
-    }
-
     /// Warns if the source may have removed the tombstone of a record that the copy has.
     fn check_tombstones(&self, cursor: &Cursor, new: &NewBatches) {
         let (source, mut state) = (self.source_compaction(), lock(&self.state));
-        let is_late = state.exact_ms.is_some_and(|ms| steady_ms() - ms > source.delete_retention_ms);
-        if is_late
-            && new.is_compacted
-            && source.is_enabled
-            && cursor.end > 0
-            && !state.has_warned_of_tombstones
-        {
+        let horizon_ms = state.source_tombstones.observe(source, now_ms()).horizon_ms(now_ms());
+        let is_late =
+            state.up_to_date_ms.zip(horizon_ms).is_some_and(|(ms, horizon_ms)| ms < steady(horizon_ms));
+        if is_late && new.is_compacted && cursor.end > 0 && !state.has_warned_of_tombstones {
             let why = "The copy was behind for longer than delete.retention.ms while the source was compacted, so it may have keys that \
                        the source has deleted. Delete the topic here to copy it anew.";
             state.has_warned_of_tombstones = true;
@@ -522,7 +533,8 @@ impl State {
         let now = (source_end, steady_ms());
         let earlier = self.pending_end.take_if(|(pending, _)| *pending <= end);
         if let Some((_, ms)) = if source_end <= end { Some(now) } else { earlier } {
-            (self.complete_ms, self.exact_ms, self.has_warned_of_tombstones) = (Some(ms), Some(ms), false);
+            (self.complete_ms, self.up_to_date_ms, self.has_warned_of_tombstones) =
+                (Some(ms), Some(ms), false);
         }
         if source_end > end {
             self.pending_end.get_or_insert(now);
@@ -538,7 +550,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_set_back_does_not_make_a_copy_seem_up_to_date() {
-        let at = |now_ms| last_exact_ms(100, Some(200), now_ms);
+        let at = |now_ms| last_up_to_date_ms(100, Some(200), now_ms);
         assert_eq!([300, 150, 50].map(at), [200, 100, 0]);
     }
 }

@@ -63,7 +63,7 @@ pub async fn copy_and_promote(run: &Run) {
     }
     // Force does not wait until a difference is found.
     let failures = source.possible_failures();
-    let is_forced = may_change && failures.is_empty() && one_in(2);
+    let is_forced = may_change && failures.is_empty() && !source.removes_tombstones && one_in(2);
     if is_forced {
         source.transact(None).await;
         pause(0..=2000).await;
@@ -74,8 +74,7 @@ pub async fn copy_and_promote(run: &Run) {
         admin.expect_alert("chronik_link_problems", &failures).await;
         delete_topic(&mut route, topic_id).await;
         is_promoted = admin.promote(false).await;
-        // The new copy may fall behind the source's compaction, too.
-        ensure!(is_promoted || source.removes_tombstones, "links continue", "{:?}", admin.status().await);
+        ensure!(is_promoted, "links continue", "{:?}", admin.status().await);
         topic_id = copied_topic(&mut route, topic_id).await;
     }
     count_feature(Feature::Links);

@@ -138,7 +138,7 @@ pub async fn produce(run: &Run, partition: Partition) {
                 },
                 false => batch.insist(run, &mut route).await,
             };
-            if !is_accepted(partition, answer.error) {
+            if !is_accepted(run, partition, answer.error) {
                 break;
             }
             // Whoever commits a new record leads, and so has all acknowledged deletions.
@@ -162,7 +162,7 @@ pub async fn produce(run: &Run, partition: Partition) {
                 break;
             }
             if let Some(again) = pick(&sent).filter(|_| is_idle || one_in(4))
-                && !is_accepted(partition, again.insist(run, &mut route).await.error)
+                && !is_accepted(run, partition, again.insist(run, &mut route).await.error)
             {
                 break;
             }
@@ -200,20 +200,27 @@ async fn retry_burst(run: &Run, route: &mut Route, batches: &[Batch]) {
         last.send(run, route, BY_ID).await;
     }
     for batch in batches {
-        is_accepted(batch.partition, batch.insist(run, route).await.error);
+        is_accepted(run, batch.partition, batch.insist(run, route).await.error);
     }
 }
 
 /// Only the loss of records may make a broker refuse a batch.
-fn is_accepted(partition: Partition, error: Option<ResponseError>) -> bool {
+fn is_accepted(run: &Run, partition: Partition, error: Option<ResponseError>) -> bool {
     if partition.0 == Topic::Unclean {
         count_feature(Feature::UncleanElections);
     } else if partition.0 == Topic::Replicated {
         count_feature(Feature::ReplicatedAcks);
-    } else {
+    } else if !is_unverified_retry(run, partition, error) {
         ensure!(error.is_none(), "retries succeed", "{partition} refuses a batch: {error:?}");
     }
     error.is_none()
+}
+
+/// With a link, producers may share an id, and a replica may lack both the checksum and the records of a retry's original.
+fn is_unverified_retry(run: &Run, partition: Partition, error: Option<ResponseError>) -> bool {
+    error == Some(ResponseError::UnknownServerError)
+        && run.mix.has(Feature::Links)
+        && partition.0 == Topic::Mixed
 }
 
 /// Writes a record to the first partition of a topic that the oracle does not know, perhaps twice. Returns its offset.

@@ -1,8 +1,8 @@
 //! Tells a retry from the batch of another producer with the same id (ADR 0014).
 //!
 //! A producer that has moved here from a link's source may have an id that this cluster gave out before its first link. So a duplicate
-//! is acknowledged only if it has the checksum of its original, or else the same records. If the original is gone and its checksum is
-//! unknown, because it is from before feature level 11 or was compacted before this replica got it, its timestamp decides.
+//! is acknowledged only if it has the checksum of its original, or else the same records. If too little is left of the original to
+//! tell, the producer gets an error that it does not retry: acknowledging could lose the batch, and storing it could duplicate it.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::log::{AppendError, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, BatchSummary, NO_TIMESTAMP, Stamp};
+use chronik_protocol::record_batch::{BatchHeader, BatchSummary, Stamp};
 
 use super::{Accepted, Partition, Refused, check_open};
 use crate::handle::ReadError;
@@ -76,19 +76,12 @@ impl Partition {
         if let Some(durable) = self.until_durable(end)? {
             durable.await.map_err(|_| AppendError::NotLeader)?;
         }
-        // Refusing a true retry would make the client write it twice. Compaction may have removed its last records.
-        let has_same_time = duplicate.original_crc.is_none()
-            && batch.log_append_time_ms() == NO_TIMESTAMP
-            && (batch.header.base_timestamp.min(batch.max_timestamp)..=batch.max_timestamp)
-                .contains(&duplicate.append_time_ms);
-        match (self.has_same_records(batch.header, body, duplicate.base_offset, end).await, has_same_time) {
-            (Ok(Some(true)), _) | (Ok(None), true) => Ok(duplicate),
-            (Ok(_), _) => {
-                Err(AppendError::from(ProducerError::SharedId { id: batch.header.producer_id }).into())
-            }
-            (Err(e), _) => {
-                Err(Refused::Storage(format!("the batch cannot be compared with its original: {e}")))
-            }
+        let id = batch.header.producer_id;
+        match self.has_same_records(batch.header, body, duplicate.base_offset, end).await {
+            Ok(Some(true)) => Ok(duplicate),
+            Ok(Some(false)) => Err(AppendError::from(ProducerError::SharedId { id }).into()),
+            Ok(None) => Err(AppendError::from(ProducerError::UnverifiedRetry { id }).into()),
+            Err(e) => Err(Refused::Storage(format!("the batch cannot be compared with its original: {e}"))),
         }
     }
 
@@ -104,7 +97,7 @@ impl Partition {
         }))
     }
 
-    /// Whether `body` has all records that compaction has left of the original. `None` if none is left.
+    /// Whether `body` has the records of the original. `None` if some of those are gone, and the others do not differ.
     async fn has_same_records(
         self: &Arc<Self>,
         header: BatchHeader,
@@ -126,8 +119,10 @@ impl Partition {
         };
         let Some(original) = BatchHeader::parse(&stored).ok().filter(is_original) else { return Ok(None) };
         let compare = move || {
-            let mut sent = record_hashes(&header, &body)?.into_iter();
-            Ok(Some(record_hashes(&original, &stored)?.into_iter().all(|left| sent.any(|hash| hash == left))))
+            let (sent, left) = (record_hashes(&header, &body)?, record_hashes(&original, &stored)?);
+            let mut rest = sent.iter();
+            let is_subset = left.iter().all(|left| rest.any(|hash| hash == left));
+            Ok((!is_subset || left.len() == sent.len()).then_some(is_subset))
         };
         self.disk.readers.run(compare).await
     }

@@ -26,7 +26,6 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::VersionRange;
 
 pub(super) use self::groups::{Groups, SourceOffsets};
-pub(super) use self::survey::SourceCompaction;
 use crate::config::ClientConfig;
 
 /// For each connection and request.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use chronik_client::{ClientError, Sizes};
 use chronik_controller::resource_type;
-use chronik_core::link::{Source, SourceSetting, SourceTopic};
+use chronik_core::link::{Source, SourceCompaction, SourceSetting, SourceTopic};
 use chronik_core::metadata::config::ConfigSource;
 use chronik_core::security::acl::{Acl, Filter};
 use chronik_core::security::quota::{Entity, Kind, Rate};
@@ -21,13 +21,6 @@ use super::{Offsets, Position, SourceClient, Topology, refusal};
 const TOPICS_MAX: usize = 500;
 /// The source may log each refusal.
 const ASK_FOR_RIGHTS_EVERY: Duration = Duration::from_secs(30);
-
-/// The settings by which the source may remove tombstones and markers of a topic.
-#[derive(Clone, Copy)]
-pub struct SourceCompaction {
-    pub is_enabled: bool,
-    pub delete_retention_ms: i64,
-}
 
 impl SourceClient {
     /// The topics that `is_wanted` selects, and ACLs and quotas if the link copies any.
@@ -51,12 +44,17 @@ impl SourceClient {
             };
             source.topics.insert(name.clone(), topic);
         }
-        if !self.spec.settings.is_empty() {
-            let mut found = self.settings(&Vec::from_iter(source.topics.keys().map(String::as_str))).await?;
+        let names = Vec::from_iter(source.topics.keys().map(String::as_str));
+        if self.spec.settings.is_empty() {
+            source.compaction = self.compaction(&names).await?;
+        } else {
+            let mut found = self.settings(&names).await?;
             for (name, topic) in source.topics.iter_mut().filter(|(_, topic)| topic.settings.is_ok()) {
                 topic.settings = found
                     .remove(name)
                     .unwrap_or_else(|| Err("The source does not return its settings. Copy none, with --settings '', and set its retention here.".to_owned()));
+                let compaction = topic.settings.as_deref().ok().and_then(SourceCompaction::of);
+                source.compaction.extend(compaction.map(|it| (name.clone(), it)));
             }
         }
         if !self.spec.acls.is_empty() {
@@ -158,21 +156,12 @@ impl SourceClient {
 
     /// How these topics are compacted, as far as the source shows that.
     pub async fn compaction(&mut self, topics: &[&str]) -> Result<BTreeMap<String, SourceCompaction>> {
-        const KEYS: [&str; 2] = ["cleanup.policy", "delete.retention.ms"];
         if self.settings_refused.is_some_and(|at| at.elapsed() < ASK_FOR_RIGHTS_EVERY) {
             return Ok(BTreeMap::new());
         }
-        let found = self.settings(topics).await?.into_iter().filter_map(|(topic, settings)| {
-            let settings = settings.ok()?;
-            let [policy, retention] = KEYS.map(|key| settings.iter().find(|it| it.name == key));
-            let ms: i64 = retention?.value.parse().ok()?;
-            // Redpanda has -1 for no limit.
-            let delete_retention_ms = if ms < 0 { i64::MAX } else { ms };
-            Some((
-                topic,
-                SourceCompaction { is_enabled: policy?.value.contains("compact"), delete_retention_ms },
-            ))
-        });
+        let found = self.settings(topics).await?.into_iter();
+        let found =
+            found.filter_map(|(topic, settings)| Some((topic, SourceCompaction::of(&settings.ok()?)?)));
         let found = BTreeMap::from_iter(found);
         // A link that copies no settings need not have the right.
         self.settings_refused = (found.is_empty() && self.spec.settings.is_empty()).then(Instant::now);

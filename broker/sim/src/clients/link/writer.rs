@@ -184,11 +184,7 @@ impl Writer {
 
     /// Words of the failures that the source has given a reason for.
     pub fn possible_failures(&self) -> Vec<&'static str> {
-        let failures = [
-            (self.was_truncated, "truncated"),
-            (self.had_retention, "before they were copied"),
-            (self.removes_tombstones, "outcome of a transaction"),
-        ];
+        let failures = [(self.was_truncated, "truncated"), (self.had_retention, "before they were copied")];
         failures.into_iter().filter_map(|(is_possible, words)| is_possible.then_some(words)).collect()
     }
 
