@@ -80,7 +80,7 @@ pub struct Client {
     /// The last known addresses of the partition leaders.
     leaders: HashMap<(String, i32), String>,
     /// Whether a connection has failed since `brokers` was read. That broker may have another address now.
-    may_have_moved: bool,
+    needs_metadata: bool,
 }
 
 impl Client {
@@ -111,7 +111,7 @@ impl Client {
             preferred: String::new(),
             brokers: BTreeMap::new(),
             leaders: HashMap::new(),
-            may_have_moved: false,
+            needs_metadata: false,
         };
         client.any_connection().await?;
         Ok(client)
@@ -130,7 +130,7 @@ impl Client {
         let response = self.any_connection().await?.call(&request).await?;
         let cluster = read(response)?;
         self.brokers.clone_from(&cluster.brokers);
-        self.may_have_moved = false;
+        self.needs_metadata = false;
         for topic in &cluster.topics {
             for partition in &topic.partitions {
                 let key = (topic.name.clone(), partition.index);
@@ -211,7 +211,7 @@ impl Client {
     }
 
     async fn address_of(&mut self, id: i32) -> Result<Option<String>, ClientError> {
-        if self.may_have_moved || !self.brokers.contains_key(&id) {
+        if self.needs_metadata || !self.brokers.contains_key(&id) {
             self.cluster(Some(&[])).await?;
         }
         Ok(self.brokers.get(&id).map(|broker| broker.address.clone()))
@@ -281,7 +281,7 @@ impl Client {
                 if connection.is_err() {
                     // A broker that is down cannot respond that it no longer leads.
                     self.leaders.retain(|_, leader| leader != address);
-                    self.may_have_moved = true;
+                    self.needs_metadata = true;
                 }
                 Ok(entry.insert(connection?))
             }

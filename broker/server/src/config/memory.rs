@@ -10,8 +10,8 @@ const REQUESTS: &str = "chronik.request.memory.bytes";
 const TAIL_CACHE: &str = "chronik.tail.cache.bytes";
 const CLEANER: &str = "log.cleaner.dedupe.buffer.size";
 const TIER: &str = "chronik.tier.memory.bytes";
-/// The buffers, by what the limit is divided for each, and by what for those that grow beyond their defaults. At 1 GiB, the first four
-/// have their defaults. Of a large limit, most is left to the page cache.
+/// Each buffer's setting, and two divisors of the memory limit: the first gives its size up to its default, the second above that, if
+/// it may grow. At 1 GiB, the first four have their defaults. Most of a large limit is left to the page cache.
 const SHARES: [(&str, u64, Option<u64>); 6] = [
     (REQUESTS, 4, Some(16)),
     ("chronik.fetch.memory.bytes", 8, Some(32)),

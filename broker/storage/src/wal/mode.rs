@@ -86,8 +86,8 @@ impl ModeChooser {
     /// Counts a durable group. `is_contended` tells whether entries wait for each other's flushes.
     pub fn flushed(&mut self, bytes: u64, flush_us: u64, is_contended: bool, now_us: u64) {
         // After a pause, as with a profile that waits, even a fast disk flushes slowly.
-        let is_typical = is_contended || Speed::of_flush(flush_us) == Speed::Fast;
-        if is_typical && let Some(speed) = self.speed.flushed(bytes, flush_us, now_us) {
+        let shows_speed = is_contended || Speed::of_flush(flush_us) == Speed::Fast;
+        if shows_speed && let Some(speed) = self.speed.flushed(bytes, flush_us, now_us) {
             let mode = WriteMode { in_flight: speed.in_flight(), ..self.chosen.load().mode };
             if self.allowed.contains(&mode) && mode != self.chosen.load().mode {
                 let reason = if speed == Speed::Fast { "flushes are fast" } else { "flushes are slow" };

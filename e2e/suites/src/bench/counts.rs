@@ -141,15 +141,21 @@ fn count(
 
 /// A script that starts the program under callgrind.
 fn under_callgrind(program: &Path, dir: &Path, only: Option<&str>) -> Result<PathBuf> {
-    fs::create_dir_all(dir)?;
-    symlink(program, dir.join("chronik"))?;
     let only = only.map_or_else(String::new, |function| format!("'--toggle-collect={function}'"));
     let options = "--quiet --tool=callgrind --instr-atstart=no --separate-threads=yes --compress-strings=no";
-    let text = format!(
-        "#!/bin/sh\nhere=${{0%/*}}\nexec valgrind {options} {only} --callgrind-out-file=\"$here/counts-%p\" \"$here/chronik\" \"$@\"\n"
-    );
-    let script = dir.join("callgrind");
-    fs::write(&script, text)?;
+    wrapper_script(
+        program,
+        dir,
+        &format!("valgrind {options} {only} --callgrind-out-file=\"$here/counts-%p\""),
+    )
+}
+
+/// A script in `dir` that starts the program under `command`, in which `$here` is that directory.
+pub(super) fn wrapper_script(program: &Path, dir: &Path, command: &str) -> Result<PathBuf> {
+    fs::create_dir_all(dir)?;
+    symlink(program, dir.join("chronik"))?;
+    let script = dir.join("wrapper");
+    fs::write(&script, format!("#!/bin/sh\nhere=${{0%/*}}\nexec {command} \"$here/chronik\" \"$@\"\n"))?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
     Ok(script)
 }

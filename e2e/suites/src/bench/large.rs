@@ -1,19 +1,19 @@
 //! `cargo xtask bench --large`: what a GiB costs a broker with the buffers of a large machine, and how long it replays after a kill.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use chronik_rig::process::Run;
 use chronik_rig::server::Server;
 
+use super::counts::wrapper_script;
 use super::host::thread_times;
 use super::life;
 use super::verdict::{columns, grouped, ms};
 
 const GIB: f64 = (1_u64 << 30) as f64;
-/// Several times the largest cache.
+/// Twice the largest cache.
 const WRITTEN_BYTES: f64 = 4.0 * GIB;
 /// The sizes that a memory limit of 16 GiB gives, and the largest that any gives.
 const OF_16_GIB: [&str; 2] = ["chronik.tail.cache.bytes=1431306240", "chronik.wal.size.bytes=5704253440"];
@@ -107,13 +107,5 @@ fn counters(broker: &Server, traced: &Path) -> Result<[f64; 6]> {
 /// A script that starts the program under strace, which stops it only for the calls that are counted.
 fn under_strace(program: &Path, dir: &Path) -> Result<PathBuf> {
     const OPTIONS: &str = "-D -f -qq --seccomp-bpf -e 'trace=/^(fsync|fdatasync|syncfs|clone3?|rename.*)$'";
-    fs::create_dir_all(dir)?;
-    symlink(program, dir.join("chronik"))?;
-    let script = dir.join("strace");
-    let text = format!(
-        "#!/bin/sh\nhere=${{0%/*}}\nexec strace {OPTIONS} -o \"$here/calls\" \"$here/chronik\" \"$@\"\n"
-    );
-    fs::write(&script, text)?;
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
-    Ok(script)
+    wrapper_script(program, dir, &format!("strace {OPTIONS} -o \"$here/calls\""))
 }
