@@ -24,6 +24,7 @@ mod quotas;
 mod reassignments;
 mod released;
 mod replication;
+mod runbook;
 mod sasl;
 mod scrub;
 mod share;

@@ -66,7 +66,7 @@ fn flip(file: &Path) -> Result<()> {
     flip_at(file, RECORD_BYTES as u64 * DAMAGED as u64 + 50_000)
 }
 
-fn flip_at(file: &Path, at: u64) -> Result<()> {
+pub fn flip_at(file: &Path, at: u64) -> Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(file)?;
     let mut byte = [0];
     file.read_exact_at(&mut byte, at)?;

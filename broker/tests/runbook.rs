@@ -1,0 +1,159 @@
+//! Runs every `sh` block of the runbook, after the fault that it is for.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use chronik_rig::process::Run;
+
+use crate::common::PROGRAM;
+use crate::common::cluster::{Cluster, eventually};
+use crate::logs::{now_ms, produce, read, segment_files, topic};
+use crate::scrub::flip_at;
+
+const PAGE: &str = include_str!("../../docs/operate/runbook.md");
+
+/// Follows the page on broker 1.
+struct Administrator {
+    cluster: Cluster,
+    blocks: std::vec::IntoIter<&'static str>,
+    segment: PathBuf,
+}
+
+impl Administrator {
+    fn data(&self) -> PathBuf {
+        self.cluster.dir(1).join("data")
+    }
+
+    /// Runs the next block, which has these words. Returns its output, with a line `failed` for each command that fails.
+    fn run(&mut self, words: &str) -> Result<String> {
+        let block = self.blocks.next().filter(|block| block.contains(words));
+        let mut output = String::new();
+        for line in block.with_context(|| format!("the next block has no {words:?}"))?.lines() {
+            for command in line.split(" #").next().unwrap().split("&&").map(str::trim) {
+                match command {
+                    "stop_broker" => _ = self.cluster.running.remove(&1).context("not running")?.stop()?,
+                    // With the test's ports.
+                    "start_broker" | r#"chronik --data-dir "$DATA""# => self.cluster.start(1)?,
+                    _ => output += &self.shell(command)?,
+                }
+            }
+        }
+        Ok(output)
+    }
+
+    /// The same for a block that must succeed.
+    fn succeed(&mut self, words: &str) -> Result<String> {
+        let output = self.run(words)?;
+        ensure!(!output.lines().any(|line| line == "failed"), "{words}: {output}");
+        Ok(output)
+    }
+
+    fn shell(&self, command: &str) -> Result<String> {
+        let programs = Path::new(PROGRAM).parent().unwrap().display();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("{command} 2>&1 || echo failed")]).env_clear();
+        shell.env("PATH", format!("{programs}:{}", chronik_rig::system::standard_path()));
+        shell.env("CHRONIK_BOOTSTRAP", &self.cluster.shell.server);
+        shell.env("DATA", self.data()).env("SEGMENT", &self.segment);
+        shell.envs(self.cluster.running.get(&1).map(|broker| ("PID", broker.pid().to_string())));
+        Ok(Run::from(shell).output()?.text())
+    }
+
+    async fn write(&self, value: &str) -> Result<i64> {
+        let record = [(now_ms(), &b"k"[..], Some(value.as_bytes()))];
+        eventually(async || produce(&mut self.cluster.client().await?, "orders", &record).await).await
+    }
+
+    async fn expect_records(&self, expected: &[&str]) -> Result<()> {
+        eventually(async || {
+            let records = read(&mut self.cluster.client().await?, "orders", 0).await?;
+            let values = Vec::from_iter(records.into_iter().filter_map(|record| record.value));
+            ensure!(values == Vec::from_iter(expected.iter().map(|it| it.as_bytes())), "{values:?}");
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// Flips a bit of this text in one of the files, and returns that file.
+fn damage(files: impl IntoIterator<Item = PathBuf>, text: &str) -> Result<PathBuf> {
+    for file in files.into_iter().filter(|file| file.is_file()) {
+        if let Some(at) = std::fs::read(&file)?.windows(text.len()).position(|it| it == text.as_bytes()) {
+            return flip_at(&file, at as u64).map(|()| file);
+        }
+    }
+    anyhow::bail!("no file has {text}")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_procedures_do_what_the_page_says() -> Result<()> {
+    let blocks = PAGE.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let cluster = Cluster::new(0, "unclean.leader.election.enable: true\n")?;
+    let mut admin =
+        Administrator { cluster, blocks: Vec::from_iter(blocks).into_iter(), segment: PathBuf::new() };
+
+    admin.succeed("--data-dir")?;
+    topic(&mut admin.cluster.client().await?, "orders", &[("segment.ms", "1")]).await?;
+    admin.write("<first>").await?;
+    admin.succeed("kill -TERM")?;
+    ensure!(admin.cluster.running.remove(&1).unwrap().wait_exit()?.success());
+    admin.cluster.start(1)?;
+    admin.write("<second>").await?;
+
+    admin.succeed("$DATA.backup")?;
+    admin.write("<after the backup>").await?;
+    admin.succeed("$DATA.old")?;
+    admin.expect_records(&["<first>", "<second>"]).await?;
+
+    ensure!(admin.succeed("retention.ms")?.contains("orders"));
+    admin.cluster.kill(1);
+    admin.succeed("wal verify")?;
+    admin.succeed("chmod")?;
+
+    let segment = damage(segment_files(&admin.cluster.dir(1))?.into_keys(), "<first>")?;
+    admin.segment = segment.strip_prefix(admin.data().join("topics"))?.to_owned();
+    let found = admin.run("segment verify")?;
+    ensure!(found.contains("checksum") && found.ends_with("failed\n"), "{found}");
+    admin.succeed("$SEGMENT")?;
+    admin.expect_records(&["<first>", "<second>"]).await?;
+
+    // Later groups show that the first was durable. Its damage is harmless if the segment writer was faster than the kill.
+    admin.cluster.shell.output("topics create unwritten --partitions 1", b"")?;
+    for attempt in 0.. {
+        let lost = format!("<lost {attempt}>");
+        for value in [&lost, "<later>", "<last>"] {
+            admin.cluster.shell.output("produce --topic unwritten", value.as_bytes())?;
+        }
+        admin.cluster.kill(1);
+        damage(admin.data().join("wal").read_dir()?.flatten().map(|file| file.path()), &lost)?;
+        if admin.shell(r#"chronik wal verify "$DATA/wal""#)?.ends_with("failed\n") {
+            break;
+        }
+        ensure!(attempt < 5, "the damage is not found");
+        admin.cluster.start(1)?;
+    }
+    ensure!(admin.run("wal inspect")?.lines().filter(|line| *line == "failed").count() == 1);
+    admin.cluster.start(1)?;
+    ensure!(admin.cluster.log(1).contains("the partition is fenced"));
+    admin.succeed("--accept-loss")?;
+    admin.cluster.expect("consume --topic unwritten", "<later>").await?;
+
+    // Broker 3 lacks a record when it is elected. The other brokers keep the quorum.
+    (2..=3).try_for_each(|id| admin.cluster.start(id))?;
+    admin.cluster.voters(&[1, 2, 3]).await?;
+    admin.cluster.move_to("orders", 0, &[1, 3]).await?;
+    admin.cluster.expect("topics alter orders --config min.insync.replicas=1", "").await?;
+    admin.cluster.running.remove(&3).unwrap().stop()?;
+    admin.write("<set aside>").await?;
+    admin.cluster.kill(1);
+    admin.cluster.start(3)?;
+    admin.expect_records(&["<first>", "<second>"]).await?;
+    admin.cluster.start(1)?;
+    admin.cluster.move_to("orders", 0, &[3, 1]).await?;
+    let saved = admin.succeed("set-aside")?;
+    ensure!(saved.contains("<set aside>"), "{saved}");
+
+    ensure!(admin.blocks.next().is_none(), "the page has a further procedure");
+    Ok(())
+}
