@@ -93,6 +93,29 @@ async fn a_gap_does_not_end_a_transaction_whose_records_the_source_has() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replaced_transactions_need_no_free_offsets_and_a_copy_that_keeps_history_warns() -> Result<()> {
+    let (source, mut old, target) = with_compacted_source().await?;
+    source.expect("topics alter t --config delete.retention.ms=86400000", "t").await?;
+    let open = [begin_transaction(&source, "p", "t").await?, begin_transaction(&source, "q", "t").await?];
+    target.expect(&format!("{} --exclude-settings cleanup.policy", create(&source)), "mirroring").await?;
+    has(&target, "t", "0:p 1:q").await?;
+    target.expect("link pause l", "paused").await?;
+    produce(&mut old, "t", &[(now_ms(), b"fill", Some(b"fill"))]).await?;
+    for (id, open) in ["p", "q"].into_iter().zip(open) {
+        old.end_transaction(id, open, true).await?;
+    }
+    for id in ["p", "q"] {
+        let next = begin_transaction(&source, id, "t").await?;
+        old.end_transaction(id, next, true).await?;
+    }
+    compact_away(&mut old, 0..3).await?;
+    resume_to_the_end(&target, &mut old).await?;
+    let visible = Producer::connect(&target.running[&1], "reader")?.committed()?;
+    ensure!(visible.starts_with(&["p".to_owned(), "q".to_owned()]), "{visible:?}");
+    target.expect("link status l", "count as aborted").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_missed_tombstone_is_named_although_the_source_has_changed_its_settings_since() -> Result<()> {
     for change in ["delete.retention.ms=86400000", "cleanup.policy=delete"] {
         let (source, mut old, mut target) = with_compacted_source().await?;

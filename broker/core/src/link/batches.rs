@@ -2,7 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 use chronik_protocol::ids::{LeaderEpoch, Offset};
-use chronik_protocol::record_batch::{BatchError, BatchHeader, Batches, Crc, empty_batch, patch_base};
+use chronik_protocol::record_batch::{
+    BatchError, BatchHeader, Batches, Crc, NO_TIMESTAMP, empty_batch, patch_base,
+};
 use thiserror::Error;
 
 /// Why fetched batches are not copied.
@@ -76,6 +78,11 @@ pub(super) fn is_placeholder(header: &BatchHeader) -> bool {
     header.record_count == 0 && header.last_offset_delta == 0 && !header.has_producer()
 }
 
+/// Whether the link has written this marker ([`super::with_aborts`]). The source has another batch at its offset, or none.
+fn is_added_abort(header: &BatchHeader) -> bool {
+    header.is_control() && header.max_timestamp == NO_TIMESTAMP
+}
+
 /// Whether two batches overlap without being the same. Compaction may have rewritten either.
 fn differ(one: &BatchHeader, other: &BatchHeader) -> bool {
     let identity = |it: &BatchHeader| {
@@ -83,6 +90,7 @@ fn differ(one: &BatchHeader, other: &BatchHeader) -> bool {
     };
     other.next_offset() > one.base_offset
         && !is_placeholder(one)
+        && !is_added_abort(one)
         && !is_placeholder(other)
         && (identity(one) != identity(other)
             || one.is_unchanged() && other.is_unchanged() && one.crc != other.crc)

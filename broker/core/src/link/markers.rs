@@ -1,85 +1,83 @@
 //! Ends the transactions of a copy whose markers the source's compaction may have removed.
 //!
 //! Otherwise the producer's next marker would decide them, and could commit aborted records. Compaction removes a marker only after
-//! all records of its transaction. Each of those was aborted or replaced, so the copy can abort the transaction in either case.
+//! all batches of its transaction. No reader of the source gets those records any more, so the copy can abort the transaction.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use chronik_protocol::ids::{Offset, ProducerId};
-use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, EndMarker, patch_base};
+use chronik_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP, patch_base};
 
 use super::batches::is_placeholder;
 
-/// The producers among `open`, whose transactions are open at `end`, that have an offset missing before their next records or marker.
+/// The producers among `open`, whose transactions are open at `end`, that lack an offset before their next batch, or the outcome in it.
 pub fn producers_with_gap(
     batches: &[u8],
     mut end: Offset,
     mut open: BTreeSet<ProducerId>,
 ) -> BTreeSet<ProducerId> {
-    let mut emptied = BTreeSet::new();
+    let mut found = BTreeSet::new();
     for (header, _) in Batches::new(batches, Crc::Skip).flatten() {
         if open.is_empty() || header.base_offset > end || is_placeholder(&header) {
-            emptied.append(&mut open);
+            found.append(&mut open);
             break;
         }
-        if is_emptied_marker(&header) {
-            emptied.extend(open.take(&header.producer_id));
-        } else if header.record_count > 0 {
-            open.remove(&header.producer_id);
-        }
+        // Compaction keeps the header of a producer's last batch, but not the outcome in it.
+        let is_emptied_marker = header.is_control() && header.record_count == 0;
+        found.extend(open.take(&header.producer_id).filter(|_| is_emptied_marker));
         end = header.next_offset();
     }
-    emptied
+    found
 }
 
-/// Puts `markers` at the first offsets from `end` on that `batches` leave free. `None` unless each fits before its producer's next records.
-pub fn with_markers(
-    batches: &[u8],
-    mut end: Offset,
-    mut markers: Vec<EndMarker>,
-    now_ms: i64,
-) -> Option<Bytes> {
+/// `batches`, which follow `end`, with `aborts`. If a producer's next batch is a marker, the abort replaces it. Otherwise it takes a free
+/// offset before that batch; `None` if there is none.
+pub fn with_aborts(batches: &[u8], mut end: Offset, aborts: Vec<EndMarker>) -> Option<Bytes> {
+    let parsed = || Batches::new(batches, Crc::Skip).flatten();
+    let mut aborts = BTreeMap::from_iter(aborts.into_iter().map(|abort| (abort.producer_id, abort)));
+    // `waiting` is in the order of the producers' next batches.
+    let (mut replacing, mut waiting) = (BTreeMap::new(), VecDeque::new());
+    for (header, range) in parsed() {
+        let Some(abort) = aborts.remove(&header.producer_id) else { continue };
+        if !header.is_control() {
+            waiting.push_back(abort);
+        } else if EndMarker::of(&header, &batches[range]).is_none_or(|marker| marker.commit) {
+            replacing
+                .insert(header.base_offset, EndMarker { producer_epoch: header.producer_epoch, ..abort });
+        }
+    }
+    waiting.extend(aborts.into_values());
     let mut result = Vec::with_capacity(batches.len());
-    for (header, range) in Batches::new(batches, Crc::Skip).flatten() {
-        let encode = |marker: EndMarker, offset: Offset| {
-            let mut batch = marker.batch(now_ms);
+    for (header, range) in parsed() {
+        let encode = |abort: EndMarker, offset: Offset| {
+            let mut batch = abort.batch(NO_TIMESTAMP);
             patch_base(&mut batch, offset, header.leader_epoch).ok().map(|()| batch)
         };
-        // The producer of this batch cannot wait for a later gap.
-        markers.sort_by_key(|marker| marker.producer_id == header.producer_id);
         for offset in end..header.base_offset {
-            let Some(marker) = markers.pop() else { break };
-            result.extend(encode(marker, offset)?);
+            let Some(abort) = waiting.pop_front() else { break };
+            result.extend(encode(abort, offset)?);
         }
-        let own = markers.pop_if(|marker| {
-            marker.producer_id == header.producer_id && (header.record_count > 0 || header.is_control())
-        });
-        match own.or_else(|| markers.pop_if(|_| is_placeholder(&header))) {
+        if waiting.front().is_some_and(|abort| abort.producer_id == header.producer_id) {
+            return None;
+        }
+        match if is_placeholder(&header) {
+            waiting.pop_front()
+        } else {
+            replacing.remove(&header.base_offset)
+        } {
+            Some(abort) => result.extend(encode(abort, header.base_offset)?),
             None => result.extend_from_slice(&batches[range]),
-            Some(_) if header.record_count > 0 => return None,
-            Some(marker) if header.has_producer() => {
-                result.extend(encode(
-                    EndMarker { producer_epoch: header.producer_epoch, ..marker },
-                    header.base_offset,
-                )?);
-            }
-            Some(marker) => result.extend(encode(marker, header.base_offset)?),
         }
         end = header.next_offset();
     }
-    markers.is_empty().then(|| result.into())
-}
-
-/// Compaction keeps the header of a producer's last batch, but not the outcome in it.
-fn is_emptied_marker(header: &BatchHeader) -> bool {
-    header.is_control() && header.record_count == 0
+    waiting.is_empty().then(|| result.into())
 }
 
 #[cfg(test)]
 mod tests {
     use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch};
-    use chronik_protocol::record_batch::{BatchBuilder, BatchRewriter, empty_batch};
+    use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, BatchRewriter, empty_batch};
 
     use super::*;
 
@@ -121,20 +119,48 @@ mod tests {
         assert_eq!(found(&[emptied(&end(4, 7, true)), data(5)]), [7]);
     }
 
+    fn aborted(batches: &[Vec<u8>]) -> Option<Vec<u8>> {
+        with_aborts(&batches.concat(), 4, vec![marker(7, false), marker(8, false)]).map(Vec::from)
+    }
+
+    fn added(offset: Offset, producer: i64) -> Vec<u8> {
+        let mut batch = marker(producer, false).batch(NO_TIMESTAMP);
+        patch_base(&mut batch, offset, EPOCH).unwrap();
+        batch
+    }
+
     #[test]
-    fn markers_take_free_offsets_before_the_next_batches_of_their_producers() {
-        let aborted = |batches: &[Vec<u8>]| {
-            with_markers(&batches.concat(), 4, vec![marker(7, false), marker(8, false)], 1).map(Vec::from)
+    fn an_abort_replaces_the_next_marker_unless_that_aborts() {
+        assert_eq!(
+            aborted(&[end(5, 7, true), end(6, 8, false), end(7, 7, true)]),
+            Some([added(5, 7), end(6, 8, false), end(7, 7, true)].concat())
+        );
+        assert_eq!(
+            aborted(&[emptied(&end(4, 7, false)), empty_batch(5, EPOCH), data(6)]),
+            Some([added(4, 7), added(5, 8), data(6)].concat())
+        );
+    }
+
+    #[test]
+    fn other_aborts_need_free_offsets_before_the_next_records_of_their_producers() {
+        let of = |offset, id| {
+            let batch = BatchBuilder::new().at(offset, EPOCH).producer(ProducerId(id), ProducerEpoch(0), 1);
+            batch.transactional().record(1, None, Some(b"v")).build()
         };
         assert_eq!(
-            aborted(&[end(5, 7, true), data(9)]),
-            Some([end(4, 7, false), end(5, 7, true), end(6, 8, false), data(9)].concat())
+            aborted(&[of(5, 8), of(9, 7)]),
+            Some([added(4, 8), of(5, 8), added(6, 7), of(9, 7)].concat())
         );
-        assert_eq!(
-            aborted(&[emptied(&end(4, 7, true)), empty_batch(5, EPOCH), data(6)]),
-            Some([end(4, 7, false), end(5, 8, false), data(6)].concat())
-        );
-        assert_eq!(aborted(&[end(5, 7, true), end(6, 8, true)]), None);
+        assert_eq!(aborted(&[of(5, 8), of(6, 7), data(9)]), None);
         assert_eq!(aborted(&[data(5)]), None);
+    }
+
+    #[test]
+    fn an_added_abort_is_no_difference_from_the_source() {
+        let after = |last: Vec<u8>| {
+            crate::link::new_batches(&end(5, 7, true).into(), 6, Some(&BatchHeader::parse(&last).unwrap()))
+        };
+        assert!(after(added(5, 7)).unwrap().is_verified);
+        assert!(after(end(5, 7, false)).is_err());
     }
 }

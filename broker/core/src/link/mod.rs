@@ -12,6 +12,6 @@ pub mod status;
 
 pub use batches::{Mismatch, NewBatches, new_batches, with_epoch};
 pub use compaction::{SourceCompaction, TombstoneRetention};
-pub use markers::{producers_with_gap, with_markers};
+pub use markers::{producers_with_gap, with_aborts};
 pub use source::{Findings, Source, SourceSetting, SourceTopic};
 pub use spec::{Filters, LinkSpec, check_name, is_cluster_specific, topic_filter};

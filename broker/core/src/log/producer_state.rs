@@ -54,7 +54,7 @@ pub enum ProducerError {
     SharedId { id: ProducerId },
     /// The batch has the sequence of an earlier one that is gone, and the id may be shared.
     #[error(
-        "producer id {id} may be in use by two producers, and the earlier batch with this sequence is deleted or compacted; this batch is not stored, unless it is a retry of that one"
+        "producer id {id} may be in use by two producers, and the earlier batch with this sequence is deleted or compacted; this batch is not stored, unless it is a retry of that one. If this repeats, restart the producer"
     )]
     UnverifiedRetry { id: ProducerId },
     /// The transaction was not verified with its coordinator, or has ended since.

@@ -1,4 +1,4 @@
-//! Asks the source whether it still has records of the transactions that are open in a copy. If so, it has their markers, too
+//! Asks the source whether it still has batches of the transactions that are open in a copy. If so, it has their markers, too
 //! (`core/link/markers`).
 
 use std::collections::BTreeMap;
@@ -7,11 +7,10 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use chronik_client::Connection;
-use chronik_core::link::{producers_with_gap, with_markers};
+use chronik_core::link::{producers_with_gap, with_aborts};
 use chronik_core::metadata::link::COPY_ANEW;
 use chronik_protocol::ids::{Offset, ProducerId};
 use chronik_protocol::record_batch::{Batches, Crc};
-use chronik_storage::clock::now_ms;
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -29,7 +28,7 @@ const WAIT: Duration = Duration::from_millis(500);
 
 /// `batches`, which follow `cursor`, with a marker for each transaction that may have lost its own. `None` if they cannot be copied.
 ///
-/// The source is asked after it has sent the batches, so a record that it has now proves that they lack no marker.
+/// The source is asked after it has sent the batches, so a batch that it has now proves that they lack no marker.
 ///
 /// # Errors
 /// If the connection fails.
@@ -56,7 +55,8 @@ pub(super) async fn complete(
         let data = fetch(connection, copy, cursor, offset, bytes_max).await?;
         for (header, _) in Batches::new(&data.records.unwrap_or_default(), Crc::Check).map_while(Result::ok) {
             let start = starts.get(&header.producer_id).copied().unwrap_or(Offset::MAX);
-            if header.record_count > 0 && (start..cursor.end).contains(&header.base_offset) {
+            // An emptied batch keeps its marker, too.
+            if (start..cursor.end).contains(&header.base_offset) {
                 starts.remove(&header.producer_id);
             }
             from = from.max(header.next_offset());
@@ -75,10 +75,17 @@ pub(super) async fn complete(
     }
     // Retention also deletes committed records that nothing has replaced, and this copy may be meant to keep those.
     let may_abort = copier.follows_retention || starts.values().all(|start| *start >= source_start);
-    let completed = may_abort.then(|| with_markers(&batches, cursor.end, markers, now_ms())).flatten();
-    if completed.is_none() {
-        let why = "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown";
-        copy.fail(why, COPY_ANEW);
+    let completed = may_abort.then(|| with_aborts(&batches, cursor.end, markers)).flatten();
+    match &completed {
+        None => copy.fail(
+            "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown",
+            COPY_ANEW,
+        ),
+        // Compaction here would remove those records anyway.
+        Some(completed) if *completed != batches && !copy.partition.settings().topic.cleanup.compact => copy.warn(
+            "The source has compacted away the records of a transaction before its outcome was copied. They count as aborted here.",
+        ),
+        Some(_) => {}
     }
     Ok(completed)
 }

@@ -194,6 +194,10 @@ impl PartitionCopy {
         lock(&self.state).report = Some(LinkReport::Failure(why));
     }
 
+    pub fn warn(&self, why: &str) {
+        lock(&self.state).add_warning(why);
+    }
+
     /// Begins to fetch from this leader, unless it does so already.
     pub async fn open(&self, leader: Leader) {
         match self.cursor() {
@@ -475,7 +479,7 @@ impl PartitionCopy {
             let why = "The copy was behind for longer than delete.retention.ms while the source was compacted, so it may have keys that \
                        the source has deleted. Delete the topic here to copy it anew.";
             state.has_warned_of_tombstones = true;
-            state.report.get_or_insert(LinkReport::Warning(why.to_owned()));
+            state.add_warning(why);
         }
     }
 
@@ -528,6 +532,16 @@ impl PartitionCopy {
 }
 
 impl State {
+    fn add_warning(&mut self, why: &str) {
+        match &mut self.report {
+            None => self.report = Some(LinkReport::Warning(why.to_owned())),
+            Some(LinkReport::Warning(pending)) if !pending.contains(why) => {
+                *pending = format!("{pending} {why}")
+            }
+            Some(_) => {}
+        }
+    }
+
     /// The copy ends at `end`, and the source has just said that it ends at `source_end`.
     fn reached(&mut self, end: Offset, source_end: Offset) {
         let now = (source_end, steady_ms());
