@@ -25,6 +25,7 @@ use super::source::{self, topic_name};
 const FIRST_BYTES: i32 = 16 << 10;
 const BYTES_MAX: i32 = 1 << 20;
 const WAIT: Duration = Duration::from_millis(500);
+const RECORDS_HIDDEN: &str = "The source has compacted away the records of a transaction before its outcome was copied. They count as aborted here.";
 
 /// `batches`, which follow `cursor`, with a marker for each transaction that may have lost its own. `None` if they cannot be copied.
 ///
@@ -75,19 +76,14 @@ pub(super) async fn complete(
     }
     // Retention also deletes committed records that nothing has replaced, and this copy may be meant to keep those.
     let may_abort = copier.follows_retention || starts.values().all(|start| *start >= source_start);
-    let completed = may_abort.then(|| with_aborts(&batches, cursor.end, markers)).flatten();
-    match &completed {
-        None => copy.fail(
-            "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown",
-            COPY_ANEW,
-        ),
-        // Compaction here would remove those records anyway.
-        Some(completed) if *completed != batches && !copy.partition.settings().topic.cleanup.compact => copy.warn(
-            "The source has compacted away the records of a transaction before its outcome was copied. They count as aborted here.",
-        ),
-        Some(_) => {}
-    }
-    Ok(completed)
+    let Some(completed) = may_abort.then(|| with_aborts(&batches, cursor.end, markers)).flatten() else {
+        let why = "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown";
+        copy.fail(why, COPY_ANEW);
+        return Ok(None);
+    };
+    // Compaction here would remove those records anyway.
+    let hides_records = completed != batches && !copy.partition.settings().topic.cleanup.compact;
+    Ok((!hides_records || copy.ensure_warning(RECORDS_HIDDEN)).then_some(completed))
 }
 
 async fn fetch(

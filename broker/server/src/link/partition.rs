@@ -3,6 +3,7 @@
 //! The end of the log is the only progress that is stored. After any interruption the copy is opened again: its last batch is
 //! fetched once more, and compared.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ const RETRY_MAX: Duration = Duration::from_secs(3);
 const SHORTER_LIMIT: Duration = Duration::from_secs(30);
 /// For the last batch. Other partitions wait meanwhile.
 const READ_LIMIT: Duration = Duration::from_secs(3);
+const TOMBSTONES_MISSED: &str = "The copy was behind for longer than delete.retention.ms while the source was compacted, so it may have keys that \
+                                 the source has deleted. Delete the topic here to copy it anew.";
 
 pub(super) struct PartitionCopy {
     pub partition: Arc<Partition>,
@@ -66,7 +69,8 @@ struct State {
     /// Since when the source has had the next records, but has sent none.
     unserved_since: Option<Instant>,
     report: Option<LinkReport>,
-    has_warned_of_tombstones: bool,
+    /// Those that were reported since the copy was last up to date.
+    warnings: BTreeSet<&'static str>,
     /// The first offset of the last warning about skipped records.
     skips_from: Option<Offset>,
     delete_below: Offset,
@@ -194,8 +198,15 @@ impl PartitionCopy {
         lock(&self.state).report = Some(LinkReport::Failure(why));
     }
 
-    pub fn warn(&self, why: &str) {
-        lock(&self.state).add_warning(why);
+    /// Whether the metadata has this warning. If not, fetching stops until it has: the next leader would not see its cause again.
+    pub fn ensure_warning(&self, why: &'static str) -> bool {
+        let mut state = lock(&self.state);
+        let is_new = state.warnings.insert(why);
+        if is_new {
+            state.cursor = None;
+            state.report.get_or_insert(LinkReport::Warning(why.to_owned()));
+        }
+        !is_new
     }
 
     /// Begins to fetch from this leader, unless it does so already.
@@ -221,7 +232,7 @@ impl PartitionCopy {
         state
             .up_to_date_ms
             .get_or_insert_with(|| steady(last_up_to_date_ms(self.created_ms, newest_ms, now_ms())));
-        if state.is_active {
+        if state.is_active && state.report.is_none() {
             state.cursor = Some(Cursor {
                 leader,
                 end: log.end,
@@ -358,8 +369,9 @@ impl PartitionCopy {
     ) -> Option<Confirmation> {
         let (bytes, mut durable) = (batches.len() as u64, None);
         if !batches.is_empty() {
-            // Before the append, which may be cancelled.
-            self.check_tombstones(cursor, new);
+            if self.may_lack_tombstone(cursor, new) && !self.ensure_warning(TOMBSTONES_MISSED) {
+                return None;
+            }
             let appended = self.partition.append_copied(self.epoch, batches).await;
             durable = appended
                 .inspect_err(|e| self.interrupt(Some(format!("Its records cannot be stored here: {e}."))))
@@ -469,18 +481,13 @@ impl PartitionCopy {
         Some(batches.into())
     }
 
-    /// Warns if the source may have removed the tombstone of a record that the copy has.
-    fn check_tombstones(&self, cursor: &Cursor, new: &NewBatches) {
-        let (source, mut state) = (self.source_compaction(), lock(&self.state));
+    /// Whether the source may have removed the tombstone of a record that the copy has.
+    fn may_lack_tombstone(&self, cursor: &Cursor, new: &NewBatches) -> bool {
+        let (source, state) = (self.source_compaction(), lock(&self.state));
         let horizon_ms = state.source_tombstones.observe(source, now_ms()).horizon_ms(now_ms());
         let is_late =
             state.up_to_date_ms.zip(horizon_ms).is_some_and(|(ms, horizon_ms)| ms < steady(horizon_ms));
-        if is_late && new.is_compacted && cursor.end > 0 && !state.has_warned_of_tombstones {
-            let why = "The copy was behind for longer than delete.retention.ms while the source was compacted, so it may have keys that \
-                       the source has deleted. Delete the topic here to copy it anew.";
-            state.has_warned_of_tombstones = true;
-            state.add_warning(why);
-        }
+        is_late && new.is_compacted && cursor.end > 0
     }
 
     /// Deletes what the source has deleted, as far as that is committed here.
@@ -532,23 +539,13 @@ impl PartitionCopy {
 }
 
 impl State {
-    fn add_warning(&mut self, why: &str) {
-        match &mut self.report {
-            None => self.report = Some(LinkReport::Warning(why.to_owned())),
-            Some(LinkReport::Warning(pending)) if !pending.contains(why) => {
-                *pending = format!("{pending} {why}")
-            }
-            Some(_) => {}
-        }
-    }
-
     /// The copy ends at `end`, and the source has just said that it ends at `source_end`.
     fn reached(&mut self, end: Offset, source_end: Offset) {
         let now = (source_end, steady_ms());
         let earlier = self.pending_end.take_if(|(pending, _)| *pending <= end);
         if let Some((_, ms)) = if source_end <= end { Some(now) } else { earlier } {
-            (self.complete_ms, self.up_to_date_ms, self.has_warned_of_tombstones) =
-                (Some(ms), Some(ms), false);
+            (self.complete_ms, self.up_to_date_ms) = (Some(ms), Some(ms));
+            self.warnings.clear();
         }
         if source_end > end {
             self.pending_end.get_or_insert(now);
