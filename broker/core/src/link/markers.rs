@@ -31,8 +31,8 @@ pub fn producers_with_gap(
     found
 }
 
-/// `batches`, which follow `end`, with `aborts`. If a producer's next batch is a marker, the abort replaces it. Otherwise it takes a free
-/// offset before that batch; `None` if there is none.
+/// `batches`, which follow `end`, with `aborts` at the first free offsets: a leader that continues after those would not see the gap.
+/// An abort that finds none before its producer's next batch replaces that batch if it is a marker. Otherwise the result is `None`.
 pub fn with_aborts(batches: &[u8], mut end: Offset, aborts: Vec<EndMarker>) -> Option<Bytes> {
     let parsed = || Batches::new(batches, Crc::Skip).flatten();
     let mut aborts = BTreeMap::from_iter(aborts.into_iter().map(|abort| (abort.producer_id, abort)));
@@ -55,14 +55,14 @@ pub fn with_aborts(batches: &[u8], mut end: Offset, aborts: Vec<EndMarker>) -> O
             patch_base(&mut batch, offset, header.leader_epoch).ok().map(|()| batch)
         };
         for offset in end..header.base_offset {
-            let Some(abort) = waiting.pop_front() else { break };
+            let Some(abort) = waiting.pop_front().or_else(|| Some(replacing.pop_first()?.1)) else { break };
             result.extend(encode(abort, offset)?);
         }
         if waiting.front().is_some_and(|abort| abort.producer_id == header.producer_id) {
             return None;
         }
         match if is_placeholder(&header) {
-            waiting.pop_front()
+            waiting.pop_front().or_else(|| Some(replacing.pop_first()?.1))
         } else {
             replacing.remove(&header.base_offset)
         } {
@@ -130,10 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn an_abort_replaces_the_next_marker_unless_that_aborts() {
+    fn an_abort_replaces_the_next_commit_only_without_a_free_offset() {
+        assert_eq!(
+            aborted(&[end(5, 7, true), end(6, 8, true)]),
+            Some([added(4, 7), end(5, 7, true), added(6, 8)].concat())
+        );
         assert_eq!(
             aborted(&[end(5, 7, true), end(6, 8, false), end(7, 7, true)]),
-            Some([added(5, 7), end(6, 8, false), end(7, 7, true)].concat())
+            Some([added(4, 7), end(5, 7, true), end(6, 8, false), end(7, 7, true)].concat())
         );
         assert_eq!(
             aborted(&[emptied(&end(4, 7, false)), empty_batch(5, EPOCH), data(6)]),
