@@ -296,6 +296,7 @@ impl Plan<'_> {
                 deadline_ms: None,
                 source_epochs: Vec::new(),
                 source_tombstones: self.tombstones(TombstoneRetention::default(), source, &name, now_ms),
+                aborts: BTreeSet::new(),
             };
             match result {
                 Ok(created) => self.records.push(linked.record(created.topic_id)),

@@ -3,12 +3,14 @@
 mod access;
 mod promotion;
 
+use std::collections::BTreeSet;
+
 use chronik_core::link::status::{Selection, State, some_of};
 use chronik_core::link::{LinkSpec, check_name, topic_filter};
 use chronik_core::metadata::link::{COPY_ANEW, Link, LinkedTopic};
 use chronik_core::metadata::record::{LINK_DETAILS_LEVEL, LINKS_LEVEL};
 use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
-use chronik_protocol::ids::{LeaderEpoch, TopicIdPartition};
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use kafka_protocol::error::ResponseError::{InvalidRequest, PolicyViolation, ResourceNotFound};
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +67,9 @@ impl LinkChange {
         use LinkChange::*;
         require_level(image, LINKS_LEVEL, "A link")?;
         match self {
+            Report { report: LinkReport::Aborts(_), .. } => {
+                require_level(image, LINK_DETAILS_LEVEL, "Aborting several transactions")
+            }
             Put { .. } | Pause(_) | Resume(_) | Promote(_) | Delete { .. } | Report { .. } => Ok(()),
             _ => require_level(image, LINK_DETAILS_LEVEL, "Unlike `chronik link resume`, this"),
         }
@@ -75,6 +80,8 @@ impl LinkChange {
 pub enum LinkReport {
     Failure(String),
     Warning(String),
+    /// The first offsets of all transactions that are to be aborted. The log is committed to its end.
+    Aborts(BTreeSet<Offset>),
 }
 
 /// # Errors
@@ -133,6 +140,10 @@ pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> De
             Ok(match (topic.mirror(), report) {
                 (Some(linked), LinkReport::Failure(why)) => fail(image, (topic, linked), why),
                 (Some(linked), LinkReport::Warning(why)) => Vec::from_iter(warn((topic, linked), why)),
+                (Some(linked), LinkReport::Aborts(starts)) => Vec::from_iter(update(
+                    (topic, linked),
+                    linked.clone().with_aborts(partition.partition, starts),
+                )),
                 _ => Vec::new(),
             })
         }

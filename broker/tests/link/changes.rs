@@ -116,6 +116,41 @@ async fn replaced_transactions_need_no_free_offsets_and_a_copy_that_keeps_histor
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_abort_is_remembered_until_a_later_fetch_brings_the_marker_that_it_replaces() -> Result<()> {
+    let (source, mut old, target) = with_compacted_source().await?;
+    source
+        .expect(
+            "topics alter t --config delete.retention.ms=86400000 --config min.cleanable.dirty.ratio=0",
+            "t",
+        )
+        .await?;
+    let open = [begin_transaction(&source, "p", "t").await?, begin_transaction(&source, "q", "t").await?];
+    let options = "--exclude-settings cleanup.policy --throttle 400000";
+    target.expect(&format!("{} {options}", create(&source)), "mirroring").await?;
+    has(&target, "t", "0:p 1:q").await?;
+    target.expect("link pause l", "paused").await?;
+    produce(&mut old, "t", &[(now_ms(), b"fill", Some(b"fill"))]).await?;
+    // A fetch returns a quarter of a second's bytes, so these take several.
+    for key in 0..3 {
+        produce(&mut old, "t", &[(now_ms(), &[key], Some(&vec![b'x'; 60_000]))]).await?;
+    }
+    for (id, open) in ["p", "q"].into_iter().zip(open) {
+        old.end_transaction(id, open, true).await?;
+    }
+    for id in ["p", "q"] {
+        let next = begin_transaction(&source, id, "t").await?;
+        old.end_transaction(id, next, true).await?;
+    }
+    compact_away(&mut old, 0..3).await?;
+    resume_to_the_end(&target, &mut old).await?;
+    // The second transaction of each producer, and not the first.
+    let visible = Producer::connect(&target.running[&1], "reader")?.committed()?;
+    let visible = Vec::from_iter(visible.into_iter().filter(|value| value.len() == 1));
+    ensure!(visible == ["p", "q"], "{visible:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_missed_tombstone_is_named_although_the_source_has_changed_its_settings_since() -> Result<()> {
     for change in ["delete.retention.ms=86400000", "cleanup.policy=delete"] {
         let (source, mut old, mut target) = with_compacted_source().await?;

@@ -31,9 +31,11 @@ pub fn producers_with_gap(
     found
 }
 
-/// `batches`, which follow `end`, with `aborts` at the first free offsets: a leader that continues after those would not see the gap.
-/// An abort that finds none before its producer's next batch replaces that batch if it is a marker. Otherwise the result is `None`.
-pub fn with_aborts(batches: &[u8], mut end: Offset, aborts: Vec<EndMarker>) -> Option<Bytes> {
+/// `batches`, which follow `end`, with `aborts` at the first free offsets, and the number of aborts that are left for later batches.
+///
+/// An abort that finds no free offset before its producer's next batch replaces that batch if it is a marker. Otherwise the result
+/// is `None`.
+pub fn with_aborts(batches: &[u8], mut end: Offset, aborts: Vec<EndMarker>) -> Option<(Bytes, usize)> {
     let parsed = || Batches::new(batches, Crc::Skip).flatten();
     let mut aborts = BTreeMap::from_iter(aborts.into_iter().map(|abort| (abort.producer_id, abort)));
     // `waiting` is in the order of the producers' next batches.
@@ -71,7 +73,7 @@ pub fn with_aborts(batches: &[u8], mut end: Offset, aborts: Vec<EndMarker>) -> O
         }
         end = header.next_offset();
     }
-    waiting.is_empty().then(|| result.into())
+    Some((result.into(), waiting.len()))
 }
 
 #[cfg(test)]
@@ -120,7 +122,8 @@ mod tests {
     }
 
     fn aborted(batches: &[Vec<u8>]) -> Option<Vec<u8>> {
-        with_aborts(&batches.concat(), 4, vec![marker(7, false), marker(8, false)]).map(Vec::from)
+        let (result, left) = with_aborts(&batches.concat(), 4, vec![marker(7, false), marker(8, false)])?;
+        (left == 0).then(|| result.into())
     }
 
     fn added(offset: Offset, producer: i64) -> Vec<u8> {
@@ -157,6 +160,13 @@ mod tests {
         );
         assert_eq!(aborted(&[of(5, 8), of(6, 7), data(9)]), None);
         assert_eq!(aborted(&[data(5)]), None);
+    }
+
+    #[test]
+    fn an_abort_that_is_left_replaces_a_commit_in_later_batches() {
+        let first = with_aborts(&data(5), 4, vec![marker(7, false), marker(8, false)]);
+        assert_eq!(first, Some(([added(4, 7), data(5)].concat().into(), 1)));
+        assert_eq!(with_aborts(&end(6, 8, true), 6, vec![marker(8, false)]), Some((added(6, 8).into(), 0)));
     }
 
     #[test]

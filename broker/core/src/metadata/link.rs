@@ -1,5 +1,6 @@
 //! What the metadata records about [links](crate::link).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chronik_protocol::ids::{LeaderEpoch, Offset, Uuid};
@@ -59,6 +60,9 @@ pub struct LinkedTopic {
     pub source_epochs: Vec<i32>,
     #[serde(default, skip_serializing_if = "TombstoneRetention::is_default")]
     pub source_tombstones: TombstoneRetention,
+    /// The transactions that the leaders last decided to abort, by partition and first offset.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub aborts: BTreeSet<(i32, Offset)>,
 }
 
 /// What a link has added to this cluster.
@@ -145,6 +149,7 @@ impl LinkedTopic {
             deadline_ms: None,
             source_epochs: Vec::new(),
             source_tombstones: TombstoneRetention::default(),
+            aborts: BTreeSet::new(),
             own_epochs,
             source_starts: Vec::new(),
             ..self.clone()
@@ -164,6 +169,13 @@ impl LinkedTopic {
             Some(old) => format!("{old} {}", if old.len() < WARNING_BYTES_MAX { why } else { MORE_WARNINGS }),
         };
         LinkedTopic { warning: Some(warning), ..self }
+    }
+
+    /// With the aborts of the transactions that begin at `starts`. Earlier ones in that partition have ended, and are forgotten.
+    pub fn with_aborts(mut self, partition: i32, starts: &BTreeSet<Offset>) -> LinkedTopic {
+        self.aborts.retain(|(of, start)| *of != partition || Some(start) >= starts.first());
+        self.aborts.extend(starts.iter().map(|start| (partition, *start)));
+        self
     }
 
     /// Why a client may not change the topic.

@@ -156,7 +156,7 @@ impl Copier {
         matches!(timeout(CONTROLLER_LIMIT, request).await, Ok(Ok(_)))
     }
 
-    /// Has the active controller record a failure or a warning.
+    /// Sends the partition's pending report to the active controller.
     async fn send_report(&self, copy: &PartitionCopy) {
         let Some(report) = copy.report() else { return };
         let change = LinkChange::Report {
@@ -169,6 +169,7 @@ impl Copier {
             match &report {
                 LinkReport::Failure(why) => tracing::error!(link, topic, "the copy has failed. {why}"),
                 LinkReport::Warning(why) => tracing::warn!(link, topic, "{why}"),
+                LinkReport::Aborts(_) => {}
             }
             copy.reported(&report);
         }

@@ -12,16 +12,14 @@ use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::Uuid;
 use chronik_storage::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
-use kafka_protocol::protocol::VersionRange;
 use tokio::time::{Instant, sleep};
 
 use super::copier::Copier;
 use super::fetch_limits::FetchLimits;
 use super::partition::{Cursor, PartitionCopy};
-use super::source::{self, Position, topic_name};
+use super::source::{self, Position};
 
 /// The responses that all fetchers of a link ask for at once.
 const BYTES_OF_ALL: usize = 32 << 20;
@@ -103,10 +101,7 @@ async fn round(
     let bytes_max =
         copier.spec.throttle.map_or(share, |rate| share.min(usize::try_from(rate / 4).unwrap_or(share)));
     let have_ids = asked.iter().all(|(copy, _)| copy.source_id().is_some());
-    let (versions, request) = (
-        VersionRange { min: 4, max: source::FETCH_BY_ID - i16::from(!have_ids) },
-        request(asked, bytes_max, limits),
-    );
+    let (versions, request) = (source::fetch_versions(have_ids), request(asked, bytes_max, limits));
     let (response, ()) = tokio::join!(connection.call_in(versions, &request), before.settle());
     let response = response?;
     ensure!(response.error_code == 0, "it answers Fetch with {}", error_name(response.error_code));
@@ -162,18 +157,10 @@ fn request(asked: &[Asked], bytes_max: usize, limits: &FetchLimits) -> FetchRequ
     let bytes_max = i32::try_from(bytes_max).unwrap_or(i32::MAX);
     let topics =
         asked.chunk_by(|(one, _), (next, _)| one.partition.topic == next.partition.topic).map(|of_topic| {
-            let partitions = of_topic.iter().map(|(copy, cursor)| {
-                FetchPartition::default()
-                    .with_partition(copy.partition.id.partition)
-                    .with_current_leader_epoch(cursor.leader.epoch)
-                    .with_fetch_offset(cursor.offset())
-                    .with_partition_max_bytes(limits.partition_bytes(bytes_max))
-            });
-            let (copy, _) = &of_topic[0];
-            FetchTopic::default()
-                .with_topic(topic_name(&copy.partition.topic))
-                .with_topic_id(copy.source_id().unwrap_or_default())
-                .with_partitions(partitions.collect())
+            let partition_bytes = limits.partition_bytes(bytes_max);
+            let partitions =
+                of_topic.iter().map(|(copy, cursor)| copy.fetch_partition(cursor, partition_bytes));
+            of_topic[0].0.fetch_topic(partitions.collect())
         });
     source::fetch_request(topics.collect(), bytes_max, limits.wait())
 }

@@ -7,19 +7,18 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use chronik_client::Connection;
-use chronik_core::link::{producers_with_gap, with_aborts};
+use chronik_core::link::{NewBatches, producers_with_gap, with_aborts};
 use chronik_core::metadata::link::COPY_ANEW;
+use chronik_core::metadata::record::LINK_DETAILS_LEVEL;
 use chronik_protocol::ids::{Offset, ProducerId};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::protocol::VersionRange;
 
 use super::copier::Copier;
 use super::partition::{Cursor, PartitionCopy};
-use super::source::{self, topic_name};
+use super::source;
 
 /// The first batch is usually the one that is looked for. Each further fetch is twice as large.
 const FIRST_BYTES: i32 = 16 << 10;
@@ -27,33 +26,87 @@ const BYTES_MAX: i32 = 1 << 20;
 const WAIT: Duration = Duration::from_millis(500);
 const RECORDS_HIDDEN: &str = "The source has compacted away the records of a transaction before its outcome was copied. They count as aborted here.";
 
-/// `batches`, which follow `cursor`, with a marker for each transaction that may have lost its own. `None` if they cannot be copied.
-///
-/// The source is asked after it has sent the batches, so a batch that it has now proves that they lack no marker.
+/// The first offsets of open transactions.
+type Starts = BTreeMap<ProducerId, Offset>;
+
+/// The batches of `new`, with a marker for each transaction that may have lost its own. `None` if they cannot be copied now.
 ///
 /// # Errors
 /// If the connection fails.
-pub(super) async fn complete(
+pub(super) async fn add_missing_aborts(
     copier: &Copier,
     connection: &mut Connection,
     (copy, cursor): (&PartitionCopy, &Cursor),
-    (batches, source_start): (Bytes, Offset),
+    new: &NewBatches,
+    data: &PartitionData,
 ) -> Result<Option<Bytes>> {
     let mut markers = copy.partition.abort_markers();
+    let Some([_, last]) = new.ends.filter(|_| !markers.is_empty()) else {
+        return Ok(Some(new.bytes.clone()));
+    };
     let suspects =
-        producers_with_gap(&batches, cursor.end, markers.iter().map(|it| it.producer_id).collect());
-    if suspects.is_empty() {
-        return Ok(Some(batches));
+        producers_with_gap(&new.bytes, cursor.end, markers.iter().map(|it| it.producer_id).collect());
+    let stored = copy.stored_aborts();
+    if suspects.is_empty() && stored.is_empty() {
+        return Ok(Some(new.bytes.clone()));
     }
-    let producers = PartitionHandle::producers(&*copy.partition).into_iter();
-    let mut starts: BTreeMap<ProducerId, Offset> = producers
-        .filter(|it| suspects.contains(&it.id))
-        .filter_map(|it| Some((it.id, it.transaction_start?)))
-        .collect();
+    let (mut aborts, mut unknown): (Starts, Starts) = PartitionHandle::producers(&*copy.partition)
+        .into_iter()
+        .filter_map(|producer| Some((producer.id, producer.transaction_start?)))
+        .partition(|(_, start)| stored.contains(start));
+    unknown.retain(|id, _| suspects.contains(id));
+    let Some(removed) = removed_at_source(connection, copy, cursor, unknown, data.log_start_offset).await?
+    else {
+        return Ok(None);
+    };
+    aborts.extend(&removed);
+    if aborts.is_empty() {
+        return Ok(Some(new.bytes.clone()));
+    }
+    markers.retain(|marker| aborts.contains_key(&marker.producer_id));
+    // Retention also deletes committed records that nothing has replaced, and this copy may be meant to keep those.
+    let may_abort = copier.follows_retention || removed.values().all(|start| *start >= data.log_start_offset);
+    // A single abort takes the gap's first offset. With several, the append may be cut after the gap, which nobody would see again.
+    let needs_storing = !removed.is_empty() && aborts.len() > 1;
+    let can_store = copier.metadata.image().feature_level() >= LINK_DETAILS_LEVEL;
+    let batches = match with_aborts(&new.bytes, cursor.end, markers)
+        .filter(|_| may_abort && (can_store || !needs_storing))
+    {
+        Some((batches, left)) if left == 0 || last.next_offset() < data.high_watermark => batches,
+        _ => {
+            let why = "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown";
+            copy.fail(why, COPY_ANEW);
+            return Ok(None);
+        }
+    };
+    if needs_storing {
+        copy.store_aborts(aborts.into_values().collect());
+        return Ok(None);
+    }
+    // Compaction here would remove those records anyway.
+    let hides_records = batches != new.bytes && !copy.partition.settings().topic.cleanup.compact;
+    Ok((!hides_records || copy.ensure_warning(RECORDS_HIDDEN)).then_some(batches))
+}
+
+/// The transactions among `starts` of which the source has no batch any more; `None` if it does not answer.
+///
+/// The source is asked after it has sent the new batches, so a batch that it has now proves that they lack no marker.
+async fn removed_at_source(
+    connection: &mut Connection,
+    copy: &PartitionCopy,
+    cursor: &Cursor,
+    mut starts: Starts,
+    source_start: Offset,
+) -> Result<Option<Starts>> {
     let (mut from, mut bytes_max) = (source_start, FIRST_BYTES);
     while let Some(offset) = starts.values().min().map(|start| from.max(*start)).filter(|it| *it < cursor.end)
     {
-        let data = fetch(connection, copy, cursor, offset, bytes_max).await?;
+        let topic = copy.fetch_topic(vec![copy.fetch_partition(cursor, bytes_max).with_fetch_offset(offset)]);
+        let request = source::fetch_request(vec![topic], bytes_max, WAIT);
+        let response =
+            connection.call_in(source::fetch_versions(copy.source_id().is_some()), &request).await?;
+        let data =
+            response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
         for (header, _) in Batches::new(&data.records.unwrap_or_default(), Crc::Check).map_while(Result::ok) {
             let start = starts.get(&header.producer_id).copied().unwrap_or(Offset::MAX);
             // An emptied batch keeps its marker, too.
@@ -70,39 +123,5 @@ pub(super) async fn complete(
         }
         bytes_max = BYTES_MAX.min(bytes_max * 2);
     }
-    markers.retain(|marker| starts.contains_key(&marker.producer_id));
-    if markers.is_empty() {
-        return Ok(Some(batches));
-    }
-    // Retention also deletes committed records that nothing has replaced, and this copy may be meant to keep those.
-    let may_abort = copier.follows_retention || starts.values().all(|start| *start >= source_start);
-    let Some(completed) = may_abort.then(|| with_aborts(&batches, cursor.end, markers)).flatten() else {
-        let why = "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown";
-        copy.fail(why, COPY_ANEW);
-        return Ok(None);
-    };
-    // Compaction here would remove those records anyway.
-    let hides_records = completed != batches && !copy.partition.settings().topic.cleanup.compact;
-    Ok((!hides_records || copy.ensure_warning(RECORDS_HIDDEN)).then_some(completed))
-}
-
-async fn fetch(
-    connection: &mut Connection,
-    copy: &PartitionCopy,
-    cursor: &Cursor,
-    offset: Offset,
-    bytes_max: i32,
-) -> Result<PartitionData> {
-    let partition = FetchPartition::default()
-        .with_partition(copy.partition.id.partition)
-        .with_current_leader_epoch(cursor.leader.epoch)
-        .with_fetch_offset(offset)
-        .with_partition_max_bytes(bytes_max);
-    let topic = FetchTopic::default()
-        .with_topic(topic_name(&copy.partition.topic))
-        .with_topic_id(copy.source_id().unwrap_or_default())
-        .with_partitions(vec![partition]);
-    let versions = VersionRange { min: 4, max: source::FETCH_BY_ID - i16::from(copy.source_id().is_none()) };
-    let response = connection.call_in(versions, &source::fetch_request(vec![topic], bytes_max, WAIT)).await?;
-    Ok(response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default())
+    Ok(Some(starts))
 }

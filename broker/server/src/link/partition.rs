@@ -21,12 +21,13 @@ use chronik_storage::lock;
 use chronik_storage::partition::Partition;
 use chronik_storage::replica::CopiedLog;
 use chronik_storage::waiting::Confirmation;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::copier::Copier;
-use super::source::Leader;
+use super::source::{Leader, topic_name};
 use super::{markers, rebuilt};
 use crate::peer::message::link::PartitionProgress;
 
@@ -62,6 +63,8 @@ struct State {
     source_compaction: Option<SourceCompaction>,
     /// As the metadata has it. The controller may see a change later than this broker.
     source_tombstones: TombstoneRetention,
+    /// The first offsets of the transactions that the metadata says to abort.
+    aborts: BTreeSet<Offset>,
     /// The reason, and since when there has been one.
     problem: Option<(String, Instant)>,
     retry_at: Option<Instant>,
@@ -134,6 +137,9 @@ impl PartitionCopy {
         (state.is_active, state.can_commit, state.source_id) =
             (linked.state.is_active(), can_commit, linked.source_id);
         state.source_tombstones = linked.source_tombstones;
+        let index = self.partition.id.partition;
+        state.aborts =
+            linked.aborts.range((index, 0)..=(index, Offset::MAX)).map(|(_, start)| *start).collect();
         if !state.is_active {
             (state.problem, state.retry_at, state.shorter_since, state.unserved_since) =
                 (None, None, None, None);
@@ -145,6 +151,23 @@ impl PartitionCopy {
 
     pub fn source_id(&self) -> Option<Uuid> {
         lock(&self.state).source_id
+    }
+
+    /// This partition's part of a fetch request.
+    pub fn fetch_partition(&self, cursor: &Cursor, bytes_max: i32) -> FetchPartition {
+        FetchPartition::default()
+            .with_partition(self.partition.id.partition)
+            .with_current_leader_epoch(cursor.leader.epoch)
+            .with_fetch_offset(cursor.offset())
+            .with_partition_max_bytes(bytes_max)
+    }
+
+    /// Its topic's part of a fetch request.
+    pub fn fetch_topic(&self, partitions: Vec<FetchPartition>) -> FetchTopic {
+        FetchTopic::default()
+            .with_topic(topic_name(&self.partition.topic))
+            .with_topic_id(self.source_id().unwrap_or_default())
+            .with_partitions(partitions)
     }
 
     pub fn cursor(&self) -> Option<Cursor> {
@@ -207,6 +230,18 @@ impl PartitionCopy {
             state.report.get_or_insert(LinkReport::Warning(why.to_owned()));
         }
         !is_new
+    }
+
+    pub fn stored_aborts(&self) -> BTreeSet<Offset> {
+        lock(&self.state).aborts.clone()
+    }
+
+    /// Stops fetching until the metadata has these aborts. They replace earlier ones, so the markers of those must be committed.
+    pub fn store_aborts(&self, starts: BTreeSet<Offset>) {
+        self.interrupt(None);
+        if self.partition.copied_log(self.epoch).is_some_and(|log| log.high_watermark == log.end) {
+            lock(&self.state).report.get_or_insert(LinkReport::Aborts(starts));
+        }
     }
 
     /// Begins to fetch from this leader, unless it does so already.
@@ -319,7 +354,7 @@ impl PartitionCopy {
         cursor: &Cursor,
         data: PartitionData,
     ) -> anyhow::Result<Option<Confirmation>> {
-        if !self.is_at(copier, cursor) {
+        if !self.is_current(copier, cursor) {
             return Ok(None);
         }
         let Some(new) = self.select(cursor, &data).await else { return Ok(None) };
@@ -329,33 +364,25 @@ impl PartitionCopy {
         let is_adjacent = new.ends.is_some_and(|[first, _]| first.base_offset <= cursor.end);
         let batches = match cursor.source_start {
             Some(start) if !is_adjacent => self.skip_to(start, copier, cursor, &new),
-            _ => {
-                markers::complete(
-                    copier,
-                    connection,
-                    (self, cursor),
-                    (new.bytes.clone(), data.log_start_offset),
-                )
-                .await?
-            }
+            _ => markers::add_missing_aborts(copier, connection, (self, cursor), &new, &data).await?,
         };
-        Ok(match batches.filter(|_| self.is_at(copier, cursor)) {
+        Ok(match batches.filter(|_| self.is_current(copier, cursor)) {
             Some(batches) => self.append(copier, cursor, &data, &new, batches).await,
             None => None,
         })
     }
 
     /// Whether what was fetched for `cursor` is still wanted.
-    fn is_at(&self, copier: &Copier, cursor: &Cursor) -> bool {
+    fn is_current(&self, copier: &Copier, cursor: &Cursor) -> bool {
         if self.cursor().as_ref() != Some(cursor) {
             return false;
         }
-        let is_at = copier.is_active(self.partition.id)
+        let is_current = copier.is_active(self.partition.id)
             && self.partition.copied_log(self.epoch).is_some_and(|log| log.end == cursor.end);
-        if !is_at {
+        if !is_current {
             self.interrupt(None);
         }
-        is_at
+        is_current
     }
 
     /// `batches` are those of `new`, with the markers that were added.

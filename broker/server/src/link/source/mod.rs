@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 const PEEK_BYTES: i32 = 16 << 10;
 /// The first version with the ids of topics, which the source then checks.
-pub(super) const FETCH_BY_ID: i16 = 13;
+const FETCH_BY_ID: i16 = 13;
 
 /// Offsets by topic and partition, or why they are unknown.
 pub(super) type Offsets<T = Offset> = BTreeMap<(String, i32), Result<T, String>>;
@@ -121,6 +121,11 @@ pub(super) fn fetch_request(topics: Vec<FetchTopic>, bytes_max: i32, wait: Durat
         .with_max_bytes(bytes_max)
         .with_session_epoch(-1)
         .with_topics(topics)
+}
+
+/// The versions of Fetch for topics whose ids on the source are known, or not.
+pub(super) fn fetch_versions(have_ids: bool) -> VersionRange {
+    VersionRange { min: 4, max: FETCH_BY_ID - i16::from(!have_ids) }
 }
 
 /// Asks a leader. Partitions are given by topic, index and leader epoch.
@@ -340,11 +345,7 @@ impl SourceClient {
             FetchTopic::default().with_topic(topic_name(topic)).with_partitions(vec![partition])
         });
         let request = fetch_request(topics.collect(), PEEK_BYTES, wait);
-        let response = self
-            .broker(leader)
-            .await?
-            .call_in(VersionRange { min: 4, max: FETCH_BY_ID - 1 }, &request)
-            .await?;
+        let response = self.broker(leader).await?.call_in(fetch_versions(false), &request).await?;
         Ok(response
             .responses
             .into_iter()
