@@ -19,7 +19,7 @@ use chronik_core::metadata::{
     BrokerRegistration, ConfigResource, DiskStart, EarlyAcks, Kept, Listener, LogDir, MetadataImage,
     MetadataRecord,
 };
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -151,8 +151,8 @@ pub fn register_broker(
     // The only broker is the controller itself, whose metadata is the newest there is.
     let alone = image.brokers().keys().all(|other| *other == id);
     let limit = if alone { usize::MAX } else { PART + 1 };
-    let is_clean =
-        before.map(|b| b.incarnation) == request.clean_stop || Bug::CrashedReplicaLeads.is_planted();
+    let mut is_clean = before.map(|b| b.incarnation) == request.clean_stop;
+    plant!(CrashedReplicaLeads => is_clean = true);
     let mut unclean = Vec::new();
     let changes = partition_changes(all_partitions(image), limit, |(topic, number, p)| {
         if !p.is_candidate(id) && !p.early_acks.former.contains_key(&id) {

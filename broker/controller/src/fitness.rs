@@ -1,7 +1,7 @@
 //! Whether a broker that sends heartbeats can also do its work.
 
 use chronik_core::metadata::Impairment;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use serde::{Deserialize, Serialize};
 
 use super::{Backoff, HEARTBEAT_MS, Heartbeat, Phase};
@@ -21,7 +21,8 @@ pub struct DiskDelay {
 
 impl DiskDelay {
     pub fn is_stalled(self) -> bool {
-        self.limit_ms > 0 && self.write_age_ms >= self.limit_ms && !Bug::HungDiskIgnored.is_planted()
+        plant!(HungDiskIgnored => return false);
+        self.limit_ms > 0 && self.write_age_ms >= self.limit_ms
     }
 
     fn is_slow(self) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use chronik_core::metadata::record::EARLY_ACKS_LEVEL;
 use chronik_core::metadata::{EarlyAcks, MetadataImage, MetadataRecord, PartitionImage, TopicImage};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 
@@ -95,7 +95,8 @@ fn change_isr(
     check_state(topic, p, leader, change)?;
     for (id, epoch) in &change.isr {
         let known = image.broker(*id).filter(|broker| {
-            broker.is_active() && (broker.broker_epoch == *epoch || Bug::StaleIncarnationInSync.is_planted())
+            plant!(StaleIncarnationInSync => return broker.is_active());
+            broker.is_active() && broker.broker_epoch == *epoch
         });
         if known.is_none() {
             let message = format!("Broker {id} with epoch {epoch} is fenced, or has started again.");

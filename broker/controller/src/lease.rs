@@ -5,7 +5,7 @@
 
 use chronik_core::metadata::record::MAINTENANCE_LEVEL;
 use chronik_core::metadata::{Lease, MetadataImage, MetadataRecord};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
@@ -75,10 +75,9 @@ pub fn release_lease(image: &MetadataImage, number: u64) -> Result<Vec<MetadataR
 
 /// Checks that this is the number of the current lease.
 pub(super) fn check_lease(image: &MetadataImage, number: u64) -> Result<(), ControllerError> {
+    plant!(StaleLeaseAccepted if image.lease().is_some() => return Ok(()));
     let holder = match image.lease() {
-        Some(lease) if lease.number == number || Bug::StaleLeaseAccepted.is_planted() => {
-            return Ok(());
-        }
+        Some(lease) if lease.number == number => return Ok(()),
         Some(lease) => format!("the operation {:?} holds it", lease.operation_id),
         None => "nobody holds it".to_string(),
     };

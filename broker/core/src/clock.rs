@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::planted::Bug;
+use crate::plant;
 
 /// The longest time between two moments at which the broker stores its spans, as long as the clock does not step.
 pub const STORE_EVERY_MS: u64 = 60_000;
@@ -153,9 +153,7 @@ impl Now {
     /// A time that the clock has shown twice counts as the later one. One that no span contains was stored by a program
     /// that did not store its spans: only what was seen since counts.
     pub fn age_ms(&self, stored_ms: i64) -> i64 {
-        if Bug::ClockBelieved.is_planted() {
-            return self.clock_ms.saturating_sub(stored_ms);
-        }
+        plant!(ClockBelieved => return self.clock_ms.saturating_sub(stored_ms));
         let mut later_ms: i64 = 0;
         let (mut before_a_kill, mut between_spans) = (None, None);
         for (n, span) in self.newest_first().enumerate() {

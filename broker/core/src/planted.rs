@@ -1,5 +1,16 @@
-//! Deliberate bugs, which prove that the simulator can fail (ADR 0006). Without debug assertions,
-//! [`Bug::is_planted`] is a constant, and the compiler removes them.
+//! Deliberate bugs, which prove that the simulator can fail (ADR 0006).
+
+/// `plant!(Bug => statement)` or `plant!(Bug if condition => statement)`: runs the statement if the simulator has planted the bug.
+///
+/// Read the code as if these lines were not there. Without debug assertions, the compiler removes them.
+#[macro_export]
+macro_rules! plant {
+    ($bug:ident $(if $condition:expr)? => $statement:expr) => {
+        if $crate::planted::Bug::$bug.is_planted() $(&& $condition)? {
+            $statement;
+        }
+    };
+}
 
 static PLANTED: std::sync::OnceLock<Bug> = std::sync::OnceLock::new();
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use chronik_core::compaction::{
     Cleaned, ClosedSegment, Hold, KeyOffsets, Pass, Plan, Policy, Transactions, groups, plan,
 };
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::compression::Codec;
@@ -189,11 +189,12 @@ impl Cleaner {
             keys_end,
             cleaned_to,
             now: self.disk.now(),
-            delete_retention_ms: if Bug::DropTombstonesEarly.is_planted() { 0 } else { delete_retention_ms },
+            delete_retention_ms,
             transactions,
             hold: Hold::NOTHING,
             removed_below: None,
         };
+        plant!(DropTombstonesEarly => pass.delete_retention_ms = 0);
         let affected: Vec<SegmentState> =
             work.closed.iter().filter(|s| s.base_offset < keys_end).cloned().collect();
         let facts: Vec<ClosedSegment> = affected.iter().map(SegmentState::to_closed_segment).collect();
@@ -302,9 +303,7 @@ impl Cleaner {
         if new.bytes == 0 {
             return Ok(None);
         }
-        if !Bug::SwapWithoutDirSync.is_planted() {
-            sync_dir(&dir)?;
-        }
+        sync_cleaned(&dir)?;
         // Build the index while the file is still in the page cache, so that the first reader does not have to.
         index::complete(&path, new.bytes)?;
         Ok(Some(new))
@@ -404,11 +403,18 @@ fn replace(work: &Work, old: &[SegmentState], new: &[SegmentState], pass: &mut P
         return false;
     }
     log.remove_markers(&pass.transactions.take_removed_markers());
-    if let Some(end) = pass.removed_below.take().filter(|_| !Bug::RemovalsForgotten.is_planted()) {
+    plant!(RemovalsForgotten => pass.removed_below = None);
+    if let Some(end) = pass.removed_below.take() {
         log.removed_below(end, random_id());
     }
     log.compacted_to(old.last().map_or(0, |s| s.end_offset).min(pass.keys_end));
     true
+}
+
+/// The name of a cleaned file must be durable before a checkpoint refers to it.
+fn sync_cleaned(dir: &std::path::Path) -> io::Result<()> {
+    plant!(SwapWithoutDirSync => return Ok(()));
+    sync_dir(dir)
 }
 
 pub(super) fn random_id() -> u64 {

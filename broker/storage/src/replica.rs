@@ -24,7 +24,7 @@ use chronik_core::log::{Closed, LogError, Replicated};
 use chronik_core::metadata::image::{INTERNAL_TOPICS, NO_LEADER};
 use chronik_core::metadata::record::{INTEGRITY_LEVEL, SAFE_DEFAULTS_LEVEL};
 use chronik_core::metadata::{AckRule, PartitionImage};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::replication::{
     Answer, Fetch, FetchResult, FollowError, Follower, IsrProposal, Leader, RestartReason, Step, Window,
 };
@@ -459,8 +459,9 @@ impl Partition {
                     subscribers.iter().for_each(|leader| leader.add(self.id));
                     return Ok(Appended::NothingToWaitFor);
                 }
-                let reports_receipt = writes && !*is_behind && !image.early_acks.is_none();
-                if reports_receipt || Bug::UnflushedEndsCounted.is_planted() {
+                let mut reports_receipt = writes && !*is_behind && !image.early_acks.is_none();
+                plant!(UnflushedEndsCounted => reports_receipt = true);
+                if reports_receipt {
                     subscribers.iter().for_each(|leader| leader.add(self.id));
                 }
                 Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
@@ -590,8 +591,8 @@ impl Partition {
             // A late request of an earlier incarnation.
             return None;
         }
-        if std::mem::replace(known, broker_epoch) != broker_epoch && !Bug::StaleIncarnationInSync.is_planted()
-        {
+        plant!(StaleIncarnationInSync => *known = broker_epoch);
+        if std::mem::replace(known, broker_epoch) != broker_epoch {
             // It may have lost its disk since (KIP-903).
             leader.forget(follower);
         }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use chronik_core::expired::Expired;
 use chronik_core::log::{Closed, PartitionLog};
 use chronik_core::metadata::TopicConfig;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
 use chronik_core::wal::pacing::{Pressure, Rate, copy_lag};
 use chronik_protocol::ids::{TopicIdPartition, WalPosition};
@@ -370,9 +370,7 @@ impl SegmentWriter {
             let files = p.on_disk().segments.take_released();
             files.into_iter().map(move |path| (path, due))
         }));
-        if Bug::DeleteBeforeLogged.is_planted() {
-            self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path));
-        }
+        plant!(DeleteBeforeLogged => self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path)));
         // Read the positions before the states: if data is copied meanwhile, the position is only lower than necessary.
         let is_wal_short = self.disk.wal.is_short();
         let needed = all.values().filter_map(|partition| {
@@ -477,9 +475,7 @@ fn state_of(partition: &Partition) -> PartitionState {
     };
     let mut stored =
         PartitionState { fenced, ..PartitionState::of(&state.log, producers, segments, cleaned_to) };
-    if Bug::SnapshotAheadOfLog.is_planted() {
-        stored.producers = Some(state.log.producers().clone());
-    }
+    plant!(SnapshotAheadOfLog => stored.producers = Some(state.log.producers().clone()));
     stored
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::tier::{Mark, ObjectId};
 use chronik_protocol::ids::Offset;
 
@@ -67,8 +67,9 @@ impl<'a> Garbage<'a> {
         let overlaps =
             id.base < self.reached || self.pending.as_ref().is_some_and(|(next, _)| next.base < id.end);
         self.reached = self.reached.max(id.end);
-        let (mark, last) = (self.mark, if Bug::LiveObjectSwept.is_planted() { id.base } else { id.end });
-        let Some(page) = mark.page.as_ref().filter(|page| last > mark.start && id.base < page.extent.end)
+        let mark = self.mark;
+        plant!(LiveObjectSwept if id.base <= mark.start => return Ok(Some(key)));
+        let Some(page) = mark.page.as_ref().filter(|page| id.end > mark.start && id.base < page.extent.end)
         else {
             return Ok(Some(key));
         };

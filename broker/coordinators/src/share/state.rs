@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_core::metadata::{LocalConfig, MetadataImage};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -224,9 +224,10 @@ impl Shard {
             }
             StateRequest::Write { key, state } => {
                 let stored = self.states.get(&key).ok_or(ResponseError::FencedStateEpoch)?;
-                let is_next = stored.state_epoch == state.state_epoch
+                let mut is_next = stored.state_epoch == state.state_epoch
                     && state.sequence.wrapping_sub(stored.sequence) > 0;
-                if !is_next && !Bug::DeposedShareWriteAccepted.is_planted() {
+                plant!(DeposedShareWriteAccepted => is_next = true);
+                if !is_next {
                     return Err(ResponseError::FencedStateEpoch);
                 }
                 self.store(key, Some(state), now_ms);

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use chronik_core::log::AbortedTransaction;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::BatchHeader;
 use kafka_protocol::error::ResponseError;
@@ -49,8 +49,8 @@ pub struct Batch {
 
 impl Batch {
     pub fn of(header: &BatchHeader, aborted: &[AbortedTransaction]) -> Batch {
-        let is_aborted =
-            aborted.iter().any(|it| it.contains(header)) && !Bug::AbortedRecordShared.is_planted();
+        let mut is_aborted = aborted.iter().any(|it| it.contains(header));
+        plant!(AbortedRecordShared => is_aborted = false);
         Batch {
             offsets: header.base_offset..header.next_offset(),
             is_deliverable: !header.is_control() && header.record_count > 0 && !is_aborted,
@@ -111,11 +111,8 @@ impl Window {
             counts: Counts::default(),
         };
         for range in &snapshot.ranges {
-            window.extend(
-                range.first,
-                if Bug::ShareHoleSkipped.is_planted() { State::Done } else { State::Available },
-                0,
-            );
+            plant!(ShareHoleSkipped => window.extend(range.first, State::Done, 0));
+            window.extend(range.first, State::Available, 0);
             let state = match range.state {
                 StoredState::Available => State::Available,
                 StoredState::Done => State::Done,

@@ -27,7 +27,7 @@ use super::removals::Removals;
 use super::tail::Tail;
 use super::transactions::EndedTransactions;
 use super::undo::UndoLog;
-use crate::planted::Bug;
+use crate::plant;
 
 /// Batches of one leader epoch, to be written to the WAL as one entry, unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,7 +187,9 @@ impl PartitionLog {
         now_ms: i64,
     ) -> Result<(), SnapshotError> {
         let mut replacement = self.empty_at(offset);
-        if !state.producers.is_empty() && !Bug::StartStateDropped.is_planted() {
+        let mut has_producers = !state.producers.is_empty();
+        plant!(StartStateDropped => has_producers = false);
+        if has_producers {
             replacement.producers = self.producers.decode_foreign(&state.producers, now_ms)?;
         }
         for EpochStart { epoch, start_offset } in &state.epochs {

@@ -9,7 +9,7 @@ use chronik_protocol::record_batch::{Batches, Crc, empty_batch, patch_base};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{Reader, SnapshotError, Writer};
-use crate::planted::Bug;
+use crate::plant;
 
 const VERSION: u16 = 1;
 /// How many epochs are kept whose records are all deleted. They prove that a replica that was away has the same history.
@@ -87,19 +87,21 @@ impl LeaderEpochs {
     /// the start of a batch, unlike that of the log perhaps.
     pub fn truncate_from_start(&mut self, log_start: Offset) {
         let after = self.entries.partition_point(|entry| entry.start_offset <= log_start);
-        let kept = if Bug::DeletedEpochsForgotten.is_planted() { 0 } else { DELETED_KEPT };
-        self.entries.drain(..after.saturating_sub(1 + kept));
+        plant!(DeletedEpochsForgotten => return drop(self.entries.drain(..after.saturating_sub(1))));
+        self.entries.drain(..after.saturating_sub(1 + DELETED_KEPT));
     }
 
     /// If `epoch` is older than all that is known, although the log had records before: where the known history begins.
     pub fn forgotten_until(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let first = self.entries.first().filter(|first| first.epoch > epoch && first.start_offset > 0)?;
-        (!Bug::DeletedEpochsForgotten.is_planted()).then_some(first.start_offset)
+        plant!(DeletedEpochsForgotten => return None);
+        Some(first.start_offset)
     }
 
     /// The batches for a follower whose log ends at `from`, with an empty one wherever compaction has removed the first batch of
     /// an epoch. So the follower finds the same epoch starts in its own log, also after a crash.
     pub fn mark_starts(&self, batches: Bytes, from: Offset) -> Bytes {
+        plant!(EpochStartsNotSent => return batches);
         let later = self.entries.partition_point(|entry| entry.start_offset < from);
         let mut starts = self.entries.iter().skip(later).peekable();
         let (mut marked, mut copied) = (Vec::new(), 0);
@@ -108,7 +110,7 @@ impl LeaderEpochs {
                 break;
             }
             while let Some(start) = starts.next_if(|start| start.start_offset < header.next_offset()) {
-                if start.start_offset < header.base_offset && !Bug::EpochStartsNotSent.is_planted() {
+                if start.start_offset < header.base_offset {
                     marked.extend_from_slice(&batches[copied..range.start]);
                     marked.extend(empty_batch(start.start_offset, start.epoch));
                     copied = range.start;

@@ -9,7 +9,7 @@ use chronik_protocol::record_batch::EndMarker;
 
 use super::following::{Replicated, ReplicationError};
 use super::partition_log::{AppendError, PartitionLog};
-use crate::planted::Bug;
+use crate::plant;
 
 /// A cluster that has had a link gives out only ids from here on.
 pub const LINKED_PRODUCER_IDS: ProducerId = ProducerId(1 << 44);
@@ -96,6 +96,7 @@ impl PartitionLog {
 
     /// The markers that a promoted log needs before any other batch: no coordinator here knows the copied transactions.
     pub fn markers_after_promotion(&self) -> Vec<EndMarker> {
-        self.abort_markers(if Bug::CopiedTransactionsStayOpen.is_planted() { 0 } else { self.own_start() })
+        plant!(CopiedTransactionsStayOpen => return Vec::new());
+        self.abort_markers(self.own_start())
     }
 }

@@ -18,7 +18,7 @@ use super::tail::{Run, Tail, TailError};
 use super::transactions::{AbortedTransaction, EndedTransactions};
 use super::undo::UndoLog;
 use crate::clock::Now;
-use crate::planted::Bug;
+use crate::plant;
 use crate::tier::TierState;
 
 /// The result of recovery. All of it is durable: recovered data was flushed again before.
@@ -286,7 +286,8 @@ impl PartitionLog {
 
     /// The [last stable offset](Self::last_stable_offset) for a reader that may otherwise read up to `end`.
     pub fn stable_up_to(&self, end: Offset) -> Offset {
-        let undecided = self.producers.first_undecided().filter(|_| !Bug::LsoIgnoresOngoing.is_planted());
+        let mut undecided = self.producers.first_undecided();
+        plant!(LsoIgnoresOngoing => undecided = None);
         let uncommitted = self.transactions.first_uncommitted(self.high_watermark);
         let unstable = [undecided, uncommitted].into_iter().flatten().min();
         unstable.map_or(end, |first| first.clamp(self.log_start, end))
@@ -302,8 +303,8 @@ impl PartitionLog {
     /// ongoing here.
     pub fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
         let marker_offset = self.producers.marker_offset(id);
-        (!self.has_ongoing(id, epoch) && !Bug::ZombieAccepted.is_planted())
-            .then_some(Verified::Since { marker_offset, from_zero })
+        plant!(ZombieAccepted => return None);
+        (!self.has_ongoing(id, epoch)).then_some(Verified::Since { marker_offset, from_zero })
     }
 
     /// The transactions that have ended here, as long as their markers are in the log.
@@ -319,9 +320,8 @@ impl PartitionLog {
     /// The producers' state at `offset`: exact from the high watermark on, and before it as far as it is still known.
     pub fn producers_at(&self, offset: Offset) -> ProducerStateMap {
         let mut producers = self.producers.clone();
-        if !Bug::TruncationForgetsProducer.is_planted() {
-            self.undo.rewind(&mut producers, offset);
-        }
+        plant!(TruncationForgetsProducer => return producers.truncated(offset, &self.transactions));
+        self.undo.rewind(&mut producers, offset);
         producers.truncated(offset, &self.transactions)
     }
 
@@ -443,7 +443,8 @@ impl PartitionLog {
     }
 
     fn check_producer(&self, batch: &BatchSummary) -> Result<Checked, ProducerError> {
-        let start = if Bug::CopiedProducersCount.is_planted() { 0 } else { self.own_start() };
+        let mut start = self.own_start();
+        plant!(CopiedProducersCount => start = 0);
         self.producers.check_since(start, &batch.header, batch.marker.as_ref(), batch.verified)
     }
 

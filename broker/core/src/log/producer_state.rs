@@ -18,7 +18,7 @@ use super::codec::SnapshotError;
 use super::linked::NO_COORDINATOR;
 use super::transactions::{AbortedTransaction, Ended, EndedTransactions};
 use crate::clock::Now;
-use crate::planted::Bug;
+use crate::plant;
 
 /// A Java producer has at most this many batches in flight, so that many are recognised when they are retried.
 pub(super) const BATCHES_KEPT: usize = 5;
@@ -380,9 +380,9 @@ impl ProducerStateMap {
         sequence: i32,
         verified: Verified,
     ) -> Result<(), ProducerError> {
+        plant!(ZombieAccepted => return Ok(()));
         match verified {
             Verified::Own => Ok(()),
-            _ if Bug::ZombieAccepted.is_planted() => Ok(()),
             Verified::Since { marker_offset, from_zero } if marker_offset == self.marker_offset(id) => {
                 match from_zero && sequence != 0 && !is_known {
                     true => Err(ProducerError::OutOfOrder { id, sequence, expected: 0 }),

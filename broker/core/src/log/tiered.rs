@@ -17,7 +17,7 @@ use super::following::StartState;
 use super::partition_log::PartitionLog;
 use super::producer_state::ProducerStateMap;
 use crate::metadata::config::tier::Tiering;
-use crate::planted::Bug;
+use crate::plant;
 use crate::tier::TierState;
 
 impl PartitionLog {
@@ -41,8 +41,8 @@ impl PartitionLog {
 
     /// The offset up to which a leader may delete its own records (invariant 27): they are in the tier, or deleted there.
     pub fn deletable_end(&self, config: &Tiering) -> Offset {
+        plant!(DeletedBeforeUpload => return Offset::MAX);
         match &self.tier {
-            _ if Bug::DeletedBeforeUpload.is_planted() => Offset::MAX,
             Some(tier) => tier.readable().map_or(tier.start, |page| page.extent.end),
             None if config.is_enabled => self.log_start,
             None => Offset::MAX,
@@ -69,7 +69,8 @@ impl PartitionLog {
         let Some(tier) = self.tier.as_ref().filter(|_| self.leading().is_none()) else { return false };
         let lacks_markers =
             tier.head.is_some() && self.producers.first_undecided().is_some_and(|first| first < tier.end());
-        (self.differs_from_tier() || lacks_markers) && !Bug::TierEndIgnored.is_planted()
+        plant!(TierEndIgnored => return false);
+        self.differs_from_tier() || lacks_markers
     }
 
     /// Like [`PartitionLog::start_state`], with the producers apart, so that they can be encoded without a lock.
@@ -81,11 +82,8 @@ impl PartitionLog {
             ..StartState::default()
         };
         // Otherwise a log that begins here would not know what their markers abort.
-        let aborted = if Bug::SpanningAbortsForgotten.is_planted() {
-            Vec::new()
-        } else {
-            self.aborted_between(offset, offset)
-        };
+        let mut aborted = self.aborted_between(offset, offset);
+        plant!(SpanningAbortsForgotten => aborted.clear());
         (state, self.producers_at(offset).reopened(&aborted))
     }
 }

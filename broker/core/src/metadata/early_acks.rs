@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::config::TopicConfig;
 use super::image::{INTERNAL_TOPICS, NO_LEADER, PartitionImage};
-use crate::planted::Bug;
+use crate::plant;
 use crate::wal::profile::AckMode;
 
 /// Who has flushed a record when `acks=all` is answered. All in-sync replicas have received it. A greater rule promises less.
@@ -94,12 +94,12 @@ impl PartitionImage {
     /// Whether the longest log of these replicas has all acknowledged records that are left.
     pub fn are_enough_to_compare(&self, is_among: impl Fn(BrokerId) -> bool) -> bool {
         let former = || self.early_acks.former_with_records();
-        let needed = match self.early_acks.rule {
+        let mut needed = match self.early_acks.rule {
             // One more than may lack a record.
             AckRule::Quorum => (self.early_acks.former.len() + 1).saturating_sub(self.majority()),
             AckRule::Durable | AckRule::Replicated => usize::MAX,
         };
-        let needed = if Bug::FirstLogLeads.is_planted() { 1 } else { needed };
+        plant!(FirstLogLeads => needed = 1);
         former().filter(|id| is_among(*id)).count() >= needed.min(former().count())
             && self.elr.iter().any(|id| is_among(*id))
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::image::{ConfigMap, MetadataImage};
 use super::link::LinkedTopic;
 use super::record::MetadataRecord;
-use crate::planted::Bug;
+use crate::plant;
 use crate::tier::TierState;
 
 /// Tells this cluster from another one with the same id, which must not use the same store.
@@ -57,9 +57,9 @@ impl MetadataImage {
 
     /// Whether a backup with this offset and token can be of this image, or of an earlier one.
     pub fn is_own_backup(&self, offset: u64, token: Option<Uuid>) -> bool {
+        plant!(OldDisksUnfenced => return true);
         let is_known = |it: BackupHistory| offset <= it.verified_offset || token == Some(it.token);
         offset <= self.offset() && self.backup_history().map_or(token.is_none(), is_known)
-            || Bug::OldDisksUnfenced.is_planted()
     }
 }
 

@@ -23,7 +23,7 @@ use thiserror::Error;
 use super::{Answer, Fetch, FetchResult, RestartReason};
 use crate::log::{PartitionLog, SnapshotError, StartState};
 use crate::metadata::PartitionImage;
-use crate::planted::Bug;
+use crate::plant;
 
 /// See the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,10 +102,12 @@ impl Follower {
             // Not in sync, even if the leader's log is empty.
             return (!may_count).then_some(Fetch { flushed: -1, high_watermark: Some(0), ..fetch });
         }
+        let mut flushed = log.durable_end();
+        plant!(UnflushedEndsCounted => flushed = log.log_end());
         Some(Fetch {
             from: log.log_end(),
             last_epoch: log.last_epoch(),
-            flushed: if Bug::UnflushedEndsCounted.is_planted() { log.log_end() } else { log.durable_end() },
+            flushed,
             log_start: log.log_start(),
             high_watermark: Some(log.high_watermark()),
             copy_of: log.copy_of(),
@@ -143,14 +145,10 @@ impl Follower {
             FetchResult::Deleted { begins, restart: None } => {
                 log.replace_at(*begins, &StartState::default(), now_ms).map(|()| *begins)?
             }
-            FetchResult::Records { .. }
-                if Bug::TruncatedByHighWatermark.is_planted()
-                    && log.last_epoch() < Some(self.epoch)
-                    && log.high_watermark() < log.log_end() =>
-            {
-                log.high_watermark()
-            }
             FetchResult::Records { high_watermark, held_from, .. } => {
+                plant!(TruncatedByHighWatermark
+                    if log.last_epoch() < Some(self.epoch) && log.high_watermark() < log.log_end()
+                    => return Ok(self.truncate(log.high_watermark())));
                 log.set_held_from(held_from.unwrap_or(*high_watermark));
                 return Ok(Step::Append);
             }
@@ -160,8 +158,12 @@ impl Follower {
                 self.check_cut(end, log).map(|()| end)?
             }
         };
+        Ok(self.truncate(end))
+    }
+
+    fn truncate(&mut self, end: Offset) -> Step {
         self.truncating_to = Some(end);
-        Ok(Step::Truncate(end))
+        Step::Truncate(end)
     }
 
     /// How far the logs are known to be the same, if this answer has led to a cut at `end`. An answer about an epoch that this log

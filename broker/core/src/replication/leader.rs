@@ -20,7 +20,7 @@ use super::{Fetch, FetchResult};
 use crate::controller::AckChange;
 use crate::log::{EarlyLimit, PartitionLog, Replica};
 use crate::metadata::{AckRule, PartitionImage};
-use crate::planted::Bug;
+use crate::plant;
 
 /// The time between two marks of a follower that is behind.
 const MARK_MS: i64 = 250;
@@ -116,8 +116,8 @@ impl Leader {
     /// from a snapshot. Not if an unclean election explains that, or if records that only this log has may be committed.
     pub fn should_hand_over(&self, follower: BrokerId, fetch: &Fetch, log: &PartitionLog) -> bool {
         let common_end = || log.leader_epochs().end_offset_for(fetch.last_epoch?, log.log_end());
-        !Bug::RestoredDiskLeads.is_planted()
-            && log.high_watermark() <= self.start
+        plant!(RestoredDiskLeads => return false);
+        log.high_watermark() <= self.start
             && fetch.high_watermark > Some(self.start)
             && fetch.leader_epoch == self.epoch
             && fetch.last_epoch >= self.unclean_epoch
@@ -298,11 +298,11 @@ impl Leader {
             return None;
         }
         let received = self.lowest(|progress| progress.end);
-        let copies = match rule {
-            AckRule::Quorum if Bug::QuorumOfOne.is_planted() => 1,
+        let mut copies = match rule {
             AckRule::Quorum => self.min_in_sync.max(self.replicas.len() / 2 + 1),
             _ => 0,
         };
+        plant!(QuorumOfOne if rule == AckRule::Quorum => copies = 1);
         Some(EarlyLimit {
             epoch_start: self.start,
             without_own_flush: received.min(self.flushed_by(copies)),
@@ -324,11 +324,9 @@ impl Leader {
     pub fn commit<W>(&self, replica: &mut Replica<W>, mut answer: impl FnMut(W)) -> bool {
         let has_moved = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer)
             | replica.set_early_limit(self.early_limit(), &mut answer);
-        let start_limit = if self.can_commit() { self.lowest(|progress| progress.log_start) } else { 0 };
-        replica.set_start_limit(
-            if Bug::DeletionNotReplicated.is_planted() { Offset::MAX } else { start_limit },
-            answer,
-        );
+        let mut start_limit = if self.can_commit() { self.lowest(|progress| progress.log_start) } else { 0 };
+        plant!(DeletionNotReplicated => start_limit = Offset::MAX);
+        replica.set_start_limit(start_limit, answer);
         let others = self.replicas.iter().filter(|id| **id != self.id);
         let needed =
             others.map(|id| self.followers.get(id).map_or(0, |known| known.needs_from(&replica.log)));

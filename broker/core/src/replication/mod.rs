@@ -25,7 +25,7 @@ pub use throttle::{Throttle, Throttles};
 pub use window::Window;
 
 use crate::log::{PartitionLog, StartState};
-use crate::planted::Bug;
+use crate::plant;
 
 /// A follower's request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,9 +155,7 @@ impl FetchResult {
         };
         let begins = log.tiered_end().unwrap_or(begins.min(log_start));
         let mut state = log.start_state(begins, feature_level);
-        if Bug::TieredReplicaWithoutProducers.is_planted() && log.tiered_end().is_some() {
-            state.producers.clear();
-        }
+        plant!(TieredReplicaWithoutProducers if log.tiered_end().is_some() => state.producers.clear());
         FetchResult::Deleted { begins, restart: Some(Box::new(Restart { why, state })) }
     }
 

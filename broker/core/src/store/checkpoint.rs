@@ -19,7 +19,7 @@ use crate::log::retention::Stretch;
 use crate::log::{
     AbortedTransaction, Ended, LeaderEpochs, PartitionLog, ProducerStateMap, Removals, SnapshotError, UndoLog,
 };
-use crate::planted::Bug;
+use crate::plant;
 
 /// Version 1 had neither segment revisions nor compaction, version 2 no transactions, version 3 only partitions with one
 /// replica. As long as there are no others, version 3 is written, which older programs can read.
@@ -414,17 +414,15 @@ impl PartitionState {
         cleaned_to: Offset,
     ) -> PartitionState {
         let end = producers.end_offset();
+        let mut aborted = Vec::from_iter(log.transactions().aborted_below(end));
+        plant!(AbortIndexDropped => aborted.clear());
         PartitionState {
             log_start: log.log_start(),
             segment_end: end.max(log.log_start()),
             segments,
             leader_epochs: log.leader_epochs().clone(),
             producers: Some(producers.with_limit(usize::MAX)),
-            aborted: log
-                .transactions()
-                .aborted_below(end)
-                .filter(|_| !Bug::AbortIndexDropped.is_planted())
-                .collect(),
+            aborted,
             cleaned_to,
             fenced: None,
             // A truncation that this checkpoint completes replaces it.

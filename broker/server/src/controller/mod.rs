@@ -17,7 +17,7 @@ use chronik_controller::{
 };
 use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Impairment, MetadataImage, MetadataRecord};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::BoxFuture;
@@ -320,8 +320,9 @@ impl Controller {
         (broker_epoch, phase): (BrokerEpoch, Phase),
     ) -> Result<HeartbeatAnswer, HeartbeatError> {
         let metadata_offset = self.metadata.applied_offset();
-        let is_full = phase == Phase::Serving && self.is_full.get().is_some_and(|is_full| is_full());
-        let phase = if is_full && !Bug::FullDiskIgnored.is_planted() { Phase::Full } else { phase };
+        let mut is_full = phase == Phase::Serving && self.is_full.get().is_some_and(|is_full| is_full());
+        plant!(FullDiskIgnored => is_full = false);
+        let phase = if is_full { Phase::Full } else { phase };
         let heartbeat = Heartbeat {
             broker_id: self.broker_id,
             broker_epoch,

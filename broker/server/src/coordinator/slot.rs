@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::clock::Now;
 use chronik_core::log::AppendError;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_protocol::record_batch::Verified;
 use chronik_storage::clock::steady_ms;
@@ -119,9 +119,8 @@ impl<M: Machine> Slot<M> {
                         (self.parts.setup.logs.clock().terms(self.id), self.parts.setup.broker_id);
                     let now_ms = self.parts.setup.logs.clock().now().clock_ms;
                     let times = move |epoch| {
-                        terms
-                            .replacement_ms(epoch, me, now_ms)
-                            .filter(|_| !Bug::ForeignClockBelieved.is_planted())
+                        plant!(ForeignClockBelieved => return None);
+                        terms.replacement_ms(epoch, me, now_ms)
                     };
                     let restored_ends =
                         self.parts.setup.metadata.image().tier().restored_ends(self.id).to_vec();
@@ -231,9 +230,9 @@ impl<M: Machine> Slot<M> {
         self.act(state, |active, now| {
             let (mut outcome, ticket) = active.handle(now, call);
             let own = outcome.answers.iter().position(|(answered, _)| *answered == ticket);
-            match own.filter(|_| {
-                is_answered_at_once && (outcome.records.is_empty() || Bug::EpochsBeforeDurable.is_planted())
-            }) {
+            let mut needs_commit = !outcome.records.is_empty();
+            plant!(EpochsBeforeDurable => needs_commit = false);
+            match own.filter(|_| is_answered_at_once && !needs_commit) {
                 // Fails if the request was cancelled.
                 Some(own) => _ = sender.send(Ok(outcome.answers.remove(own).1)),
                 None => _ = active.waiting.insert(ticket, sender),
@@ -402,8 +401,9 @@ fn refuse_all<A>(waiting: Waiting<A>, error: ResponseError) {
 impl<M: Machine> Release<M> {
     /// Whether its records are committed, as soon as that is known.
     async fn is_committed(&mut self) -> bool {
+        plant!(AnswerBeforeDurable => return true);
         match &mut self.committed {
-            Some(committed) => Bug::AnswerBeforeDurable.is_planted() || committed.await.is_ok(),
+            Some(committed) => committed.await.is_ok(),
             None => true,
         }
     }

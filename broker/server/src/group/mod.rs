@@ -18,7 +18,7 @@ use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::{BrokerSetting, broker_setting};
 use chronik_core::metadata::config::{ConfigSource, broker_values};
 use chronik_core::metadata::image::OFFSETS_TOPIC;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
 use chronik_protocol::record_batch::EndMarker;
@@ -66,13 +66,10 @@ impl Machine for Shard {
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
-        if Bug::GenerationsForgotten.is_planted() && key.starts_with(&[0, 2])
-            || Bug::AssignmentsForgotten.is_planted() && key.starts_with(&[0, 8])
-        {
-            return Ok(());
-        }
-        let producer =
-            (origin != Origin::NONE && !Bug::OffsetsBeforeMarker.is_planted()).then_some(origin.producer_id);
+        let mut producer = (origin != Origin::NONE).then_some(origin.producer_id);
+        plant!(OffsetsBeforeMarker => producer = None);
+        plant!(GenerationsForgotten if key.starts_with(&[0, 2]) => return Ok(()));
+        plant!(AssignmentsForgotten if key.starts_with(&[0, 8]) => return Ok(()));
         Shard::replay_at(self, at_ms, producer, key, value)
     }
 
@@ -124,8 +121,8 @@ impl Machine for Shard {
 
     /// While a replica does not answer, offsets cannot be committed. Members must not lose their place for that.
     fn is_answered_at_once(call: &Call) -> bool {
+        plant!(EpochsBeforeDurable if matches!(call, Call::ConsumerGroupHeartbeat(..)) => return true);
         matches!(call, Call::Heartbeat(..))
-            || Bug::EpochsBeforeDurable.is_planted() && matches!(call, Call::ConsumerGroupHeartbeat(..))
     }
 
     fn tick(&mut self, now: Now) -> Outcome<Shard> {

@@ -17,7 +17,7 @@ use std::{fs, io};
 
 use chronik_core::metadata::record::MetadataError;
 use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_storage::durable;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -187,9 +187,9 @@ impl SnapshotDir {
         let name = format!("{PREFIX}{index:020}.{EXTENSION}");
         let path = dir.join(&name);
         let write = || -> io::Result<()> {
-            if snapshots(dir)?.last().is_some_and(|newest| *newest > path)
-                && !Bug::OldSnapshotKept.is_planted()
-            {
+            let mut is_outdated = snapshots(dir)?.last().is_some_and(|newest| *newest > path);
+            plant!(OldSnapshotKept => is_outdated = false);
+            if is_outdated {
                 return Ok(());
             }
             durable::replace(dir, &name, bytes)?;

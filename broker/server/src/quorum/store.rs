@@ -15,7 +15,7 @@ use chronik_core::log::LINKED_PRODUCER_IDS;
 use chronik_core::metadata::record::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
 use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, batches};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{BrokerId, DiskUuid, ProducerId, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
@@ -515,10 +515,9 @@ impl MetadataStore {
             self.check_leads()?;
             // The term of an earlier leadership does not count: others may have decided since.
             let current = self.raft.metrics().borrow().current_term;
-            let Some(term) = deciding
-                .filter(|term| *term == current)
-                .or(Bug::DecidedOnOldMetadata.is_planted().then_some(current))
-            else {
+            let mut term = deciding.filter(|term| *term == current);
+            plant!(DecidedOnOldMetadata => term = Some(current));
+            let Some(term) = term else {
                 // Committing an entry of the new term also commits and applies everything before it.
                 self.write(deciding, vec![Vec::new()]).await?;
                 continue;
@@ -944,11 +943,8 @@ impl MetadataStore {
 
     /// Whether another broker runs on an old copy of its disk, which may have forgotten votes and entries.
     pub fn is_restored(&self, other: &Introduction) -> bool {
-        let (Some(claim), image) =
-            (other.disk.filter(|_| !Bug::RestoredDiskLeads.is_planted()), self.image())
-        else {
-            return false;
-        };
+        plant!(RestoredDiskLeads => return false);
+        let (Some(claim), image) = (other.disk, self.image()) else { return false };
         let last =
             image.disk_starts().get(&other.disk_uuid).copied().max(self.log.last_start(other.disk_uuid));
         image.is_former_generation(other.disk_uuid, claim.generation)

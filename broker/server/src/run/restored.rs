@@ -6,7 +6,7 @@ use anyhow::Result;
 use chronik_controller::{DiskClaim, Join};
 use chronik_core::metadata::DiskStart;
 use chronik_core::metadata::record::FEATURE_LEVEL;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::Uuid;
 use chronik_storage::identity::{self, DirIdentity};
 use chronik_storage::starts::Starts;
@@ -62,8 +62,8 @@ pub(super) fn count_start(
     let dirs = [&config.data_dir, &config.wal_dir, &config.metadata_dir];
     let (records, metadata) =
         (Starts::of_records(&config.data_dir, &config.wal_dir)?, Starts::load(&config.metadata_dir)?);
-    let is_restored =
-        records.iter().any(|starts| starts.is_older(last) && !Bug::RestoredDiskLeads.is_planted());
+    let mut is_restored = records.iter().any(|starts| starts.is_older(last));
+    plant!(RestoredDiskLeads => is_restored = false);
     let highest = records.iter().chain(&metadata).fold(last, |highest, it| highest.max(it.count));
     let count = highest.saturating_add(1);
     if is_restored {

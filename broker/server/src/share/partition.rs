@@ -7,7 +7,7 @@ use bytes::Bytes;
 use chronik_coordinators::share::ShareKey;
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::window::{Batch, Delivery, Demand, Window};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::clock::steady_ms;
@@ -134,7 +134,8 @@ impl SharePartition {
     /// If that will not be known here.
     pub async fn until_stored(&self, version: u64) -> Result<(), ResponseError> {
         let is_over = |stored: &Option<u64>| {
-            stored.is_none_or(|it| it >= version || Bug::ShareAckBeforeCommit.is_planted())
+            plant!(ShareAckBeforeCommit => return true);
+            stored.is_none_or(|it| it >= version)
         };
         let stored = self.stored.subscribe().wait_for(is_over).await.ok().and_then(|stored| *stored);
         stored.map(drop).ok_or(ResponseError::NotLeaderOrFollower)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::metadata::{MetadataImage, TopicImage};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, TopicId, TopicIdPartition};
 use chronik_storage::clock::now_ms;
 use futures::future::join_all;
@@ -50,10 +50,10 @@ fn longest(mut lags_ms: impl Iterator<Item = Option<u64>>) -> Option<u64> {
 impl Survey {
     /// Whether all brokers have answered, and none has the tier enabled for this topic.
     pub fn is_disabled_everywhere(&self, topic: TopicId) -> bool {
+        plant!(OneBrokerDropsBackups => return true);
         let is_disabled =
             |it: &TopicLags| !it.counted_ms.contains_key(&topic) && !it.uncounted.contains(&topic);
         self.image.brokers().keys().all(|id| self.settings.get(id).is_some_and(is_disabled))
-            || Bug::OneBrokerDropsBackups.is_planted()
     }
 
     /// Names a broker whose settings keep it from uploading.
@@ -124,9 +124,8 @@ impl Tier {
         let lag_ms = |topic: &TopicImage| {
             leaders(before.topic_by_id(topic.id)?).eq(leaders(topic)).then_some(())?;
             longest(leaders(topic).map(|(leader, _)| match answers.get(&leader)? {
-                UploadLag { by_topic: Some(topics), .. }
-                    if topics.has_store || !Bug::OneBrokerDropsBackups.is_planted() =>
-                {
+                UploadLag { by_topic: Some(topics), ms, .. } => {
+                    plant!(OneBrokerDropsBackups if !topics.has_store => return Some(*ms));
                     *topics.counted_ms.get(&topic.id)?
                 }
                 all => Some(all.ms),

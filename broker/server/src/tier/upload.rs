@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chronik_core::log::retention::deletable;
 use chronik_core::metadata::TopicConfig;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::tier::object::CHUNK_BYTES;
 use chronik_core::tier::{Footer, Head, Manifest, ObjectBuilder, ObjectId, TierOp, TierState};
 use chronik_protocol::ids::{Offset, Uuid};
@@ -321,7 +321,9 @@ impl Led {
     }
 
     async fn commit_upload(&self, generation: u64, head: Head) -> Result<(), Failure> {
-        if self.has_positions() && !Bug::PositionsAheadOfRecords.is_planted() {
+        let mut has_positions = self.has_positions();
+        plant!(PositionsAheadOfRecords => has_positions = false);
+        if has_positions {
             self.tier.wait_for_records().await;
         }
         self.commit(TierOp::Append { generation, head: Box::new(head) }).await

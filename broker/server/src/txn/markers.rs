@@ -8,7 +8,7 @@ use std::time::Duration;
 use chronik_coordinators::txn::{Call, Markers};
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::LeaderEpoch;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
@@ -137,9 +137,7 @@ impl Writer {
             writing.spawn(self.clone().write(decision.clone(), topic, index, first));
         }
         let id = &markers.transactional_id;
-        if Bug::CompleteBeforeMarkers.is_planted() {
-            writing.detach_all();
-        }
+        plant!(CompleteBeforeMarkers => writing.detach_all());
         while let Some(written) = writing.join_next().await {
             if !written.unwrap_or(false) {
                 return self.cancel(&decision);
@@ -184,7 +182,7 @@ impl Writer {
                     tracing::warn!(transactional_id = id, "a transaction marker was rejected: {e}");
                     break;
                 }
-                Err(_) if Bug::MarkerGivenUp.is_planted() => break,
+
                 Err(why) if attempts >= LOGGED_ATTEMPT && attempts.is_power_of_two() => {
                     tracing::warn!(
                         transactional_id = id,
@@ -194,6 +192,7 @@ impl Writer {
                 }
                 Err(_) => {}
             }
+            plant!(MarkerGivenUp => break);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
             attempt = self.attempt(&decision, &topic, index);

@@ -26,7 +26,7 @@ use chronik_core::clock::Now;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::image::{NO_LEADER, TRANSACTIONS_TOPIC};
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, ProducerId};
 use chronik_storage::handle::{BoxFuture, Logs};
@@ -381,7 +381,7 @@ impl Machine for Shard {
 
     fn loaded(&mut self, now: Now) -> Outcome<Shard> {
         let mut loaded = outcome(Shard::loaded(self, now));
-        loaded.effects.retain(|_| !Bug::MarkersForgotten.is_planted());
+        plant!(MarkersForgotten => loaded.effects.clear());
         loaded
     }
 

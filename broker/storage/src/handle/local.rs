@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use chronik_core::log::{ActiveProducer, Until};
 use chronik_core::metadata::TopicConfig;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::wal::profile::AckMode;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchSummary, Verified};
@@ -41,23 +41,18 @@ async fn produce(
     // a topic that limits how much may be unflushed.
     let buffered = settings.topic.wal_profile.ack == AckMode::Buffered && !settings.topic.limits_unflushed;
     let early = buffered && acks == Acks::Leader && !batch.header.has_producer();
-    let until = match acks {
+    let mut until = match acks {
         Acks::None => None,
         Acks::Leader => (!early).then_some(Until::Durable),
-        Acks::All if Bug::AckBeforeFlush.is_planted() => None,
-        Acks::All if Bug::AcksAllAtLeadersFlush.is_planted() => Some(Until::Durable),
-        Acks::All
-            if Bug::AckBeforeReceipt.is_planted()
-                && settings.topic.wal_profile.ack == AckMode::Replicated =>
-        {
-            None
-        }
         // A marker may follow at once, and the coordinator must be able to rely on the records before it.
         Acks::All if batch.header.is_transactional() || !settings.topic.wal_profile.ack.is_early() => {
             Some(Until::Committed)
         }
         Acks::All => Some(Until::Acknowledged),
     };
+    plant!(AckBeforeFlush if acks == Acks::All => until = None);
+    plant!(AcksAllAtLeadersFlush if acks == Acks::All => until = Some(Until::Durable));
+    plant!(AckBeforeReceipt if acks == Acks::All && settings.topic.wal_profile.ack == AckMode::Replicated => until = None);
     let to_compare = partition.may_share_id(&batch.header).then(|| body.clone());
     let result = match (partition.append(batch, body, profile.index, until, now_ms), to_compare) {
         // Boxed, so that the future of every other batch stays small.

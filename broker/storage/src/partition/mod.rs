@@ -17,7 +17,7 @@ use chronik_core::log::{
     AppendError, Appended, Closed, Effect, LogError, PartitionLog, ProducerStateMap, Replica, Run, Until,
 };
 use chronik_core::metadata::TopicConfig;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::wal::commit::ENTRY_BYTES_MAX;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition, WalPosition};
@@ -291,7 +291,7 @@ impl Partition {
         batch: &BatchSummary,
         body: Bytes,
         profile: usize,
-        until: Option<Until>,
+        mut until: Option<Until>,
         now_ms: i64,
         required_space: RequiredSpace,
     ) -> Result<Accepted, Refused> {
@@ -315,13 +315,9 @@ impl Partition {
         };
         match state.append(batch, now_ms)? {
             Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
-                let until =
-                    if Bug::DuplicatesNotCommitted.is_planted() { Some(Until::Durable) } else { until };
-                let acknowledge = wait_for(
-                    &mut state,
-                    last_offset,
-                    until.filter(|_| !Bug::AnswerDuplicatesEarly.is_planted()),
-                );
+                plant!(DuplicatesNotCommitted => until = Some(Until::Durable));
+                plant!(AnswerDuplicatesEarly => until = None);
+                let acknowledge = wait_for(&mut state, last_offset, until);
                 Ok(Accepted {
                     base_offset,
                     append_time_ms,

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use chronik_core::metadata::PartitionImage;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::LeaderEpoch;
 
@@ -17,7 +17,8 @@ use crate::partition::Partition;
 impl Partition {
     /// The partition has no replica on this broker.
     pub(crate) fn moved_away(self: &Arc<Self>, links: &Arc<Links>, image: &PartitionImage) {
-        if self.may_have_lost_records(image) && !Bug::MoveDeletesLostRecords.is_planted() {
+        plant!(MoveDeletesLostRecords => return self.discard(&mut self.assignment(), image.leader_epoch));
+        if self.may_have_lost_records(image) {
             self.decided(links, image, 0);
             links.set_aside.add(self.id);
         } else {

@@ -3,7 +3,7 @@
 use std::io;
 
 use chronik_core::log::Effect;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_protocol::ids::{Offset, WalPosition};
 use chronik_protocol::record_batch::{Batches, Crc};
 
@@ -28,10 +28,9 @@ impl Partition {
         let mut kept_bytes = None;
         if keeps_a_part {
             self.verify_cut_in_wal(item.first)?;
-            kept_bytes = on_disk
-                .segments
-                .find_cut(item.first)
-                .or_else(|e| Bug::CutAtDamage.is_planted().then_some(Some(0)).ok_or(e))?;
+            let mut cut = on_disk.segments.find_cut(item.first);
+            plant!(CutAtDamage => cut = cut.or(Ok(Some(0))));
+            kept_bytes = cut?;
         }
         let effect = self.change(|state| state.durable(&item, position, bytes, answer));
         if effect.map_err(io::Error::other)? != Effect::Truncated {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::metadata::record::INTEGRITY_LEVEL;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::WalPosition;
 
@@ -132,7 +132,7 @@ impl Turn {
         } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
             on_disk.segments.seal();
             drop(on_disk);
-            if partition.disk.wal.is_short() && !Bug::CheckpointBlocked.is_planted() {
+            if partition.disk.wal.is_short() {
                 free_wal_of(partition, &e);
             }
         }
@@ -162,6 +162,7 @@ impl Turn {
 /// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
 /// if that does not help either, by copying the replica anew.
 fn free_wal_of(partition: &Partition, cause: &io::Error) {
+    plant!(CheckpointBlocked => return);
     if partition.disk.live.load().feature_level >= INTEGRITY_LEVEL
         && let Some(dir) = partition.on_disk().segments.use_fallback()
     {

@@ -20,7 +20,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use chronik_core::metadata::TopicConfig;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_protocol::record_batch::{Batches, Crc};
@@ -474,10 +474,8 @@ impl Segments {
 
     /// Flushes the appended batches, which still do not count.
     pub fn flush(&self) -> io::Result<()> {
-        match &self.active {
-            Some((_, file)) if !Bug::RecycleBeforeSync.is_planted() => file.sync_data(),
-            _ => Ok(()),
-        }
+        plant!(RecycleBeforeSync => return Ok(()));
+        self.active.as_ref().map_or(Ok(()), |(_, file)| file.sync_data())
     }
 
     /// Makes the appended batches durable. From then on, they count.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core::log::trim_run;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::tier::TierState;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
@@ -96,9 +96,7 @@ impl Partition {
             read.pieces = vec![trim_run(&chunk, from, max_bytes, min_one, to)];
             let end = end_of(&read).filter(|_| is_decided).unwrap_or(Offset::MIN);
             read.aborted.retain(|transaction| transaction.first_offset < end);
-            if Bug::AbortedFromLocalLog.is_planted() && is_decided {
-                read.aborted = self.state().log.aborted_between(from, end);
-            }
+            plant!(AbortedFromLocalLog if is_decided => read.aborted = self.state().log.aborted_between(from, end));
             return Ok(read);
         }
     }

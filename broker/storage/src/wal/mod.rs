@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use chronik_core::wal::adaptive::Delay;
 use chronik_core::wal::commit::Tally;
 use chronik_core::wal::format::{self, Item};
@@ -126,11 +126,15 @@ pub fn recover(
     checkpoint: WalPosition,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovering, WalError> {
-    if !Bug::ServeUnflushed.is_planted() {
-        at(&options.dir, files::DirMedia::open(&options.dir).and_then(|media| media.sync()))?;
-    }
+    sync_files(&options.dir)?;
     let recovered = inspect(&options.dir, options.id, checkpoint, sink)?;
     Ok(Recovering { options, checkpoint, recovered })
+}
+
+/// After a kill, the page cache may have groups that the disk lacks.
+fn sync_files(dir: &Path) -> Result<(), WalError> {
+    plant!(ServeUnflushed => return Ok(()));
+    at(dir, files::DirMedia::open(dir).and_then(|media| media.sync()))
 }
 
 /// Like [`recover`], but only reads.
@@ -141,7 +145,8 @@ pub fn inspect(
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovered, WalError> {
     let mut media = at(dir, files::DirMedia::open(dir))?;
-    let bugs = PlantedBugs { parse_stale_groups: Bug::ParseStaleGroups.is_planted() };
+    let mut bugs = PlantedBugs::default();
+    plant!(ParseStaleGroups => bugs.parse_stale_groups = true);
     let recovered = recovery::recover(&mut media, id, Some(checkpoint), bugs, sink)
         .map_err(|source| WalError::Recovery { dir: dir.to_path_buf(), source })?;
     if let Some((slot, place, e)) = &media.last_error {

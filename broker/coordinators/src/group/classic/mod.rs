@@ -21,7 +21,7 @@ mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 pub(super) use join::protocols_of;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
@@ -161,9 +161,9 @@ impl ClassicGroup {
         instance_id: Option<&StrBytes>,
     ) -> Result<(), ResponseError> {
         if let Some(instance_id) = instance_id {
+            plant!(InstanceNotFenced if self.static_members.contains_key(instance_id) => return Ok(()));
             match self.static_members.get(instance_id) {
                 None => return Err(ResponseError::UnknownMemberId),
-                Some(_) if Bug::InstanceNotFenced.is_planted() => return Ok(()),
                 Some(current) if current != member_id => return Err(ResponseError::FencedInstanceId),
                 Some(_) => {}
             }

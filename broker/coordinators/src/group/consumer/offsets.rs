@@ -1,7 +1,7 @@
 //! Checks which members can commit and fetch offsets of a group of the consumer protocol.
 
 use chronik_core::metadata::MetadataImage;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
@@ -56,9 +56,7 @@ impl ConsumerGroup {
             return Ok(CommitCheck::All);
         }
         let member = self.members.get(member_id).ok_or(ResponseError::UnknownMemberId)?;
-        if Bug::StaleEpochAccepted.is_planted() {
-            return Ok(CommitCheck::All);
-        }
+        plant!(StaleEpochAccepted => return Ok(CommitCheck::All));
         let classic = member.metadata.classic.is_some();
         if !classic && version.is_some_and(|version| version < WITH_MEMBER_EPOCH) {
             return Err(ResponseError::UnsupportedVersion);

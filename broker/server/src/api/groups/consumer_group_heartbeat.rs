@@ -5,7 +5,7 @@
 
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
-use chronik_core::planted::Bug;
+use chronik_core::plant;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
@@ -17,7 +17,7 @@ pub const API: Api =
     Api { key: ApiKey::ConsumerGroupHeartbeat, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (body, access) = request.open::<ConsumerGroupHeartbeatRequest>()?;
+    let (mut body, access) = request.open::<ConsumerGroupHeartbeatRequest>()?;
     let version = request.head.version;
     let rejected = |e: ResponseError| ConsumerGroupHeartbeatResponse::default().with_error_code(e.code());
     if !consumer_protocol(&request.broker.metadata.image()) {
@@ -33,8 +33,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     });
     let caller = super::caller_of(&request, &access);
     let group_id = body.group_id.clone();
-    let body =
-        if Bug::RevocationAssumed.is_planted() { body.with_topic_partitions(Some(Vec::new())) } else { body };
+    plant!(RevocationAssumed => body.topic_partitions = Some(Vec::new()));
     let pending = admitted.map_or_else(coordinator::refused, |()| {
         request.broker.groups.call(&group_id, Call::ConsumerGroupHeartbeat(body, version, caller))
     });
