@@ -3,12 +3,13 @@
 mod plot;
 
 use std::fs;
+use std::mem::swap;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_faultfs::mount::{self, Mounted};
-use chronik_rig::server::chronik_cluster;
+use chronik_rig::server::{Server, chronik_cluster};
 
 use super::load::{Setup, Size};
 use super::rows::{self, Measured, Target};
@@ -51,17 +52,30 @@ pub fn run(setup: &mut Setup<'_>, settings: &[String], rounds: usize, size: Size
     if let Some(why) = mount::unavailable() {
         anyhow::bail!("slow disks cannot be simulated: {why}");
     }
-    let mut cells = Vec::new();
+    let (mut cells, slow_dir) = (Vec::new(), setup.dir.join("slow"));
     for (disk, delay) in DISKS {
         let (dir, mut settings) = (setup.dir.join("grid"), [&rows::profiles(), settings].concat());
-        let slow = delay.map(|delay| slow_wal(&setup.dir.join("slow"), delay, &mut settings)).transpose()?;
-        setup.chronik = chronik_cluster(setup.program, &dir, &settings, 1)?;
+        let slow = delay.map(|delay| slow_wal(&slow_dir, delay, &mut settings)).transpose()?;
+        // A broker tunes itself to the policy in use, so each policy gets its own.
+        let start = |(_, profile): &(&str, &str)| {
+            let wal = slow.as_ref().map(|_| format!("chronik.wal.dir={}/{profile}", slow_dir.display()));
+            chronik_cluster(
+                setup.program,
+                &dir.join(profile),
+                &[settings.clone(), Vec::from_iter(wal)].concat(),
+                1,
+            )
+        };
+        let mut brokers: Vec<Vec<Server>> = POLICIES.iter().map(start).collect::<Result<_>>()?;
         for producers in PRODUCERS {
             eprintln!("{disk}, {producers} producers");
-            cells.push(Cell { disk, producers, policies: measure(setup, producers, rounds, size)? });
+            cells.push(Cell {
+                disk,
+                producers,
+                policies: measure(setup, &mut brokers, producers, rounds, size)?,
+            });
         }
-        setup.chronik.clear();
-        drop(slow);
+        drop((brokers, slow));
         fs::remove_dir_all(&dir)?;
     }
     println!("\n{}", table(&cells));
@@ -70,25 +84,38 @@ pub fn run(setup: &mut Setup<'_>, settings: &[String], rounds: usize, size: Size
     Ok(())
 }
 
-/// Mounts a slow file system, and adds the settings that put a small WAL on it.
+/// Mounts a slow file system, and adds the settings for a small WAL.
 fn slow_wal(path: &Path, delay: Duration, settings: &mut Vec<String>) -> Result<Mounted> {
     let mounted = Mounted::new(path, true).context("cannot mount the slow file system")?;
     mounted.state().lock().faults_mut().flush_delay = delay;
-    settings.push(format!("chronik.wal.dir={}/wal", path.display()));
     settings.extend(["chronik.wal.file.bytes=16777216", "chronik.disk.reserve.bytes=0"].map(String::from));
     Ok(mounted)
 }
 
-fn measure(setup: &Setup<'_>, producers: u32, rounds: usize, size: Size) -> Result<Vec<Measured>> {
+fn measure(
+    setup: &mut Setup<'_>,
+    brokers: &mut [Vec<Server>],
+    producers: u32,
+    rounds: usize,
+    size: Size,
+) -> Result<Vec<Measured>> {
     let rows =
         POLICIES.map(|(title, profile)| rows::row(profile, title, Target::Chronik(profile), producers, 3));
     let mut all = Vec::from(rows.each_ref().map(Measured::of));
-    // The broker first finds its number of groups in flight.
-    setup.measure(&rows[0], size)?;
+    let mut sample = |at: usize| {
+        swap(&mut setup.chronik, &mut brokers[at]);
+        let sample = setup.measure(&rows[at], size);
+        swap(&mut setup.chronik, &mut brokers[at]);
+        sample
+    };
+    // Each broker first finds its number of groups in flight.
+    for at in 0..rows.len() {
+        sample(at)?;
+    }
     for round in 0..rounds {
         for turn in 0..rows.len() {
             let at = (round + turn) % rows.len();
-            all[at].samples.push(setup.measure(&rows[at], size)?);
+            all[at].samples.push(sample(at)?);
         }
     }
     Ok(all)
