@@ -379,6 +379,7 @@ impl SegmentWriter {
             log.oldest_needed().filter(|_| !(is_wal_short && log.is_incomplete() && log.awaits_replacement()))
         });
         let position = Checkpoint::position_for(delivered, needed).max(self.released_to);
+        assert!(position <= self.disk.wal.delivered(), "a checkpoint must not be ahead of the durable WAL");
         let partitions = all.values().map(|p| (p.id, state_of(p))).collect();
         let checkpoint = Checkpoint { position, partitions };
         let pressure = self.upkeep_pressure();

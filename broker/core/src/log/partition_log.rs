@@ -591,18 +591,23 @@ impl PartitionLog {
         self.undo.forget_below(self.high_watermark);
     }
 
+    /// The inequalities in the type's documentation, also in releases. [`PartitionLog::new`] has checked what came from the disk.
     pub(super) fn assert_order(&self) {
-        debug_assert!(0 <= self.log_start && self.log_start <= self.segment_end, "{self:?}");
-        debug_assert!(
-            self.segment_end <= self.durable_end() && self.durable_end() <= self.log_end,
-            "{self:?}"
-        );
-        debug_assert!(self.log_start <= self.high_watermark, "{self:?}");
-        debug_assert!(self.high_watermark <= self.durable_end(), "{self:?}");
-        debug_assert!(self.tail.start() <= self.segment_end, "{self:?}");
+        let &PartitionLog { log_start, segment_end, high_watermark, log_end, .. } = self;
+        let (tail_start, durable_end) = (self.tail.start(), self.durable_end());
         let epoch_start = self.leader_epochs.entries().last().map_or(0, |entry| entry.start_offset);
-        debug_assert!(epoch_start <= self.log_end, "{self:?}");
-        debug_assert_eq!(self.producers.end_offset(), self.log_end, "{self:?}");
+        let producers_end = self.producers.end_offset();
+        let is_in_order = 0 <= log_start
+            && (log_start <= segment_end && segment_end <= durable_end && durable_end <= log_end)
+            && (log_start <= high_watermark && high_watermark <= durable_end)
+            && tail_start <= segment_end
+            && (epoch_start <= log_end && producers_end == log_end);
+        assert!(
+            is_in_order,
+            "a partition's offsets are out of order: log start {log_start}, tail start {tail_start}, segment end {segment_end}, \
+             high watermark {high_watermark}, durable end {durable_end}, log end {log_end}, epoch start {epoch_start}, \
+             end of the producer state {producers_end}"
+        );
     }
 }
 

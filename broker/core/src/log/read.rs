@@ -190,7 +190,7 @@ pub fn trim_run(bytes: &Bytes, from: Offset, max_bytes: usize, at_least_one: boo
         if range.end - start > max_bytes && !(first && at_least_one) {
             break;
         }
-        debug_assert!(header.next_offset() <= up_to);
+        assert!(header.next_offset() <= up_to, "a read returns records beyond its limit");
         cut = start..range.end;
     }
     bytes.slice(cut)

@@ -329,7 +329,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
 
     /// The header of the new file is durable. It contains `recorded` as the durable position.
     pub fn rolled(&mut self, file: ActiveFile, recorded: WalPosition) {
-        debug_assert_eq!(file.base, self.next);
+        assert_eq!(file.base, self.next, "the next WAL file must begin where the log ends");
         self.file = file;
         self.recorded = self.recorded.max(recorded);
     }
@@ -374,6 +374,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         layout.encode(&entries, self.file.generation, self.next, self.durable, &mut buf);
         let (position, len) = (self.next, layout.group_len);
         let end = WalPosition(position.0 + len as u64);
+        assert!(end.0 <= self.file.end(), "a commit group must fit into its WAL file");
         let is_seal = entries.is_empty();
         let padding = layout.padding();
         let runs = layout
@@ -455,6 +456,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 self.adaptive
                     .flushed(Flushed { entries, flush_us, at_us: now_us, is_serial }, !self.queue.is_empty());
             }
+            assert_eq!(group.position, self.durable, "commit groups must become durable in order, without gaps");
             self.durable = group.end;
             durable.push(Done {
                 position: group.position,

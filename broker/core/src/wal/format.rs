@@ -528,7 +528,7 @@ impl Layout {
                 if e.patch {
                     // Fails only for a body shorter than a batch header, and such a body is never accepted.
                     let patched = patch_base(&mut filled[end - e.body.len()..], e.first, e.leader_epoch);
-                    debug_assert!(patched.is_ok());
+                    assert!(patched.is_ok(), "a WAL entry has no batch header");
                 }
                 if end - checked >= CHECKSUM_STEP_BYTES {
                     (crc, checked) = (crc32c::crc32c_append(crc, &filled[checked..]), end);

@@ -118,7 +118,8 @@ impl Pool {
                 }
             }
         }
-        self.slots.insert(slot, Slot::Holds { generation: self.generation, base, end: None });
+        let before = self.slots.insert(slot, Slot::Holds { generation: self.generation, base, end: None });
+        assert!(!matches!(before, Some(Slot::Holds { .. })), "a WAL file that is still needed must not be reused");
         self.generation
     }
 

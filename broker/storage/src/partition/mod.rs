@@ -618,10 +618,8 @@ impl WalClient for Partition {
                 self.disk.work.request(|tasks| tasks.checkpoint_soon = true);
             }
             Ok(Effect::None | Effect::Truncated) => {}
-            Err(e) => tracing::error!(
-                partition = self.name(),
-                "internal error: a durable entry does not match the log: {e}"
-            ),
+            // The entry was made from this very log, so its state can no longer be trusted. A restart rebuilds it from the disk.
+Err(e) => panic!("a durable WAL entry does not match the log of {}: {e}", self.name()),
         }
     }
 

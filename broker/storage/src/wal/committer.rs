@@ -106,7 +106,7 @@ fn open_generation(
     let header = FileHeader { wal: options.id, generation, base, durable, file_bytes, previous };
     files::write_header(&file, &header)?;
     let opened = shared.pool().open(slot, base);
-    debug_assert_eq!(opened, generation);
+    assert_eq!(opened, generation, "a WAL file must have the generation in its header");
     Ok((file, ActiveFile { slot, generation, base, file_bytes }))
 }
 
