@@ -13,6 +13,7 @@ pub mod link;
 pub mod metrics;
 pub mod plugin;
 mod properties;
+pub mod restart_cause;
 pub mod seccomp;
 pub mod topic;
 pub mod unwatched;

@@ -11,8 +11,8 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-use crate::cluster::Cause;
 use crate::crd::{ChronikCluster, conditions};
+use crate::restart_cause::Cause;
 
 type Labels = Vec<(&'static str, &'static str)>;
 

@@ -3,43 +3,19 @@
 //! Each returns the records to write in one batch, and the response to send once they are durable; those of `restart`
 //! only return a response. Rejections have Kafka's error codes. Randomness (topic ids) is an argument.
 
-mod backoff;
 mod brokers;
-mod capacity;
-mod comparison;
-mod configs;
-pub mod dead_letter_topic;
-mod elections;
-mod features;
-mod fitness;
-mod growth;
-mod internal;
-mod isr;
-mod joining;
-mod lease;
-mod link_source;
 mod links;
 mod maintenance;
+mod partitions;
 mod placement;
-mod probes;
-mod producer_ids;
-mod reach;
-mod reassignments;
-mod recovery;
+mod quorum;
 mod replicas;
 mod requests;
-mod restart;
 mod restore;
 mod sessions;
-mod starts;
-mod tier;
-mod tier_recovery;
 mod topics;
-mod unclean;
-mod voters;
-mod withdrawal;
 
-pub use backoff::Backoff;
+pub use brokers::starts::DiskClaim;
 pub use brokers::{
     Registration, change_registration, fence_broker, register_broker, unfence_broker, unregister_broker,
 };
@@ -48,48 +24,48 @@ pub use chronik_core::controller::{
     require_level,
 };
 use chronik_core::metadata::{MetadataDelta, MetadataImage, MetadataRecord};
-pub use comparison::{Comparison, Longest, elect_longest, longest_log};
-pub use configs::{
-    AlterOp, ConfigOp, ResourceResults, alter_configs, config_resource, incremental_alter_configs,
-    resource_type,
-};
-pub use elections::{Elected, ElectionType, elect_leaders};
-pub use features::raise_level;
-pub use fitness::DiskDelay;
-pub use internal::{create_internal_topic, internal_topic};
-pub use isr::{IsrResults, change_isrs};
-pub use joining::{Join, join};
 use kafka_protocol::error::ResponseError;
-pub use lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};
-pub use link_source::{follow_source, preview_link};
+pub use links::source::{follow_source, preview_link};
 pub use links::{
     LinkChange, LinkReport, Watched, change_link, expire_promotions, finish_promotion, is_watched,
 };
-pub use maintenance::{MaintenanceRequest, Operation, Remaining, maintain, remaining};
-pub use probes::Probes;
-pub use producer_ids::{
-    PRODUCER_ID_BLOCK, ProducerIdBlock, allocate_producer_ids, first_reliable_producer_id,
-};
-pub use reassignments::{Reassign, reassign};
-pub use recovery::{RecoveredPartition, Recovery, Survival, Survivors, recover};
-pub use replicas::is_active;
-pub use requests::{BrokerAnswer, BrokerRequest, decide};
-pub use restart::{
+pub use maintenance::lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};
+pub use maintenance::restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
 };
+pub use maintenance::{MaintenanceRequest, Operation, Remaining, maintain, remaining};
+pub use partitions::comparison::{Comparison, Longest, elect_longest, longest_log};
+pub use partitions::elections::{Elected, ElectionType, elect_leaders};
+pub use partitions::isr::{IsrResults, change_isrs};
+pub use partitions::tier::{TierChange, change_tiers};
+pub use partitions::unclean::give_up;
+pub use partitions::withdrawal::withdraw;
+pub use quorum::features::raise_level;
+pub use quorum::joining::{Join, join};
+pub use quorum::producer_ids::{
+    PRODUCER_ID_BLOCK, ProducerIdBlock, allocate_producer_ids, first_reliable_producer_id,
+};
+pub use quorum::recovery::{RecoveredPartition, Recovery, Survival, Survivors, recover};
+pub use quorum::voters::{Member, VoterChange, choose_voters, is_usual, next_voters, usual_voter_count};
+pub use replicas::is_active;
+pub use requests::{BrokerAnswer, BrokerRequest, decide};
+pub use restore::newer_backup::catch_up_with_backup;
 pub use restore::{brokers_awaited, restore_steps, undelete_topic};
+pub use sessions::backoff::Backoff;
+pub use sessions::fitness::DiskDelay;
+pub use sessions::probes::Probes;
 pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
-pub use starts::DiskClaim;
-pub use tier::{TierChange, change_tiers};
-pub use tier_recovery::catch_up_with_backup;
+pub use topics::configs::{
+    AlterOp, ConfigOp, ResourceResults, alter_configs, config_resource, incremental_alter_configs,
+    resource_type,
+};
+pub use topics::internal::{create_internal_topic, internal_topic};
+pub use topics::reassignments::{Reassign, reassign};
 pub use topics::{
     Admit, CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
     check_topic_name, create_partitions, create_partitions_within, create_topics, create_topics_within,
-    delete_topics, delete_topics_within,
+    dead_letter_topic, delete_topics, delete_topics_within,
 };
-pub use unclean::give_up;
-pub use voters::{Member, VoterChange, choose_voters, is_usual, next_voters, usual_voter_count};
-pub use withdrawal::withdraw;
 
 /// The image after these records, against which the next part of a request is checked.
 fn after(image: &MetadataImage, records: &[MetadataRecord]) -> Result<MetadataImage, ControllerError> {

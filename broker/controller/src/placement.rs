@@ -6,7 +6,8 @@ use chronik_core::metadata::{BrokerRegistration, MetadataImage};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 
-use super::ControllerError;
+use super::replicas::{all_partitions, is_in_service};
+use super::{ControllerError, Host, Layout};
 
 /// The maximum number of partitions that one request may create, as in Kafka.
 pub const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
@@ -119,11 +120,24 @@ pub fn place(
     Ok((first..first + count).map(place_one).collect())
 }
 
+/// Where the replicas are, and which brokers take more.
+pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
+    let hosts = image.brokers().iter().map(|(id, broker)| {
+        let takes_replicas =
+            is_in_service(image, *id) && !image.is_cordoned(*id) && broker.impairment.is_none();
+        (*id, Host { rack: broker.rack.clone(), takes_replicas })
+    });
+    let absent = image.uncordoned().map(|b| b.broker_id).filter(|id| !is_in_service(image, *id));
+    Layout::new(hosts.collect(), all_partitions(image).map(|(topic, _, p)| (&*topic.name, p.target())))
+        .expecting(absent)
+}
+
 #[cfg(test)]
 mod tests {
+    use super::super::fence_broker;
     use super::super::testing::{self, apply, cluster};
-    use super::super::{fence_broker, internal::internal_topic};
     use super::*;
+    use crate::topics::internal::internal_topic;
 
     #[test]
     fn leaders_go_round_and_replicas_are_distinct() {

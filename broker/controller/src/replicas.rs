@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use chronik_core::feature_level::INTEGRITY_LEVEL;
 use chronik_core::metadata::image::{NO_LEADER, PartitionImage};
-use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use chronik_core::metadata::{Kept, MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
 use kafka_protocol::error::ResponseError;

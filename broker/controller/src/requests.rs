@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core::controller::users::Change;
 use chronik_core::metadata::{ConfigResource, Lease, Listener, MetadataImage, MetadataRecord};
-use chronik_core::security::users::Change;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
-use super::dead_letter_topic;
 use super::{
     AlterOp, Comparison, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest, LinkChange,
     MaintenanceRequest, ProducerIdBlock, Registration, TierChange, Withdrawal, acquire_lease,
@@ -15,6 +14,7 @@ use super::{
     create_internal_topic, elect_longest, give_up, incremental_alter_configs, join, maintain,
     register_broker, release_lease, undelete_topic, withdraw,
 };
+use crate::topics::dead_letter_topic;
 
 /// A request of a broker. Each may be repeated if its answer was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -207,7 +207,7 @@ pub fn decide(
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::metadata::image::OFFSETS_TOPIC;
+    use chronik_core::internal_topics::OFFSETS_TOPIC;
     use kafka_protocol::error::ResponseError;
 
     use super::super::testing::{apply, cluster, ids, registration};
@@ -225,7 +225,7 @@ mod tests {
             broker_id: BrokerId(2),
             disk_uuid,
             address: "b:1".into(),
-            feature_level: chronik_core::metadata::record::FEATURE_LEVEL,
+            feature_level: chronik_core::feature_level::FEATURE_LEVEL,
         };
         let partition =
             chronik_protocol::ids::TopicIdPartition { topic_id: TopicId::default(), partition: 0 };

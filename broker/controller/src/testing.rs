@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::testing::without_brokers;
 pub use chronik_core::metadata::testing::{apply, apply_with_changes, broker_ids, with_setting};
 use chronik_core::metadata::{MetadataImage, PartitionImage};

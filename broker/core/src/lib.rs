@@ -6,7 +6,10 @@
 pub mod clock;
 pub mod compaction;
 pub mod controller;
+mod controller_error;
 pub mod expired;
+pub mod feature_level;
+pub mod internal_topics;
 pub mod link;
 pub mod log;
 pub mod metadata;

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use chronik_storage::priority::request_short_slices;
+use chronik_storage::threads::priority::request_short_slices;
 use tokio::runtime::{Builder, Handle};
 
 /// Starts the thread, which lasts as long as the process.

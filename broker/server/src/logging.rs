@@ -168,7 +168,9 @@ fn targets_of(name: &str) -> Vec<String> {
     let in_storage = rest.strip_prefix("::storage").or(rest.starts_with("::clock").then_some(rest));
     match (in_storage, rest.strip_prefix("::api::")) {
         _ if rest.is_empty() => vec!["chronik_server".to_string(), "chronik_storage".to_string()],
-        (Some(module), _) => vec![format!("chronik_storage{module}")],
+        (Some(module), _) => ["", "::directory", "::partition", "::partition::disk", "::threads", "::upkeep"]
+            .map(|folder| format!("chronik_storage{folder}{module}"))
+            .into(),
         (None, Some(handler)) => ["", "admin::", "data::", "groups::", "security::", "transactions::"]
             .map(|folder| format!("chronik_server::api::{folder}{handler}"))
             .into(),
@@ -316,14 +318,20 @@ mod tests {
     fn names_below_chronik_broker_select_the_modules_of_all_crates() {
         let settings =
             "error,chronik_broker=warn,chronik_broker::storage::wal=debug,chronik_broker::api::produce=debug";
-        let filter = State::of(&format!("{settings},chronik_server::net=info").parse().unwrap()).filter();
+        let filter = State::of(
+            &format!("{settings},chronik_server::net=info,chronik_broker::storage::scrub=info")
+                .parse()
+                .unwrap(),
+        )
+        .filter();
         for (target, level) in [
             ("openraft", tracing::Level::ERROR),
             ("chronik_server::txn", tracing::Level::WARN),
-            ("chronik_storage::cleaner", tracing::Level::WARN),
+            ("chronik_storage::upkeep::cleaner", tracing::Level::WARN),
             ("chronik_storage::wal::committer", tracing::Level::DEBUG),
             ("chronik_server::api::data::produce", tracing::Level::DEBUG),
             ("chronik_server::net::tls", tracing::Level::INFO),
+            ("chronik_storage::upkeep::scrub", tracing::Level::INFO),
         ] {
             let levels =
                 [tracing::Level::DEBUG, tracing::Level::INFO, tracing::Level::WARN, tracing::Level::ERROR];

@@ -14,16 +14,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
-use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::setting;
 use chronik_service::panic::ExitOnPanic;
-use chronik_storage::filesystem::needs_space_to_overwrite;
 use chronik_storage::handle::Logs;
 use chronik_storage::wal::Workers;
+use chronik_storage::wal::filesystem::needs_space_to_overwrite;
 use futures::future::LocalBoxFuture;
+use open::{Open, admin_listener};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
+use wal_setup::WalSetup;
 
 use crate::admin::{self, Access, Admin};
 use crate::audit::AuditLog;
@@ -35,8 +37,6 @@ use crate::net::descriptors::{self, Shares};
 use crate::net::listener::Connections;
 use crate::sasl::Verifier;
 use crate::{api, placement};
-use open::{Open, admin_listener};
-use wal_setup::WalSetup;
 
 /// How long other brokers may take to become leaders when this one stops.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(5);
@@ -67,7 +67,7 @@ pub fn runtime(config: &Config) -> Result<(Runtime, Arc<Workers>)> {
         .worker_threads(config.worker_threads.unwrap_or_else(default_workers))
         .max_blocking_threads(64)
         .thread_name("chronik")
-        .on_thread_start(chronik_storage::priority::request_short_slices)
+        .on_thread_start(chronik_storage::threads::priority::request_short_slices)
         .on_thread_park(move || parking.park())
         .on_thread_unpark(move || unparking.unpark())
         .enable_all()
@@ -222,7 +222,7 @@ async fn serve(
         accepting.spawn(connections.clone().accept(listener, name.into()));
     }
     accepting.spawn(connections.clone().sweep());
-    accepting.spawn(chronik_storage::repair::run(logs.clone()));
+    accepting.spawn(logs.repair());
     accepting.spawn(producers::expire(logs.clone(), broker.clone()));
     accepting.spawn(producers::limit(logs.clone(), broker.config.producer_memory_bytes));
     accepting.spawn(logs.clock().clone().watch(broker.config.data_dir.clone()));

@@ -19,13 +19,12 @@ use tokio::time::sleep;
 use crate::clients::Route;
 use crate::mix::{Feature, Mix};
 use crate::oracle::Topic;
-use crate::os::{self, Disk, HostId, address_of, world};
+use crate::os::{self, Disk, HostId, address_of, now, world};
 use crate::random::{number, one_in, pause, pick};
 use crate::report::{count_feature, ensure};
-use crate::run::{PATIENCE, now};
+use crate::run::PATIENCE;
 use crate::store;
 
-pub const BROKERS_MAX: usize = 4;
 pub const CLIENT_PORT: u16 = 9092;
 const PEER_PORT: u16 = 9093;
 pub const ADMIN_PORT: u16 = 9644;

@@ -11,10 +11,10 @@ use crate::clients::{self, alerts};
 use crate::cluster::{DATA_DIR, partitions_of, replace_disks, wait_until_ended};
 use crate::mix::{Fault, Feature};
 use crate::oracle::Topic;
-use crate::os::{Cut, Disk, HostId, world};
+use crate::os::{Cut, Disk, HostId, now, world};
 use crate::random::{number, one_in, pause, pick};
 use crate::report::{count_fault, ensure};
-use crate::run::{Run, now};
+use crate::run::Run;
 use crate::store::Trouble;
 
 /// How long new faults begin.

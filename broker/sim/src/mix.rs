@@ -200,3 +200,5 @@ impl Mix {
         }
     }
 }
+
+pub const BROKERS_MAX: usize = 4;

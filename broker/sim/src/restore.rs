@@ -10,10 +10,10 @@ use crate::clients::{self, Operator};
 use crate::faults::{self, STORM};
 use crate::mix::{Fault, Feature};
 use crate::old_disks::DiskCopies;
-use crate::os::world;
+use crate::os::{now, world};
 use crate::random::{one_in, pause, pick};
 use crate::report::{count_feature, ensure};
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 use crate::store::Objects;
 
 /// The backups of a cluster, the oldest first.

@@ -55,11 +55,6 @@ pub struct Run {
     running_clients: RefCell<BTreeSet<String>>,
 }
 
-/// The time since the start of the run.
-pub fn now() -> Duration {
-    os::world(|world| world.elapsed())
-}
-
 impl Run {
     /// Starts a client. It must end soon after [`Run::is_ending`] is set.
     pub fn start_client(self: &Rc<Self>, name: String, client: impl AsyncFnOnce(&Run) + 'static) {

@@ -4,9 +4,9 @@ use chronik_server::config::Config;
 use chronik_server::run::{run_until, runtime};
 
 use crate::cluster::{
-    ADMIN_PORT, AUTHORIZER, BROKERS_MAX, CLIENT_PORT, SETTINGS, provide_token, replace_disks,
-    wait_until_ended,
+    ADMIN_PORT, AUTHORIZER, CLIENT_PORT, SETTINGS, provide_token, replace_disks, wait_until_ended,
 };
+use crate::mix::BROKERS_MAX;
 use crate::os::{self, HostId, address_of};
 use crate::random::pause;
 

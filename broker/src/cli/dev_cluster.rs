@@ -17,7 +17,8 @@ use anyhow::{Context, Result, bail, ensure};
 use chronik_client::Client;
 use chronik_server::config::{BrokerArgs, Config, HostPort, ProcessContext};
 use chronik_server::run::Signals;
-use chronik_storage::identity::{self, IdentityError};
+use chronik_storage::directory::identity;
+use chronik_storage::directory::identity::IdentityError;
 use clap::{Args, Subcommand};
 
 use self::member::{Change, Member, RESTART};

@@ -5,14 +5,15 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::wal::format::{BLOCK, FileHeader, Item};
 use chronik_core::wal::recovery::{Event, PlantedBugs, Recovered, recover};
 use chronik_protocol::ids::{DiskUuid, WalPosition};
-use chronik_storage::checkpoints::{self, CHECKPOINT_FILE};
+use chronik_storage::directory::{durable, identity};
+use chronik_storage::upkeep::checkpoints;
+use chronik_storage::upkeep::checkpoints::CHECKPOINT_FILE;
 use chronik_storage::wal::engine::{self, EngineChoice};
 use chronik_storage::wal::{files, probe};
-use chronik_storage::{durable, identity};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

@@ -12,7 +12,7 @@ use chronik_core::terms::Terms;
 use chronik_protocol::ids::{TopicId, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
-use crate::durable;
+use crate::directory::durable;
 use crate::lock;
 
 /// The file in the data directory with the clock's spans, and the terms of coordinators.

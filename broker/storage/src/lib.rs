@@ -1,48 +1,29 @@
 //! The inside of the program `chronik`, not a stable interface: partitions, their segments, the write-ahead log, and the
 //! tasks that maintain them. It knows no network.
+//!
+//! From the bottom up: [`wal`] and [`segments`] are the files. A [`partition`] decides what goes into them, and answers reads.
+//! [`upkeep`] works on partitions in the background. [`logs`] opens all of that, and [`handle`] is what the server sees of a partition.
 
 // `println!` and `eprintln!` panic when the output is closed.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-pub mod admission;
 mod blob;
-pub mod changed;
-pub mod checkpoints;
-mod cleaner;
 pub mod clock;
-mod copying;
-pub mod disk;
-pub mod durable;
-pub mod fetchers;
-pub mod filesystem;
-mod free_space;
+pub mod directory;
 pub mod handle;
-pub mod identity;
 pub mod logs;
 pub mod metrics;
 pub mod partition;
-pub mod priority;
-pub mod profiles;
-pub mod read;
-mod readers;
-pub mod repair;
-pub mod replica;
-mod salvage;
-mod scrub;
-mod segment_writer;
 pub mod segments;
-pub mod starts;
-mod tail_cache;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod throttle;
-pub mod tier;
-pub mod trash;
-pub mod waiting;
+pub mod threads;
+pub mod upkeep;
 pub mod wal;
 
+use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use blob::Blob;
@@ -51,3 +32,5 @@ pub use blob::Blob;
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -10,8 +10,8 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use chronik_controller::{NewTopic, Registration, TopicRef, create_topics, delete_topics, register_broker};
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::log::{ProducerBudget, Until};
-use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, TopicConfig};
 use chronik_core::wal::format::{BLOCK, EntryKind, FILE_HEADER_LEN, FileHeader};
 use chronik_protocol::ids::{
@@ -24,16 +24,18 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
 
-use crate::admission::Admission;
-use crate::cleaner::Cleaner;
-use crate::disk::{DataObserver, Disk};
 use crate::handle::{Logs, PartitionHandle};
 use crate::logs::{self, LogManager};
 use crate::metrics::StorageMetrics;
+use crate::partition::disk::Disk;
+use crate::partition::disk::admission::Admission;
+use crate::partition::disk::observer::DataObserver;
+use crate::partition::disk::profiles::ProfileTable;
+use crate::partition::waiting::Waiter;
 use crate::partition::{Accepted, Partition, Refused, Settings};
-use crate::profiles::ProfileTable;
-use crate::segment_writer::{self, SegmentWriter};
-use crate::waiting::Waiter;
+use crate::upkeep::cleaner::Cleaner;
+use crate::upkeep::segment_writer;
+use crate::upkeep::segment_writer::SegmentWriter;
 use crate::wal::{ChosenMode, Engine, Entry, FlushMode, LoggedRun, WalClient, WalOptions, files};
 
 const BROKER: BrokerId = BrokerId(1);

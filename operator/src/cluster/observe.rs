@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::facts::{Answer, Facts, PodFacts, update_revision};
-use super::members::Members;
+use super::apply::live;
+use super::desired::{address, storage, template};
 use super::names::{self, DISK_UUID, LOST_WITH, NEEDS_SHARE, Names};
+use super::observed::facts::{Answer, Facts, PodFacts, update_revision};
+use super::observed::members::Members;
+use super::observed::{fetch, nodes};
 use super::plan::{Broker, Claim, Lease, LostNode, Spread, Wanted};
-use super::{address, fetch, live, nodes, storage, template};
 use crate::broker::admin::{Admin, Maintenance};
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::context::REPORTER;
@@ -219,8 +221,8 @@ mod tests {
 
     use super::*;
     use crate::cluster::build::tests::small;
-    use crate::cluster::members;
     use crate::cluster::names::RETIRED;
+    use crate::cluster::observed::members;
 
     #[tokio::test]
     async fn brokers_are_found_in_the_spec_the_claims_and_the_metadata() {

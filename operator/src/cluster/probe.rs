@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::facts::Facts;
-use super::fetch;
+use super::observed::facts::Facts;
+use super::observed::fetch;
 use crate::broker::admin::{Admin, Cluster};
 use crate::metrics::Metrics;
 

@@ -12,25 +12,28 @@ use kube::{Resource, ResourceExt};
 use serde_json::json;
 use thiserror::Error;
 
+use super::apply::act::Actor;
+use super::apply::identity::ClusterId;
+use super::apply::{self, Apply, identity, live, scale_request, secrets};
+use super::blocker::Blocker;
+use super::build::old_listeners;
+use super::build::{self, Objects};
+use super::desired::placement;
+use super::desired::settings;
+use super::desired::storage;
+use super::desired::template;
+use super::names::{self, CONFIG_FILE, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
+use super::observe::Observed;
+use super::observed::facts::{Facts, PodFacts};
+use super::observed::members::Members;
+use super::observed::peer_tls::PeerTls;
+use super::observed::{fetch, members, replacement};
+use super::plan::{self, ConfigVerdict, Decision, Lease};
+use super::probe::Probe;
+use super::{security, status, validate};
 use crate::context::Context;
 use crate::crd::cluster::{LeaseStatus, Operation};
 use crate::crd::{ChronikCluster, ChronikClusterStatus, FIELD_MANAGER, conditions};
-
-use super::act::Actor;
-use super::apply::{self, Apply};
-use super::build::{self, Objects};
-use super::facts::{Facts, PodFacts};
-use super::identity::{self, ClusterId};
-use super::members::{self, Members};
-use super::names::{self, CONFIG_FILE, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
-use super::observe::Observed;
-use super::plan::{self, ConfigVerdict, Decision, Lease};
-use super::probe::Probe;
-use super::security::{self, PeerTls};
-use super::status::{self, Blocker};
-use super::{
-    fetch, live, old_listeners, placement, replacement, scale_request, settings, storage, template, validate,
-};
 
 /// How soon to reconcile again while an operation is in progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,7 +93,7 @@ struct Outcome {
     lease: Option<LeaseStatus>,
     revision_unknown: bool,
     live: live::Outcome,
-    security: security::Outcome,
+    security: secrets::Outcome,
     unplaced: BTreeMap<i32, String>,
 }
 
@@ -128,7 +131,7 @@ async fn reconcile_cluster(
     cluster.spec.paused |= cluster.annotations().contains_key(names::RECOVERING);
     let mut facts = fetch::objects(ctx, &cluster, &names).await?;
     let members = members::resolve(&mut cluster, &names, &facts);
-    let security = security::maintain(ctx, &cluster, &names, &mut facts).await?;
+    let security = secrets::maintain(ctx, &cluster, &names, &mut facts).await?;
     let outcome = Outcome { security, ..Outcome::default() };
     let mut reconciler = Reconciler { ctx, cluster, members, names, facts, read_at, outcome };
     // A new broker waits for its address. So this comes first: calls to other brokers may have to time out.

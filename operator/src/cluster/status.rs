@@ -6,26 +6,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
+use problems::{Problem, describe, problems, producers_rejected, why_node_down};
 
+use super::apply;
+use super::apply::live;
+use super::blocker::Blocker;
+use super::desired::placement::recorded_disk;
+use super::desired::{address, storage, tier};
+use super::names::{self, Names};
+use super::observed::facts::{Answers, Facts, NotRunning, PodFacts};
+use super::observed::members::Members;
+use super::observed::nodes;
+use super::plan::{ConfigVerdict, Decision};
 use crate::crd::cluster::{
     BrokerStatus, ChronikClusterStatus, Engine, LeaseStatus, Listener, ListenerStatus, Pool, SecurityStatus,
 };
 use crate::crd::{ChronikCluster, conditions};
-
-use super::facts::{Answers, Facts, NotRunning, PodFacts};
-use super::members::Members;
-use super::names::{self, Names};
-use super::placement::recorded_disk;
-use super::plan::{ConfigVerdict, Decision};
-use super::{address, apply, live, nodes, storage, tier};
-use problems::{Problem, describe, problems, producers_rejected, why_node_down};
-
-/// Why nothing can be applied: reason and message of the condition Ready.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Blocker {
-    pub reason: &'static str,
-    pub message: String,
-}
 
 pub struct Input<'a> {
     pub now: Time,
@@ -70,7 +66,7 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
         observed_generation: input.cluster.metadata.generation,
         cluster_id: input.cluster_id.map(str::to_string).or(old.cluster_id),
         replicas: brokers.len().try_into().ok(),
-        minimum_sizes: super::storage::minimum_sizes(input.cluster, input.names, input.facts),
+        minimum_sizes: super::desired::storage::minimum_sizes(input.cluster, input.names, input.facts),
         ready: Some(format!("{ready}/{}", brokers.len())),
         wal_engine: Some(engines.into_iter().collect::<Vec<_>>().join(", ")).filter(|e| !e.is_empty()),
         listeners: input.cluster.spec.listeners.iter().map(|one| listener(input, one)).collect(),

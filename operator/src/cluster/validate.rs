@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_core::feature_level::MAINTENANCE_LEVEL;
 
+use super::desired::address;
+use super::names::{self, DATA, Names, PEER_PORT, WAL};
+use super::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, ListenerType, Pool};
-
-use super::address;
-use super::facts::{Facts, PodFacts};
-use super::names::{self, DATA, Names, PEER_PORT, WAL};
 
 /// The problems of a spec. Nothing is applied until they are fixed.
 pub fn problems(cluster: &ChronikCluster) -> Vec<String> {

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use super::api::{ClusterHandle, explain};
 use super::output::complain;
+use crate::cluster::desired::settings::{DATA_DIR, wal_dir};
 use crate::cluster::names::{CONTAINER, DATA, WAL};
-use crate::cluster::settings::{DATA_DIR, wal_dir};
 use crate::crd::cluster::Pool;
 
 const REPORTS_DIR: &str = "/etc/chronik/reports";

@@ -10,7 +10,7 @@ use kube::{Resource, ResourceExt};
 use super::facts::{SecretFacts, Source};
 use super::wanted;
 use crate::certificates::{CA_CERTIFICATE, Issued, Usage, text};
-use crate::cluster::metadata;
+use crate::cluster::desired::metadata;
 use crate::cluster::names::CLUSTER_LABEL;
 use crate::crd::{ChronikUser, FIELD_MANAGER};
 use crate::dependent::{Dependent, RENEW};

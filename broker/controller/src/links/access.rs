@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core::controller::acls::create_acls;
 use chronik_core::link::status::{State, some_of};
 use chronik_core::link::{Filters, Source};
 use chronik_core::metadata::link::Copied;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
-use chronik_core::security::acl::{Acl, Operation, PatternType, Permission, WILDCARD, create_acls};
+use chronik_core::security::acl::{Acl, Operation, PatternType, Permission, WILDCARD};
 use chronik_core::security::quota::{Entity, Kind, Rate};
 
 /// About the size of one decision's records, so that any number of rules can be copied.

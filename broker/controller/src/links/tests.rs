@@ -1,10 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core::controller::acls::create_acls;
 use chronik_core::link::{Findings, Source, SourceSetting, SourceTopic};
-use chronik_core::log::LINKED_PRODUCER_IDS;
-use chronik_core::log::Writers;
+use chronik_core::log::{LINKED_PRODUCER_IDS, Writers};
 use chronik_core::metadata::ConfigResource;
-use chronik_core::security::acl::{Acl, Operation, PatternType, Permission, ResourceType, create_acls};
+use chronik_core::security::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use chronik_core::security::quota::{Entity, Kind, Rate};
 use chronik_core::tier::Backup;
 use chronik_protocol::ids::Uuid;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use chronik_core::metadata::record::{FEATURE_LEVEL, MetadataError};
+use chronik_core::feature_level::FEATURE_LEVEL;
+use chronik_core::metadata::record::MetadataError;
 use chronik_core::metadata::*;
 use chronik_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use proptest::prelude::*;

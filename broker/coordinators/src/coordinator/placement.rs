@@ -20,7 +20,7 @@ pub fn partition_of_id(topic: &TopicImage, id: &str) -> Option<i32> {
 mod tests {
     use chronik_controller::create_internal_topic;
     use chronik_controller::testing::{apply, cluster, founded_at, ids};
-    use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+    use chronik_core::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
     use chronik_core::metadata::{MetadataImage, MetadataRecord};
 
     use super::*;

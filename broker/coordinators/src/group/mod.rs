@@ -6,6 +6,7 @@
 //! they cannot be written, the whole [`Shard`] is dropped and loaded again.
 
 mod classic;
+mod classic_requests;
 mod config;
 mod configs;
 mod consumer;
@@ -329,16 +330,18 @@ impl Shard {
         let mut ctx = Context::new(now.into(), config, image, timers);
         let answer = match call {
             Call::JoinGroup(request, version, caller) => {
-                classic::join_group(&mut ctx, groups, (ticket, version), &request, caller, random);
+                classic_requests::join_group(&mut ctx, groups, (ticket, version), &request, caller, random);
                 return ctx.step;
             }
             Call::SyncGroup(request, version) => {
-                classic::sync_group(&mut ctx, groups, ticket, &request, version);
+                classic_requests::sync_group(&mut ctx, groups, ticket, &request, version);
                 return ctx.step;
             }
-            Call::Heartbeat(request, _) => Answer::Heartbeat(classic::heartbeat(&mut ctx, groups, &request)),
+            Call::Heartbeat(request, _) => {
+                Answer::Heartbeat(classic_requests::heartbeat(&mut ctx, groups, &request))
+            }
             Call::LeaveGroup(request, version) => {
-                Answer::LeaveGroup(classic::leave_group(&mut ctx, groups, &request, version))
+                Answer::LeaveGroup(classic_requests::leave_group(&mut ctx, groups, &request, version))
             }
             Call::ConsumerGroupHeartbeat(request, version, caller) => {
                 let heartbeat = (&request, version);

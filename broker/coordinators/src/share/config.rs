@@ -1,8 +1,8 @@
 //! The settings of a share group that the leaders of its partitions need.
 
+use chronik_core::feature_level::SHARE_GROUPS_LEVEL;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::groups::{self, OffsetReset};
-use chronik_core::metadata::record::SHARE_GROUPS_LEVEL;
 
 /// Whether the cluster can have share groups.
 pub fn is_enabled(image: &MetadataImage) -> bool {

@@ -1,11 +1,14 @@
 //! What the controller shares with brokers and tools. Its decisions are in `chronik-controller`.
 
-mod error;
+pub mod acls;
 mod layout;
 mod level;
+pub mod quotas;
 mod reports;
+pub mod users;
 
-pub use error::ControllerError;
 pub use layout::{Host, Layout};
 pub use level::{FEATURE_NAME, require_level};
 pub use reports::{AckChange, IsrChange, LogEnd, LogReport, Withdrawal};
+
+pub use crate::controller_error::ControllerError;

@@ -4,7 +4,7 @@ use regex::Regex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::image::INTERNAL_TOPICS;
+use crate::internal_topics::INTERNAL_TOPICS;
 use crate::pattern;
 use crate::security::acl::{Acl, Permission};
 

@@ -21,7 +21,7 @@ mod sealed;
 pub mod tail;
 #[cfg(test)]
 mod tests;
-mod tiered;
+pub(crate) mod tiered;
 mod transactions;
 mod undo;
 

@@ -18,8 +18,8 @@ use super::tail::{Run, Tail, TailError};
 use super::transactions::{AbortedTransaction, EndedTransactions};
 use super::undo::UndoLog;
 use crate::clock::Now;
+use crate::log::tiered::state::TierState;
 use crate::plant;
-use crate::tier::TierState;
 
 /// The result of recovery. All of it is durable: recovered data was flushed again before.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use chronik_protocol::ids::{ProducerEpoch, ProducerId};
 
 use super::codec::{Reader, SnapshotError, Writer};
 use super::producer_state::{BATCHES_KEPT, Batch, KnownCrc, Producer, ProducerStateMap};
-use crate::metadata::BATCH_CHECKSUMS_LEVEL;
+use crate::feature_level::BATCH_CHECKSUMS_LEVEL;
 
 /// Version 1 had no transactions, version 2 no checksums of batches. The [`UndoLog`](super::UndoLog) has the same versions.
 pub(super) const VERSION: u16 = 3;

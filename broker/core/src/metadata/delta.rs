@@ -6,12 +6,12 @@ use std::sync::Arc;
 use chronik_protocol::ids::{BrokerId, TopicId, TopicIdPartition};
 
 use super::config::{self, MIN_IN_SYNC, TopicConfig};
-use super::image::{
-    BrokerRegistration, ConfigMap, INTERNAL_TOPICS, MetadataImage, NO_LEADER, PartitionImage, TopicImage,
-};
+use super::image::{BrokerRegistration, ConfigMap, MetadataImage, NO_LEADER, PartitionImage, TopicImage};
 use super::link::Copied;
-use super::record::{ConfigResource, FEATURE_LEVEL, MetadataError, MetadataRecord, SAFE_DEFAULTS_LEVEL};
+use super::record::{ConfigResource, MetadataError, MetadataRecord};
 use super::tier::DeletedTopic;
+use crate::feature_level::{FEATURE_LEVEL, SAFE_DEFAULTS_LEVEL};
+use crate::internal_topics::INTERNAL_TOPICS;
 use crate::link::status::State;
 use crate::wal::profile;
 

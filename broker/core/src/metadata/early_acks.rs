@@ -7,7 +7,8 @@ use chronik_protocol::ids::BrokerId;
 use serde::{Deserialize, Serialize};
 
 use super::config::TopicConfig;
-use super::image::{INTERNAL_TOPICS, NO_LEADER, PartitionImage};
+use super::image::{NO_LEADER, PartitionImage};
+use crate::internal_topics::INTERNAL_TOPICS;
 use crate::plant;
 use crate::wal::profile::AckMode;
 

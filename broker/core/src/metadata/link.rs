@@ -8,7 +8,8 @@ use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use super::image::{MetadataImage, TopicImage};
-use super::record::{LINK_DETAILS_LEVEL, MetadataRecord};
+use super::record::MetadataRecord;
+use crate::feature_level::LINK_DETAILS_LEVEL;
 use crate::link::status::State;
 use crate::link::{LinkSpec, TombstoneRetention};
 use crate::log::Writers;

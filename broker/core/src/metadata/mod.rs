@@ -20,6 +20,6 @@ pub use delta::{Changes, MetadataDelta};
 pub use early_acks::{AckRule, EarlyAcks, Kept};
 pub use image::{BrokerRegistration, MetadataImage, PartitionImage, TopicImage};
 pub use record::{
-    ADAPTIVE_HIGH_LEVEL, BATCH_CHECKSUMS_LEVEL, ConfigResource, DiskStart, Impairment, Lease, Listener,
-    LogDir, Maintenance, MetadataRecord, Reassignment, SecurityProtocol,
+    ConfigResource, DiskStart, Impairment, Lease, Listener, LogDir, Maintenance, MetadataRecord,
+    Reassignment, SecurityProtocol,
 };

@@ -16,80 +16,12 @@ use thiserror::Error;
 use super::EarlyAcks;
 use super::link::{Copied, Link, LinkedTopic};
 use super::tier::{DeletedTopic, Restore, TierOwner};
+use crate::feature_level::FEATURE_LEVEL;
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind, Rate};
 use crate::security::users::{Credential, ScramMechanism};
 use crate::tier::TierState;
 use crate::wal::profile::WalProfile;
-
-/// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 11;
-
-/// From this feature level on, [`MetadataRecord::KafkaPlacement`] may occur. Clusters that were founded at
-/// level 1 keep their level, so that the program that founded them can still open them.
-pub const KAFKA_PLACEMENT_LEVEL: u16 = 2;
-
-/// From this feature level on, a cluster can have several brokers: [`MetadataRecord::DecidedIn`], [`MetadataRecord::Part`],
-/// [`MetadataRecord::DiskGeneration`], [`MetadataRecord::BeginFencing`] and [`MetadataRecord::UnregisterBroker`] may
-/// occur.
-pub const SEVERAL_BROKERS_LEVEL: u16 = 2;
-
-/// From this feature level on, [`ConfigResource::ClientMetrics`] may occur.
-pub const CLIENT_METRICS_LEVEL: u16 = 2;
-
-/// From this feature level on, replicas can move and brokers can be taken out of service: [`Reassignment`],
-/// [`MetadataRecord::LogDir`], [`MetadataRecord::Maintenance`], [`MetadataRecord::DisruptionLease`] and
-/// [`MetadataRecord::Voters`] may occur.
-pub const MAINTENANCE_LEVEL: u16 = 3;
-
-/// From this feature level on, [`MetadataRecord::Acl`], [`MetadataRecord::ScramCredential`], [`MetadataRecord::Quota`]
-/// and every [`SecurityProtocol`] may occur. Below it, all listeners are recorded as `Plaintext`.
-pub const SECURITY_LEVEL: u16 = 4;
-
-/// From this feature level on, the metadata records unclean elections and how often each disk was started, and brokers give
-/// away work that they cannot do.
-pub const INTEGRITY_LEVEL: u16 = 5;
-
-/// From this feature level on, [`MetadataRecord::SafeDefaults`] and [`MetadataRecord::WantedReplicas`] may occur, and
-/// `unclean.leader.election.enable` has an effect.
-pub const SAFE_DEFAULTS_LEVEL: u16 = 6;
-
-/// From this feature level on, profiles may have `ack: quorum` and `ack: replicated`, and so [`EarlyAcks`] may occur.
-/// Checkpoints may have a base.
-pub const EARLY_ACKS_LEVEL: u16 = 7;
-
-/// From this feature level on, topics can use the tier, and the records of [`super::tier`] may occur.
-pub const TIER_LEVEL: u16 = 8;
-
-/// From this feature level on, the records of [`super::link`] may occur.
-pub const LINKS_LEVEL: u16 = 9;
-
-/// From this feature level on, there are share groups, with their settings and their records in the internal topics.
-pub const SHARE_GROUPS_LEVEL: u16 = 10;
-
-/// From this feature level on, the metadata has the [history](super::tier::BackupHistory) of its backups.
-pub const BACKUP_HISTORY_LEVEL: u16 = 11;
-
-/// From this feature level on, backups have [details](crate::tier::BackupDetails), and the tier records its gaps.
-pub const BACKUP_DETAILS_LEVEL: u16 = 11;
-
-/// From this feature level on, links delete the offsets that their sources no longer have.
-pub const DELETED_OFFSETS_LEVEL: u16 = 11;
-
-/// From this feature level on, links store their sources' leader epochs, deadlines of promotions, and which ACLs were removed here.
-pub const LINK_DETAILS_LEVEL: u16 = 11;
-
-/// From this feature level on, share coordinators remind other brokers of waiting dead letters.
-pub const REMINDERS_LEVEL: u16 = 11;
-
-/// A follower may have several replication sessions with one leader (`num.replica.fetchers`).
-pub const FETCHERS_LEVEL: u16 = 11;
-
-/// From this feature level on, the stored state of producers has the checksums of their last batches.
-pub const BATCH_CHECKSUMS_LEVEL: u16 = 11;
-
-/// Below this feature level, brokers may be of a version in which `high` is `pipelined`, and `adaptive` delays lone producers.
-pub const ADAPTIVE_HIGH_LEVEL: u16 = 11;
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use chronik_protocol::ids::BrokerId;
 
-use super::record::FEATURE_LEVEL;
 use super::{Changes, ConfigResource, LocalConfig, MetadataDelta, MetadataImage, MetadataRecord};
+use crate::feature_level::FEATURE_LEVEL;
 
 /// A cluster that was just founded, as broker 1 sees it.
 pub fn founded() -> MetadataImage {

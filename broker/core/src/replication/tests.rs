@@ -11,9 +11,9 @@ use chronik_protocol::ids::{
 use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Batches, Crc, EndMarker, patch_base};
 
 use super::*;
+use crate::feature_level::FEATURE_LEVEL;
 use crate::log::{Effect, PartitionLog, Replica};
 use crate::metadata::PartitionImage;
-use crate::metadata::record::FEATURE_LEVEL;
 use crate::wal::format::{EntryKind, Item};
 
 const LAG_MAX_MS: i64 = 10_000;

@@ -9,8 +9,8 @@ use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Verified, patch_
 
 use super::checkpoint::{Base, Checkpoint, CheckpointError, PartitionState, SegmentState};
 use super::replay::Replay;
+use crate::feature_level::FEATURE_LEVEL;
 use crate::log::{AbortedTransaction, EndMarker};
-use crate::metadata::record::FEATURE_LEVEL;
 use crate::wal::format::{EntryKind, GroupHeader, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Row};
 

@@ -5,17 +5,16 @@
 //! enough to restore the cluster.
 
 mod backup;
-pub mod manifest;
 pub mod object;
 mod recovery_points;
 mod sealed;
-mod state;
 #[cfg(test)]
 mod tests;
 
 pub use backup::{Backup, BackupDetails};
-pub use manifest::{Entry, Extent, Manifest, ObjectId};
 pub use object::{Chunk, Footer, ObjectBuilder};
 pub use recovery_points::RecoveryPoints;
 pub use sealed::FormatError;
-pub use state::{CopiedObjects, Head, Mark, TierOp, TierState};
+
+pub use crate::log::tiered::manifest::{Entry, Extent, Manifest, ObjectId};
+pub use crate::log::tiered::state::{CopiedObjects, Head, Mark, TierOp, TierState};

@@ -14,8 +14,9 @@ use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{Batches, Crc, NO_TIMESTAMP};
 use serde::{Deserialize, Serialize};
 
-use super::manifest::{Extent, Manifest, ObjectId};
 use super::sealed::{self, FormatError};
+use crate::log::tiered::manifest::{Extent, Manifest, ObjectId};
+use crate::log::tiered::state::Head;
 use crate::log::{AbortedTransaction, StartState};
 
 /// Consumers ask for this much of a partition by default. A larger batch is a chunk by itself.
@@ -190,5 +191,13 @@ impl ObjectBuilder {
         let footer = Footer { extent, chunks, aborted, state, producers, earlier, is_backup };
         parts.push(sealed::seal(&footer).into());
         (parts, footer)
+    }
+}
+
+impl Head {
+    /// For the object with this footer.
+    pub fn of(id: &ObjectId, footer: &Footer) -> Option<Head> {
+        let last_epoch = footer.state.epochs.last().map(|start| start.epoch);
+        Some(Head { page: footer.manifest(id).as_page()?, last_epoch, is_backup: footer.is_backup })
     }
 }

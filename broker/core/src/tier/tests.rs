@@ -1,10 +1,10 @@
 use chronik_protocol::ids::{Offset, TopicId};
 use chronik_protocol::record_batch::{BatchBuilder, patch_base};
 
-use super::manifest::PAGE_ENTRIES;
 use super::object::CHUNK_BYTES;
 use super::*;
 use crate::log::StartState;
+use crate::log::tiered::manifest::PAGE_ENTRIES;
 
 /// An object with one batch of `value_bytes` for each offset, whose timestamp is that offset.
 fn object(

@@ -456,7 +456,10 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 self.adaptive
                     .flushed(Flushed { entries, flush_us, at_us: now_us, is_serial }, !self.queue.is_empty());
             }
-            assert_eq!(group.position, self.durable, "commit groups must become durable in order, without gaps");
+            assert_eq!(
+                group.position, self.durable,
+                "commit groups must become durable in order, without gaps"
+            );
             self.durable = group.end;
             durable.push(Done {
                 position: group.position,

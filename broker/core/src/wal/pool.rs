@@ -119,7 +119,10 @@ impl Pool {
             }
         }
         let before = self.slots.insert(slot, Slot::Holds { generation: self.generation, base, end: None });
-        assert!(!matches!(before, Some(Slot::Holds { .. })), "a WAL file that is still needed must not be reused");
+        assert!(
+            !matches!(before, Some(Slot::Holds { .. })),
+            "a WAL file that is still needed must not be reused"
+        );
         self.generation
     }
 

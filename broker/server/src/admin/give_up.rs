@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use chronik_controller::{BrokerAnswer, BrokerRequest, require_level};
-use chronik_core::metadata::record::SAFE_DEFAULTS_LEVEL;
+use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -8,9 +8,9 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use chronik_controller::{BrokerRequest, LinkChange, require_level};
+use chronik_core::feature_level::{LINK_DETAILS_LEVEL, LINKS_LEVEL};
 use chronik_core::link::status::{LinkStatus, Preview, Selection};
 use chronik_core::link::{LinkSpec, check_name};
-use chronik_core::metadata::record::{LINK_DETAILS_LEVEL, LINKS_LEVEL};
 use chronik_storage::clock::now_ms;
 use serde_json::{Value, json};
 

@@ -10,8 +10,8 @@ use axum::{Extension, Json};
 use chronik_controller::{
     BrokerAnswer, BrokerRequest, LeaseRequest, MaintenanceRequest, Operation, remaining, require_level,
 };
+use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use chronik_core::metadata::Lease;
-use chronik_core::metadata::record::MAINTENANCE_LEVEL;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;

@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use chronik_controller::{BrokerRequest, require_level};
-use chronik_core::metadata::record::TIER_LEVEL;
+use chronik_core::feature_level::TIER_LEVEL;
 use chronik_core::setting;
 use chronik_protocol::ids::kafka_text;
 use futures::future::join_all;

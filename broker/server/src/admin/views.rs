@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{Impairment, MetadataImage, PartitionImage};
 use chronik_core::setting;
 use schemars::JsonSchema;

@@ -2,13 +2,13 @@
 //! receives the client's name and version (KIP-511).
 
 use chronik_controller::FEATURE_NAME;
-use chronik_core::metadata::record::{CLIENT_METRICS_LEVEL, FEATURE_LEVEL, SHARE_GROUPS_LEVEL};
+use chronik_core::feature_level::{CLIENT_METRICS_LEVEL, FEATURE_LEVEL, SHARE_GROUPS_LEVEL};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::newest::{Unchanged, VersionsQuery};
+use super::newer_versions::{Unchanged, VersionsQuery};
 use super::{Api, Close, Reply, Request, TABLE, text};
 
 pub const API: Api = Api { key: ApiKey::ApiVersions, min: 0, max: 5, serve: super::Serve::Call(serve) };

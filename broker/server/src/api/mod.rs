@@ -10,7 +10,7 @@ mod audit;
 mod by_topic;
 mod data;
 mod groups;
-mod newest;
+mod newer_versions;
 pub mod quota;
 pub mod relay;
 mod request;
@@ -26,12 +26,12 @@ mod transactions;
 pub use access::Access;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{TopicId, Uuid};
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 pub use data::fetch;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, TopicName};
 use kafka_protocol::protocol::StrBytes;
-pub use newest::Unchanged;
+pub use newer_versions::Unchanged;
 pub use request::{Close, Frame, FrameError, Reply, Request, RequestHead, RequestPermit, Responder};
 
 /// One API: the supported versions, and the handler.

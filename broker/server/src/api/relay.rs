@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::metadata::record::SECURITY_LEVEL;
+use chronik_core::feature_level::SECURITY_LEVEL;
 use chronik_core::security::acl::Standing;
 use chronik_protocol::ids::BrokerId;
 use chronik_protocol::wire::guard;

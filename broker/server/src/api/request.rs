@@ -8,12 +8,11 @@ use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use chronik_protocol::ids::BrokerId;
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 use kafka_protocol::messages::ResponseHeader;
-use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
+use kafka_protocol::protocol::{Encodable, HeaderVersion, StrBytes};
 use thiserror::Error;
 
-use super::access::{Access, FOR_EVERYBODY, standing};
 use super::quota::Account;
 use crate::broker::{Broker, ConnectionInfo};
 
@@ -171,24 +170,6 @@ impl Request {
     /// The broker that the client has sent the request to.
     pub fn addressee(&self) -> BrokerId {
         self.conn.via.unwrap_or(self.broker.config.broker_id)
-    }
-
-    /// Decodes the body, and returns it with the rights of the client.
-    pub fn open<T: Decodable>(&mut self) -> Result<(T, Access), Close> {
-        Ok((self.decode_body()?, Access::of(self)))
-    }
-
-    /// Decodes the body of an API that needs no right. With an authorizer, it fails for all others.
-    pub fn decode<T: Decodable>(&mut self) -> Result<T, Close> {
-        let api_key = self.head.api_key;
-        if standing(self).is_some() && !FOR_EVERYBODY.iter().any(|key| *key as i16 == api_key) {
-            return Err(Close(format!("the handler of API key {api_key} does not ask the authorizer")));
-        }
-        self.decode_body()
-    }
-
-    fn decode_body<T: Decodable>(&mut self) -> Result<T, Close> {
-        T::decode(&mut self.body, self.head.version).map_err(|e| Close(format!("malformed request: {e}")))
     }
 
     /// Separates the permit, which is released when the caller drops it.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use chronik_protocol::ids::BrokerId;
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 
 use super::relay;
 use crate::broker::Broker;

@@ -18,12 +18,13 @@ use chronik_protocol::ids::{
 };
 use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified, patch_base};
 use chronik_storage::clock::SystemClock;
-use chronik_storage::handle::{Acks, Produced};
-use chronik_storage::handle::{FoundOffset, Listeners, Logs, Offsets, PartitionHandle, ReadBytes, ReadError};
+use chronik_storage::handle::{Acks, Logs, Offsets, PartitionHandle, Produced};
 use chronik_storage::metrics::StorageMetrics;
-use chronik_storage::partition::{DeleteRefused, Partition, Refused};
-use chronik_storage::replica::CopyRefused;
-use chronik_storage::waiting::{Confirmation, Unconfirmed, Waiter};
+use chronik_storage::partition::replica::CopyRefused;
+use chronik_storage::partition::waiting::{Confirmation, Unconfirmed, Waiter};
+use chronik_storage::partition::{
+    DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused,
+};
 use chronik_storage::wal::{ChosenMode, FlushMode};
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{ApiKey, IncrementalAlterConfigsRequest};
@@ -764,7 +765,7 @@ impl PartitionHandle for FakePartition {
 /// The generated messages must be able to decode the versions in the table.
 #[test]
 fn the_table_is_what_can_be_decoded() {
-    /// Versions that the codec crate lacks, added by [`super::newest`]. Of OffsetCommit and OffsetFetch it
+    /// Versions that the codec crate lacks, added by [`super::newer_versions`]. Of OffsetCommit and OffsetFetch it
     /// has the responses.
     const ADDED: [(ApiKey, i16); 9] = [
         (ApiKey::ListOffsets, 11),

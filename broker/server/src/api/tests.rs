@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering;
 
 use chronik_coordinators::txn::Producer;
+use chronik_core::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_core::log::EndMarker;
-use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId as Id, Uuid};
 use chronik_protocol::record_batch::BatchBuilder;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -15,8 +15,7 @@ use super::testing::Fixture;
 use super::text;
 use super::transactions::tests::{add, coordinated, describe, end, init, markers, wait_for_state};
 use crate::coordinator::Term;
-use crate::peer::message::transactions::TransactionBatch;
-use crate::peer::message::transactions::{TransactionAnswer, TransactionRequest};
+use crate::peer::message::transactions::{TransactionAnswer, TransactionBatch, TransactionRequest};
 
 const LOADING: i16 = 14;
 const NOT_LEADER: i16 = 6;

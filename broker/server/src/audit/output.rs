@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use chronik_storage::durable::create_dir;
+use chronik_storage::directory::durable::create_dir;
 use chronik_storage::wal::files::sync_dir;
 
 /// The settings `chronik.audit.*`.

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::path::PathBuf;
 
-use chronik_storage::identity;
+use chronik_storage::directory::identity;
 
 use super::{BrokerArgs, Config, ConfigError, ConfigErrors, ProcessContext};
 

@@ -9,10 +9,11 @@ use chronik_core::metadata::config::{
     BROKER_SETTINGS, BrokerSetting, Check, ConfigKind, FixedSetting, Update,
 };
 use chronik_protocol::ids::BrokerId;
-use chronik_storage::fetchers::FETCHERS_MAX;
+use chronik_storage::partition::replica::fetchers::FETCHERS_MAX;
 use chronik_storage::wal::FlushMode;
 
-use super::{Config, EngineChoice, authorizer, kafka, listeners::HostPort, tier};
+use super::listeners::HostPort;
+use super::{Config, EngineChoice, authorizer, kafka, tier};
 use crate::audit::Destination;
 use crate::peer::TlsMode;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use chronik_core::metadata::record::SECURITY_LEVEL;
+use chronik_core::feature_level::SECURITY_LEVEL;
 use chronik_core::metadata::{Listener as AdvertisedListener, SecurityProtocol};
 
 use super::{Config, Raw, keys};

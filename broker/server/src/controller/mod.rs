@@ -15,12 +15,12 @@ use std::time::Duration;
 use chronik_controller::{
     ControllerError, DiskDelay, HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions,
 };
-use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::{Impairment, MetadataImage, MetadataRecord};
 use chronik_core::plant;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId};
+use chronik_storage::BoxFuture;
 use chronik_storage::clock::steady_ms;
-use chronik_storage::handle::BoxFuture;
 use kafka_protocol::error::ResponseError;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use chronik_protocol::compression;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc, EndMarker, HEADER_LEN, RecordIter};
-use chronik_storage::handle::{PartitionHandle, ReadError};
+use chronik_storage::handle::PartitionHandle;
+use chronik_storage::partition::ReadError;
 use tokio::sync::Notify;
 
 use super::{Machine, Origin};

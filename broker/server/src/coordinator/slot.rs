@@ -15,7 +15,7 @@ use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::handle::led::LedPartition;
 use chronik_storage::partition::Refused;
-use chronik_storage::waiting::Confirmation;
+use chronik_storage::partition::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
 use tokio::sync::{mpsc, oneshot};
 

@@ -14,12 +14,11 @@ use chronik_coordinators::group::{
     Answer, AssignorKind, Call, GroupConfig, MigrationPolicy, Shard, Step, Ticket,
 };
 use chronik_core::clock::Now;
+use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::{BrokerSetting, broker_setting};
 use chronik_core::metadata::config::{ConfigSource, broker_values};
-use chronik_core::metadata::image::OFFSETS_TOPIC;
-use chronik_core::plant;
-use chronik_core::setting;
+use chronik_core::{plant, setting};
 use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
 use chronik_protocol::record_batch::EndMarker;
 use chronik_storage::handle::Logs;

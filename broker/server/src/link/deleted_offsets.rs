@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use chronik_coordinators::group::{Answer, Call, GroupPartitions};
+use chronik_core::feature_level::DELETED_OFFSETS_LEVEL;
 use chronik_core::link::Filters;
-use chronik_core::metadata::record::DELETED_OFFSETS_LEVEL;
 
 use super::LinkService;
 use super::source::{SourceClient, SourceOffsets, Topology};

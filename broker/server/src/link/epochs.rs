@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_controller::{LinkChange, LinkReport};
+use chronik_core::feature_level::LINK_DETAILS_LEVEL;
 use chronik_core::metadata::link::COPY_ANEW;
-use chronik_core::metadata::record::LINK_DETAILS_LEVEL;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::BatchHeader;
 use kafka_protocol::error::ResponseError;

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use chronik_client::{Connection, error_name};
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::Uuid;
-use chronik_storage::waiting::Confirmation;
+use chronik_storage::partition::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use chronik_controller::{Watched, is_watched};
+use chronik_core::feature_level::LINK_DETAILS_LEVEL;
 use chronik_core::link::status::{State, some_of};
-use chronik_core::metadata::record::LINK_DETAILS_LEVEL;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_protocol::record_batch::{Batches, Crc, EndMarker};

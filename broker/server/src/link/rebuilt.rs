@@ -7,7 +7,7 @@ use bytes::Bytes;
 use chronik_protocol::compression::Codec;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, BatchRewriter, Batches, Crc, Record};
-use chronik_storage::read::with_records;
+use chronik_storage::partition::read::with_records;
 
 /// What `fetched` has after the batch `last`. `None` unless it has the last record of that, and none that differs. Blocks.
 pub(super) fn after(last: &Bytes, fetched: &Bytes) -> Option<Bytes> {

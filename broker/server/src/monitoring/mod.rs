@@ -9,7 +9,7 @@ mod space;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::metadata::record::SAFE_DEFAULTS_LEVEL;
+use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_protocol::ids::BrokerId;
 
 use crate::broker::Broker;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes, BytesMut};
 use chronik_protocol::wire::frame::FrameSplitter;
 use chronik_protocol::wire::guard;
-use chronik_storage::admission::Admission;
+use chronik_storage::partition::disk::admission::Admission;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
 use chronik_protocol::ids::BrokerId;
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 use thiserror::Error;
 
 use super::{Introduction, PeerRequest, PeerResponse, Reason};

@@ -8,7 +8,7 @@
 use std::io;
 use std::path::Path;
 
-use chronik_storage::durable;
+use chronik_storage::directory::durable;
 use serde::{Deserialize, Serialize};
 
 use super::Files;

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use chronik_controller::BrokerRequest;
 use chronik_core::metadata::Listener as AdvertisedListener;
 use chronik_protocol::ids::BrokerEpoch;
-use chronik_storage::identity::{self, IdentityError};
+use chronik_storage::directory::identity;
+use chronik_storage::directory::identity::IdentityError;
 
 use super::{BOOTSTRAP, EXPECTED_BROKERS, Files, LISTENERS, NotPlaced, Placement, RACK, advertised, last};
 use crate::config::Config;

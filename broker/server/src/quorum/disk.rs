@@ -13,9 +13,9 @@ use chronik_core::wal::format::EntryKind;
 use chronik_core::wal::profile::{AckMode, PolicyKind, WalProfile};
 use chronik_core::wal::recovery::{Event, Recovered};
 use chronik_protocol::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
-use chronik_storage::disk::observe_group;
-use chronik_storage::durable;
+use chronik_storage::directory::durable;
 use chronik_storage::metrics::WalMetrics;
+use chronik_storage::partition::disk::observer::observe_group;
 use chronik_storage::wal::{
     self, ChosenMode, Engine, Entry, FlushMode, GroupFacts, LoggedRun, Wal, WalClient, WalError, WalObserver,
     WalOptions, files, recover,

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use chronik_controller::{DiskClaim, LogEnd};
 use chronik_core::metadata::{DiskStart, MetadataImage};
 use chronik_protocol::ids::{BrokerId, DiskUuid, TopicIdPartition};
-use chronik_storage::identity::{self, DirLock, IdentityError};
+use chronik_storage::directory::identity;
+use chronik_storage::directory::identity::{DirLock, IdentityError};
+use chronik_storage::directory::starts::Starts;
 use chronik_storage::logs::{self, OpenError};
-use chronik_storage::starts::Starts;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 

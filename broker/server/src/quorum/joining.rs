@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_controller::{BrokerAnswer, Join};
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 use thiserror::Error;
 use tokio::time::timeout;
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use chronik_controller::{
     ControllerError, Member, VoterChange, choose_voters, is_usual, next_voters, require_level,
 };
-use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use chronik_core::metadata::{BrokerRegistration, Impairment, MetadataImage, MetadataRecord};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use chronik_controller::BrokerRequest;
 use chronik_protocol::ids::BrokerId;
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 
 use super::MetadataStore;
 use crate::peer::{Introduction, PeerRequest, PeerResponse, Reason, Service, ServiceError};

@@ -18,7 +18,7 @@ use std::{fs, io};
 use chronik_core::metadata::record::MetadataError;
 use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
 use chronik_core::plant;
-use chronik_storage::durable;
+use chronik_storage::directory::durable;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

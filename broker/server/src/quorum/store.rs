@@ -11,8 +11,8 @@ use std::time::Duration;
 use chronik_controller::{
     BrokerAnswer, BrokerRequest, ControllerError, Join, ProducerIdBlock, Quorum, decide,
 };
+use chronik_core::feature_level::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
 use chronik_core::log::LINKED_PRODUCER_IDS;
-use chronik_core::metadata::record::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
 use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, batches};
 use chronik_core::plant;

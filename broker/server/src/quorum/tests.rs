@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use chronik_controller::{ControllerError, Registration, register_broker};
-use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
 use chronik_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use chronik_storage::metrics::StorageMetrics;

@@ -13,9 +13,9 @@ use std::time::Duration;
 use chronik_core::replication::{Answer, Fetch, Throttle, Window};
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
-use chronik_storage::changed::ChangedPartitions;
 use chronik_storage::clock::steady_ms;
-use chronik_storage::replica::Appended;
+use chronik_storage::partition::changed::ChangedPartitions;
+use chronik_storage::partition::replica::Appended;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::error::ReplicationError;

@@ -1,6 +1,6 @@
 //! Why a request between a follower and its leader fails.
 
-use chronik_storage::repair::SourceError;
+use chronik_storage::partition::repair::source::SourceError;
 use thiserror::Error;
 
 use crate::peer::PeerError;

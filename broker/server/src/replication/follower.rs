@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chronik_core::metadata::record::FETCHERS_LEVEL;
+use chronik_core::feature_level::FETCHERS_LEVEL;
 use chronik_core::replication::Window;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition, Uuid};
-use chronik_storage::changed::ChangedPartitions;
-use chronik_storage::fetchers::{Fetcher, FetcherQueues};
-use chronik_storage::handle::BoxFuture;
-use chronik_storage::replica::Appended;
+use chronik_storage::BoxFuture;
+use chronik_storage::partition::changed::ChangedPartitions;
+use chronik_storage::partition::replica::Appended;
+use chronik_storage::partition::replica::fetchers::{Fetcher, FetcherQueues};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use tokio::time::{Instant, sleep};

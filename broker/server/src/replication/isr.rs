@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_controller::{BrokerAnswer, BrokerRequest};
-use chronik_core::metadata::record::INTEGRITY_LEVEL;
+use chronik_core::feature_level::INTEGRITY_LEVEL;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::partition::Partition;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle, Window};
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
 use chronik_storage::clock::steady_ms;
-use chronik_storage::handle::{PartitionHandle, ReadError};
+use chronik_storage::handle::PartitionHandle;
+use chronik_storage::partition::ReadError;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::ReplicationError;

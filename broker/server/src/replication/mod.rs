@@ -1,4 +1,4 @@
-//! Replication of partitions between brokers. Core decides (`core/replication`), [`chronik_storage::replica`] keeps a
+//! Replication of partitions between brokers. Core decides (`core/replication`), [`chronik_storage::partition::replica`] keeps a
 //! partition's role next to its log, and this carries what they say to each other.
 //!
 //! ```text

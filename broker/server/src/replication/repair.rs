@@ -1,11 +1,11 @@
-//! Carries the requests of [repairs](chronik_storage::repair) between brokers.
+//! Carries the requests of repairs between brokers.
 
 use std::error::Error;
 use std::sync::{Arc, Weak};
 
-use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
-use chronik_storage::repair::{self, OtherReplica, RepairAnswer, RepairRequest, Replicas};
+use chronik_storage::partition::repair::source::{OtherReplica, RepairAnswer, RepairRequest, Replicas};
 use tokio::runtime::Handle;
 
 use super::Replication;
@@ -15,7 +15,7 @@ use crate::peer::{PeerError, PeerRequest, PeerResponse};
 /// Lets repairs ask the other brokers.
 pub fn connect(replication: &Arc<Replication>) {
     let replicas = Remote { replication: Arc::downgrade(replication), workers: Handle::current() };
-    repair::set_replicas(&replication.logs, Box::new(replicas));
+    replication.logs.set_repair_sources(Box::new(replicas));
 }
 
 struct Remote {

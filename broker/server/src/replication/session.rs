@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use chronik_core::replication::Fetch;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, Offset, TopicIdPartition, Uuid};
-use chronik_storage::changed::ChangedPartitions;
-use chronik_storage::fetchers::Fetcher;
 use chronik_storage::lock;
+use chronik_storage::partition::changed::ChangedPartitions;
+use chronik_storage::partition::replica::fetchers::Fetcher;
 
 use super::error::ReplicationError;
 

@@ -16,15 +16,16 @@ use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId, TopicId, TopicIdP
 use chronik_protocol::record_batch::{
     BatchBuilder, BatchLimits, EndMarker, Origin, TimestampType, check_produced,
 };
-use chronik_storage::admission::Admission;
-use chronik_storage::disk::{DataObserver, Disk};
-use chronik_storage::fetchers::Fetcher;
 use chronik_storage::handle::{Logs, PartitionHandle};
 use chronik_storage::logs;
 use chronik_storage::metrics::StorageMetrics;
+use chronik_storage::partition::disk::Disk;
+use chronik_storage::partition::disk::admission::Admission;
+use chronik_storage::partition::disk::observer::DataObserver;
+use chronik_storage::partition::disk::profiles::ProfileTable;
+use chronik_storage::partition::replica::fetchers::Fetcher;
+use chronik_storage::partition::waiting::{Confirmation, Unconfirmed};
 use chronik_storage::partition::{Acknowledge, Partition};
-use chronik_storage::profiles::ProfileTable;
-use chronik_storage::waiting::{Confirmation, Unconfirmed};
 use chronik_storage::wal::{ChosenMode, Engine, FlushMode, WalOptions};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -409,7 +410,7 @@ async fn a_leader_that_is_copied_anew_hands_over_first() {
     let (members, id) = replicated_with(3_600_000, 2).await;
     let old = members[2].partition(id);
     append(&old, "a", Until::Committed).await.unwrap();
-    old.copy_anew(chronik_storage::replica::OwnRecords::GivenUp).unwrap();
+    old.copy_anew(chronik_storage::partition::replica::OwnRecords::GivenUp).unwrap();
     let is_back = || {
         let now = state(&members[2]);
         now.leader == BrokerId(1) && now.isr.len() == 3 && old.high_watermark() == 1

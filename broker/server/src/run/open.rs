@@ -9,20 +9,22 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use chronik_controller::{BrokerAnswer, BrokerRequest, Join, Registration};
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::log::ProducerBudget;
 use chronik_core::metadata::config::CORDONED;
-use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::metadata::{
     Changes, Listener as AdvertisedListener, LogDir, MetadataImage, SecurityProtocol,
 };
 use chronik_protocol::ids::{BrokerEpoch, Uuid};
-use chronik_storage::admission::Admission;
 use chronik_storage::clock::SystemClock;
-use chronik_storage::disk::{DataObserver, Disk};
+use chronik_storage::directory::identity;
+use chronik_storage::directory::identity::DirIdentity;
 use chronik_storage::handle::Logs;
-use chronik_storage::identity::{self, DirIdentity};
 use chronik_storage::logs::{self, LogManager};
-use chronik_storage::profiles::ProfileTable;
+use chronik_storage::partition::disk::Disk;
+use chronik_storage::partition::disk::admission::Admission;
+use chronik_storage::partition::disk::observer::DataObserver;
+use chronik_storage::partition::disk::profiles::ProfileTable;
 use chronik_storage::wal::{WalOptions, Workers};
 use chronik_tier::Store;
 use tokio::net::TcpListener;
@@ -105,7 +107,7 @@ pub(super) async fn open(
     }
     let (mut data_id, mut wal_id) =
         identity::open(&config.data_dir, &config.wal_dir, config.cluster_id.as_deref(), config.broker_id)?;
-    chronik_storage::trash::clear(&config.data_dir);
+    chronik_storage::partition::disk::trash::clear(&config.data_dir);
     let clock = Arc::new(SystemClock::open(&config.data_dir));
     let listeners = bind_all(&config).await?;
     let peers = listen_to_peers(&config, peer_connections, &data_id, metrics).await?;

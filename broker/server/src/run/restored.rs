@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use chronik_controller::{DiskClaim, Join};
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::DiskStart;
-use chronik_core::metadata::record::FEATURE_LEVEL;
 use chronik_core::plant;
 use chronik_protocol::ids::Uuid;
-use chronik_storage::identity::{self, DirIdentity};
-use chronik_storage::starts::Starts;
+use chronik_storage::directory::identity;
+use chronik_storage::directory::identity::DirIdentity;
+use chronik_storage::directory::starts::Starts;
 
 use crate::config::Config;
 use crate::health::Health;

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use chronik_controller::{BrokerRequest, require_level};
-use chronik_core::metadata::record::SECURITY_LEVEL;
-use chronik_core::security::users::Change;
+use chronik_core::controller::users::Change;
+use chronik_core::feature_level::SECURITY_LEVEL;
 
 use crate::quorum::MetadataStore;
 
@@ -27,7 +27,7 @@ pub fn add(data_dir: &Path, changes: &[Change]) -> Result<()> {
         lines += &(serde_json::to_string(change)? + "\n");
     }
     let write = || {
-        chronik_storage::durable::create_dir(data_dir)?;
+        chronik_storage::directory::durable::create_dir(data_dir)?;
         let mut file = File::options().append(true).create(true).mode(0o600).open(data_dir.join(FILE))?;
         file.write_all(lines.as_bytes())?;
         file.sync_all()?;

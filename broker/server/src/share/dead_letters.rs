@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
-use chronik_controller::dead_letter_topic;
-use chronik_controller::{BrokerRequest, ControllerError};
+use chronik_controller::{BrokerRequest, ControllerError, dead_letter_topic};
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::dead_letter::Letters;
 use chronik_coordinators::share::window::Delivery;
@@ -20,8 +19,8 @@ use chronik_protocol::record_batch::{
 };
 use chronik_storage::Blob;
 use chronik_storage::clock::now_ms;
-use chronik_storage::handle::{Acks, ReadError};
-use chronik_storage::partition::Acknowledge;
+use chronik_storage::handle::Acks;
+use chronik_storage::partition::{Acknowledge, ReadError};
 use kafka_protocol::error::ResponseError;
 use tokio::time::{sleep, timeout};
 

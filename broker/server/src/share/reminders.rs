@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chronik_coordinators::share::ShareKey;
 use chronik_coordinators::share::state::Shard;
-use chronik_core::metadata::record::REMINDERS_LEVEL;
+use chronik_core::feature_level::REMINDERS_LEVEL;
 use chronik_protocol::ids::BrokerId;
 use tokio::time::sleep;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chronik_core::metadata::record::TIER_LEVEL;
+use chronik_core::feature_level::TIER_LEVEL;
 use chronik_core::metadata::tier::TierOwner;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::setting;

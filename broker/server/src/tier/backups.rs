@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use chronik_core::feature_level::BACKUP_DETAILS_LEVEL;
 use chronik_core::link::status::some_of;
 use chronik_core::metadata::config::tier::RESTORE_NAME;
-use chronik_core::metadata::record::BACKUP_DETAILS_LEVEL;
 use chronik_core::setting;
 use chronik_core::tier::{Backup, BackupDetails, RecoveryPoints};
 use chronik_storage::clock::now_ms;

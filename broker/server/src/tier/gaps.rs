@@ -3,10 +3,10 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-use chronik_core::metadata::record::BACKUP_DETAILS_LEVEL;
+use chronik_core::feature_level::BACKUP_DETAILS_LEVEL;
 use chronik_core::tier::{Head, ObjectId, TierOp, TierState};
 use chronik_protocol::ids::Offset;
-use chronik_storage::tier::Uploadable;
+use chronik_storage::partition::tier::Uploadable;
 
 use super::Failure;
 use super::leaders::Led;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use chronik_controller::BrokerRequest;
-use chronik_core::metadata::record::BACKUP_HISTORY_LEVEL;
+use chronik_core::feature_level::BACKUP_HISTORY_LEVEL;
 use chronik_core::metadata::tier::{BackupHistory, TierOwner};
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_protocol::ids::Uuid;

@@ -16,7 +16,7 @@ pub(super) struct Lag {
     seen: Instant,
     /// About the size of the records that wait.
     pub bytes: u64,
-    /// [`chronik_storage::tier::Uploadable::committed_bytes`] when it was last seen.
+    /// [`chronik_storage::partition::tier::Uploadable::committed_bytes`] when it was last seen.
     committed_bytes: Option<u64>,
 }
 

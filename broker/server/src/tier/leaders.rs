@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use chronik_controller::TierChange;
-use chronik_core::metadata::image::INTERNAL_TOPICS;
+use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::metadata::{Changes, MetadataImage};
 use chronik_core::tier::{TierOp, TierState};
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_storage::partition::Partition;
-use chronik_storage::tier::Uploadable;
+use chronik_storage::partition::tier::Uploadable;
 use chronik_tier::Directory;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};

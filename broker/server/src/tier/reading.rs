@@ -3,9 +3,9 @@
 use chronik_controller::TierChange;
 use chronik_core::tier::{Entry, TierOp};
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
-use chronik_storage::handle::{BoxFuture, ReadBytes, ReadError};
-use chronik_storage::partition::DeleteRefused;
-use chronik_storage::tier::{LatestTimestamp, TieredLog};
+use chronik_storage::BoxFuture;
+use chronik_storage::partition::tier::{LatestTimestamp, TieredLog};
+use chronik_storage::partition::{DeleteRefused, ReadBytes, ReadError};
 use chronik_tier::{Directory, TierError};
 
 use super::Tier;
@@ -54,7 +54,7 @@ impl Tier {
     }
 }
 
-impl chronik_storage::tier::Tier for Tier {
+impl chronik_storage::partition::tier::Tier for Tier {
     fn is_verified(&self) -> bool {
         self.may_write()
     }

@@ -12,8 +12,9 @@ use chronik_core::tier::object::CHUNK_BYTES;
 use chronik_core::tier::{Footer, Head, Manifest, ObjectBuilder, ObjectId, TierOp, TierState};
 use chronik_protocol::ids::{Offset, Uuid};
 use chronik_storage::clock::now_ms;
-use chronik_storage::handle::{Logs, ReadError};
-use chronik_storage::tier::Uploadable;
+use chronik_storage::handle::Logs;
+use chronik_storage::partition::ReadError;
+use chronik_storage::partition::tier::Uploadable;
 use chronik_tier::TierError;
 use tokio::time::{Instant, sleep};
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chronik_protocol::ids::{BrokerId, Uuid};
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 

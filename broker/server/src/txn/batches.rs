@@ -153,7 +153,7 @@ impl PeerSession {
 #[cfg(test)]
 mod tests {
     use chronik_coordinators::txn::Producer;
-    use chronik_storage::handle::BoxFuture;
+    use chronik_storage::BoxFuture;
     use tokio::sync::mpsc;
 
     use super::*;

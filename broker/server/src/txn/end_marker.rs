@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::image::OFFSETS_TOPIC;
 use chronik_protocol::ids::BrokerId;
+use chronik_storage::BoxFuture;
 use chronik_storage::clock::now_ms;
+use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::LedPartition;
-use chronik_storage::handle::{BoxFuture, Logs};
 use kafka_protocol::error::ResponseError;
 
 use crate::group;

@@ -6,10 +6,10 @@
 //! other by [`remote`].
 
 mod answers;
+pub mod backoff;
 pub mod batches;
 pub mod end_marker;
 mod markers;
-pub mod patience;
 pub mod remote;
 pub mod verifier;
 
@@ -23,13 +23,14 @@ use chronik_coordinators::txn::{
     Answer, Call, Markers, Producer, Shard, Step, Ticket, TransactionVersion, TxnConfig,
 };
 use chronik_core::clock::Now;
+use chronik_core::internal_topics::TRANSACTIONS_TOPIC;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::BrokerSetting;
-use chronik_core::metadata::image::{NO_LEADER, TRANSACTIONS_TOPIC};
-use chronik_core::plant;
-use chronik_core::setting;
+use chronik_core::metadata::image::NO_LEADER;
+use chronik_core::{plant, setting};
 use chronik_protocol::ids::{BrokerId, ProducerId};
-use chronik_storage::handle::{BoxFuture, Logs};
+use chronik_storage::BoxFuture;
+use chronik_storage::handle::Logs;
 use end_marker::MarkerLog;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;

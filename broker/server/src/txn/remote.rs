@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_protocol::ids::BrokerId;
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 use kafka_protocol::error::ResponseError;
 
 use crate::peer::message::transactions::{TransactionAnswers, TransactionBatch};

@@ -1,7 +1,7 @@
 //! Verification that a partition is part of a producer's transaction (KIP-890).
 
 use chronik_protocol::ids::{ProducerEpoch, ProducerId};
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{TopicName, TransactionalId};
 

@@ -6,8 +6,9 @@ use chronik_server::admin::TierStatus;
 use tokio::time::sleep;
 
 use super::operator::Operator;
+use crate::os::now;
 use crate::report::ensure;
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 
 /// The conditions of the chart's alerts, for the metrics of one broker.
 fn is_alert_firing(page: &str) -> bool {

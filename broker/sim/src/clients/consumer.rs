@@ -19,10 +19,10 @@ use super::{Route, name_of};
 use crate::cluster::partitions_of;
 use crate::mix::{Fault, Feature};
 use crate::oracle::{Partition, Read, RecordId, Topic};
-use crate::os::HostId;
+use crate::os::{HostId, now};
 use crate::random::{number, one_in, pause, pick};
 use crate::report::{ensure, fail};
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 
 /// Responses are empty while a download waits for memory, which other downloads may hold for five seconds.
 const TIER_PATIENCE: Duration = Duration::from_secs(10);

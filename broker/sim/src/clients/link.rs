@@ -28,10 +28,10 @@ use super::{Route, text};
 use crate::faults::STORM;
 use crate::mix::{Fault, Feature};
 use crate::oracle::RecordId;
-use crate::os::world;
+use crate::os::{now, world};
 use crate::random::{number, one_in, pause};
 use crate::report::{count_feature, ensure};
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 use crate::source;
 
 const TOPIC: &str = "linked";

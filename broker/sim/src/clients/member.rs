@@ -19,9 +19,10 @@ use super::route::Answer;
 use super::{Route, name_of, text};
 use crate::mix::Feature;
 use crate::oracle::{Ownership, Topic};
+use crate::os::now;
 use crate::random::{number, one_in, pause, pick};
 use crate::report::{count_feature, ensure};
-use crate::run::{Run, now};
+use crate::run::Run;
 
 const SESSION: Duration = Duration::from_secs(6);
 

@@ -134,7 +134,7 @@ pub async fn check_all(run: &Run) {
 
 /// Checks all partitions of a restored cluster, and writes to them.
 pub async fn check_restored(run: &Run, backup: &MetadataImage, recovery_point_ms: Option<i64>) {
-    let has_groups = backup.topic(chronik_core::metadata::image::OFFSETS_TOPIC).is_some();
+    let has_groups = backup.topic(chronik_core::internal_topics::OFFSETS_TOPIC).is_some();
     let recovery_point_ms = recovery_point_ms.max(if has_groups {
         offsets::check_restored(run, recovery_point_ms).await
     } else {

@@ -13,9 +13,10 @@ use super::route::Answer;
 use super::{Route, text};
 use crate::mix::Feature;
 use crate::oracle::Topic;
+use crate::os::now;
 use crate::random::pause;
 use crate::report::{count_feature, ensure};
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 
 /// Which offset is committed does not matter.
 pub const OFFSET: i64 = 7;

@@ -12,10 +12,10 @@ use uuid::Uuid;
 use crate::cluster::{ADMIN_PORT, TOKEN};
 use crate::faults::STORM;
 use crate::mix::Feature;
-use crate::os::{HostId, address_of};
+use crate::os::{HostId, address_of, now};
 use crate::random::{pause, pick};
 use crate::report::{count_feature, ensure};
-use crate::run::{Run, now};
+use crate::run::Run;
 
 const LEASE: &str = "disruption-lease";
 

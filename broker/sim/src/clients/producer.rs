@@ -15,9 +15,10 @@ use super::route::Answer;
 use super::{Route, name_of};
 use crate::mix::Feature;
 use crate::oracle::{Partition, RecordId, Topic, TransactionId};
+use crate::os::now;
 use crate::random::{number, one_in, pause, pick};
 use crate::report::{count_feature, ensure};
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 
 /// The first version with ids of topics. Like 12, it adds a partition to a transaction by itself.
 pub const BY_ID: i16 = 13;

@@ -10,9 +10,9 @@ use tokio::time::sleep;
 use super::consumer::id_of;
 use crate::cluster::DATA_DIR;
 use crate::oracle::{Read, RecordId};
-use crate::os::{HostId, world};
+use crate::os::{HostId, now, world};
 use crate::report::ensure;
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 
 fn saved_by(broker: HostId) -> Vec<RecordId> {
     let files: Vec<Vec<u8>> = world(|world| {

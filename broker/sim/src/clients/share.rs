@@ -24,10 +24,10 @@ use super::consumer::{fetch, id_of, list_offset, visible};
 use super::{Route, name_of, text};
 use crate::mix::Feature;
 use crate::oracle::{Partition, Read, Topic};
-use crate::os::HostId;
+use crate::os::{HostId, now};
 use crate::random::{number, one_in, pause};
 use crate::report::{count_feature, ensure, fail};
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 
 const GROUP: &str = "workers";
 const DEAD_LETTERS: &str = "dlq.workers";

@@ -20,9 +20,10 @@ use super::route::Answer;
 use super::{Route, name_of, text};
 use crate::mix::Feature;
 use crate::oracle::{Outcome, Partition, Topic, TransactionId};
+use crate::os::now;
 use crate::random::{number, one_in, pause, pick};
 use crate::report::{count_feature, ensure, fail};
-use crate::run::{Run, now};
+use crate::run::Run;
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The last version of Produce that needs AddPartitionsToTxn.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Outcome, Records, TransactionId};
+use crate::os::now;
 use crate::report::ensure;
-use crate::run::now;
 
 /// A member's claim to a partition, from the moment at which it was assigned.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Partition;
+use crate::os::now;
 use crate::report::ensure;
-use crate::run::now;
 
 type Place = (Partition, i64);
 

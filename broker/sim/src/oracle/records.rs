@@ -7,12 +7,10 @@ use std::time::Duration;
 use chronik_storage::clock::now_ms;
 use uuid::Uuid;
 
-use crate::cluster::BROKERS_MAX;
-use crate::mix::{Fault, Feature, Mix};
-use crate::os::world;
+use crate::mix::{BROKERS_MAX, Fault, Feature, Mix};
+use crate::os::{now, world};
 use crate::random::one_in;
 use crate::report::{count_feature, ensure, fail};
-use crate::run::now;
 
 pub type RecordId = usize;
 pub type TransactionId = usize;

@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use chronik_faultfs::seed::Seed;
 use chronik_faultfs::state::CutMode;
-
 pub use files::Disk;
 pub use net::{Cut, address_of};
 pub use threads::{enter, exit_process, spawn_process};
@@ -221,4 +220,9 @@ impl World {
     pub fn set_paused(&mut self, host: HostId, is_paused: bool) {
         self.hosts[host].is_paused = is_paused;
     }
+}
+
+/// The time since the start of the run.
+pub fn now() -> Duration {
+    world(|world| world.elapsed())
 }

@@ -12,13 +12,14 @@ use chronik_core::wal::profile::AckMode;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchSummary, Verified};
 
-use super::{
-    Acks, BoxFuture, FoundOffset, Listeners, Offsets, PartitionHandle, Produced, ReadBytes, ReadError,
-};
+use super::{Acks, Offsets, PartitionHandle, Produced};
+use crate::BoxFuture;
 use crate::metrics::Traffic;
-use crate::partition::{DeleteRefused, Partition, Refused, check_own};
-use crate::replica::{CopyRefused, OwnRecords};
-use crate::waiting::Confirmation;
+use crate::partition::replica::{CopyRefused, OwnRecords};
+use crate::partition::waiting::Confirmation;
+use crate::partition::{
+    DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused, check_own,
+};
 
 async fn produce(
     partition: Arc<Partition>,

@@ -1,29 +1,24 @@
 //! [`PartitionHandle`]: all that handlers and coordinators can do with a partition on this broker. [`led`] finds it.
 
 pub mod led;
-mod listeners;
 mod local;
+pub(crate) mod repair;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::log::{AbortedTransaction, ActiveProducer};
+use chronik_core::log::ActiveProducer;
 use chronik_core::metadata::TopicConfig;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_protocol::record_batch::{BatchSummary, Verified};
-use kafka_protocol::error::ResponseError;
-use thiserror::Error;
 
-pub use self::listeners::{ListenerId, Listeners};
+use crate::BoxFuture;
 use crate::clock::SystemClock;
 use crate::metrics::{ProfileMetrics, Traffic};
-use crate::partition::{Accepted, DeleteRefused, Refused};
-use crate::replica::CopyRefused;
-use crate::waiting::Confirmation;
-
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+use crate::partition::replica::CopyRefused;
+use crate::partition::waiting::Confirmation;
+use crate::partition::{Accepted, DeleteRefused, FoundOffset, Listeners, ReadBytes, ReadError, Refused};
 
 /// The partitions of which this broker has a replica. They are found by [`led`] only.
 pub trait Logs: Send + Sync {
@@ -79,73 +74,6 @@ pub struct Offsets {
     pub leader_epoch: LeaderEpoch,
     /// The bytes of all batches below the high watermark, counted from an arbitrary start.
     pub committed_bytes: u64,
-}
-
-/// Complete batches, as stored.
-#[derive(Clone, Debug, Default)]
-pub struct ReadBytes {
-    /// The buffers, to be sent in this order.
-    pub pieces: Vec<Bytes>,
-    /// For `read_committed`: the aborted transactions, whose records the consumer skips.
-    pub aborted: Vec<AbortedTransaction>,
-}
-
-impl ReadBytes {
-    pub fn len(&self) -> usize {
-        self.pieces.iter().map(Bytes::len).sum()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.pieces.iter().all(Bytes::is_empty)
-    }
-}
-
-/// The result of looking up an offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FoundOffset {
-    /// -1 if the lookup was not by timestamp.
-    pub timestamp: i64,
-    pub offset: Offset,
-    pub leader_epoch: LeaderEpoch,
-}
-
-/// Why a partition could not be read.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum ReadError {
-    #[error("offset {offset} is outside of the log, {log_start} to {log_end}")]
-    OutOfRange { offset: Offset, log_start: Offset, log_end: Offset },
-    /// The partition is being deleted or moved to another leader.
-    #[error("this broker does not lead the partition now")]
-    NotLeader,
-    #[error("the partition's data cannot be read: {0}")]
-    Storage(String),
-    /// These records are known to be damaged, which has already been logged.
-    #[error("the partition's data is damaged: {0}")]
-    Damaged(String),
-    /// These records are damaged, and will probably be there again in a moment.
-    #[error("a damaged segment is being repaired")]
-    Repairing,
-    /// The reason has already been logged.
-    #[error("the tier cannot be read at the moment")]
-    TierUnavailable,
-}
-
-impl ReadError {
-    /// Returns Kafka's error for the client, and logs the details.
-    pub fn respond(self, partition: TopicIdPartition, offset: Option<Offset>) -> ResponseError {
-        match self {
-            ReadError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
-            ReadError::NotLeader => ResponseError::NotLeaderOrFollower,
-            ReadError::Damaged(_) | ReadError::Repairing | ReadError::TierUnavailable => {
-                tracing::debug!(%partition, offset, "{self}");
-                ResponseError::KafkaStorageError
-            }
-            ReadError::Storage(_) => {
-                tracing::error!(%partition, offset, "{self}");
-                ResponseError::KafkaStorageError
-            }
-        }
-    }
 }
 
 /// One partition on this broker.

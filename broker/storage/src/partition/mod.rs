@@ -3,9 +3,18 @@
 //! Appends run on the task of a connection, completed flushes are reported by the WAL thread. Both hold the lock for less
 //! than a microsecond, and never across an await.
 
-mod room;
+mod backpressure;
+pub mod changed;
+pub mod disk;
+pub(crate) mod listeners;
+pub mod read;
+pub mod repair;
+pub mod replica;
 mod shared_ids;
+pub mod tier;
+pub mod waiting;
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
@@ -27,14 +36,14 @@ use chronik_protocol::record_batch::{
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
-use crate::free_space;
-use crate::handle::Listeners;
-use crate::logs::Disk;
+pub use self::listeners::{ListenerId, Listeners};
+pub use self::read::results::{FoundOffset, ReadBytes, ReadError};
 use crate::metrics::Traffic;
-use crate::profiles::ProfileEntry;
-use crate::replica::Assignment;
+use crate::partition::disk::profiles::ProfileEntry;
+use crate::partition::disk::{Disk, free_space};
+use crate::partition::replica::Assignment;
+use crate::partition::waiting::{Confirmation, Unconfirmed, Waiter};
 use crate::segments::Segments;
-use crate::waiting::{Confirmation, Unconfirmed, Waiter};
 use crate::wal::{Entry, LoggedRun, WalClient};
 
 /// The settings in effect for a partition; replaced as a whole.
@@ -137,7 +146,7 @@ pub struct Partition {
     pub(super) acknowledges_early: AtomicBool,
     /// Whether the log has a state in the tier, for use without the lock.
     pub(super) uses_tier: AtomicBool,
-    /// The number of [`crate::tier::CopyHold`]s.
+    /// The number of [`crate::partition::tier::CopyHold`]s.
     pub(super) tier_copies: AtomicU32,
     on_disk: Mutex<OnDisk>,
     pub(super) listeners: Listeners,
@@ -383,7 +392,7 @@ impl Partition {
     /// As [`Partition::begin_deletion`].
     pub fn delete_before(self: &Arc<Self>, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
         let mut state = self.state();
-        if (state.log.deletable_end(&self.settings().topic.tier)..state.log.high_watermark())
+        if (state.log.deletable_end(self.settings().topic.tier.is_enabled)..state.log.high_watermark())
             .contains(&offset.saturating_sub(1))
         {
             // The tier was turned on after the client's request began. It asks again.
@@ -619,11 +628,32 @@ impl WalClient for Partition {
             }
             Ok(Effect::None | Effect::Truncated) => {}
             // The entry was made from this very log, so its state can no longer be trusted. A restart rebuilds it from the disk.
-Err(e) => panic!("a durable WAL entry does not match the log of {}: {e}", self.name()),
+            Err(e) => panic!("a durable WAL entry does not match the log of {}: {e}", self.name()),
         }
     }
 
     fn failed(self: Arc<Self>) {
         self.close(Closed::Failed);
+    }
+}
+
+pub type PartitionMap = ArcSwap<HashMap<TopicIdPartition, Arc<Partition>>>;
+
+/// The right to write the next revisions of a partition's segments: the cleaner and a repair would give them the same names.
+pub(super) struct Claim<'a>(&'a Partition);
+
+impl Partition {
+    /// `None` while another thread has the claim.
+    pub(super) fn claim_segments(&self) -> Option<Claim<'_>> {
+        if std::mem::replace(&mut self.on_disk().segments.is_claimed, true) {
+            return None;
+        }
+        Some(Claim(self))
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.on_disk().segments.is_claimed = false;
     }
 }

@@ -14,10 +14,9 @@ use chronik_core::log::{AppendError, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, BatchSummary, Stamp};
 
-use super::{Accepted, Partition, Refused, check_open};
-use crate::handle::ReadError;
-use crate::read::with_records;
-use crate::waiting::Confirmation;
+use super::read::with_records;
+use super::waiting::Confirmation;
+use super::{Accepted, Partition, ReadError, Refused, check_open};
 
 /// For the original, which may be in the tier. The producer's connection waits meanwhile.
 const READ_LIMIT: Duration = Duration::from_secs(1);

@@ -16,12 +16,12 @@ use chronik_protocol::record_batch::{BatchHeader, patch_base};
 
 use super::model::{Batch, Expected, Log, Pass};
 use super::{Kind, NewBatch, Op, TOPICS};
-use crate::copying::Copying;
-use crate::handle::{PartitionHandle, ReadError};
-use crate::partition::{Acknowledge, DeleteRefused, Partition, Refused};
+use crate::handle::PartitionHandle;
+use crate::partition::waiting::Confirmation;
+use crate::partition::{Acknowledge, DeleteRefused, Partition, ReadError, Refused};
 use crate::segments::files_of;
 use crate::testing::{Debris, Obstacles, TestStorage};
-use crate::waiting::Confirmation;
+use crate::upkeep::segment_writer::copying::Copying;
 
 const DELETE_RETENTION_MS: i64 = 300_000;
 

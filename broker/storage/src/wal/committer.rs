@@ -27,7 +27,7 @@ use super::{
     Entry, FlushMode, GroupFacts, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
     at, files,
 };
-use crate::priority::request_short_slices;
+use crate::threads::priority::request_short_slices;
 
 type Commit = GroupCommit<Arc<dyn WalClient>, Bytes>;
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::FlushMode;
-use crate::priority::request_short_slices;
+use crate::threads::priority::request_short_slices;
 
 /// The configured engine (`chronik.wal.engine`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use chronik_core::wal::pacing::Pressure;
 use chronik_core::wal::recovery::{Media, Unreadable};
 
 use super::buffer::AlignedBuf;
+use super::filesystem::overwrite_in_place;
 use super::{FlushMode, Pacer};
-use crate::filesystem::overwrite_in_place;
 
 pub fn file_name(slot: u32) -> String {
     format!("{slot:05}.wal")

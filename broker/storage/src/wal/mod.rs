@@ -7,6 +7,7 @@ pub mod buffer;
 pub mod committer;
 pub mod engine;
 pub mod files;
+pub mod filesystem;
 pub mod inbox;
 mod mode;
 pub mod pacer;

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use super::Input;
+use crate::cluster::desired::settings;
 use crate::cluster::names::CONFIG_FILE;
-use crate::cluster::{security, settings};
+use crate::cluster::security;
 
 pub fn text(input: &Input<'_>) -> Result<String, serde_yaml::Error> {
     let mut settings = settings::static_settings(&input.cluster.spec, input.cluster_id);

@@ -4,6 +4,7 @@ mod access;
 mod config_map;
 mod disruption;
 mod network;
+pub(crate) mod old_listeners;
 mod passthrough;
 mod pod;
 mod scheduling;
@@ -13,21 +14,20 @@ mod stateful_set;
 #[cfg(test)]
 pub mod tests;
 
+pub use access::token_secret;
+pub use disruption::build as disruption_budget;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-
-use crate::context::Options;
-use crate::crd::ChronikCluster;
-
-use super::names::Names;
-use super::security::PeerTls;
-
-pub use access::token_secret;
-pub use disruption::build as disruption_budget;
 pub use passthrough::Route;
 pub use pod::default_resources;
+
+use super::desired::settings::config_hash;
+use super::names::Names;
+use super::observed::peer_tls::PeerTls;
+use crate::context::Options;
+use crate::crd::ChronikCluster;
 
 /// Everything that the objects depend on.
 pub struct Input<'a> {
@@ -60,10 +60,6 @@ pub struct Objects {
     pub disruption_budget: Option<PodDisruptionBudget>,
     /// One for each pool, in the same order.
     pub stateful_sets: Vec<StatefulSet>,
-}
-
-pub fn config_hash(config: &str) -> String {
-    format!("{:016x}", crate::context::fnv(config.as_bytes()))
 }
 
 pub fn objects(input: &Input<'_>) -> Result<Objects, serde_yaml::Error> {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::Input;
 use super::services::broker_annotations;
-use crate::cluster::address::BROKER_ID;
+use crate::cluster::desired::address::BROKER_ID;
 use crate::cluster::names;
 use crate::crd::cluster::{Listener, ListenerType};
 

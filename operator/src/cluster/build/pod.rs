@@ -18,12 +18,12 @@ use super::{Input, scheduling};
 use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::certificates::brokers_secret;
+use crate::cluster::desired::{settings, template, tier};
 use crate::cluster::names::{
     ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA,
     EXPECTED_BROKERS, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME, PEER_PORT, PEER_TLS, RACK, SPEC_HASH,
     TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL, has_peer_port,
 };
-use crate::cluster::{settings, template, tier};
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
 /// The user and group of the broker's image.

@@ -10,7 +10,8 @@ use kube::api::ObjectMeta;
 use super::Input;
 use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
-use crate::cluster::{address, names};
+use crate::cluster::desired::address;
+use crate::cluster::names;
 use crate::crd::cluster::{Listener, ListenerType};
 
 pub fn build(input: &Input<'_>) -> Vec<Service> {

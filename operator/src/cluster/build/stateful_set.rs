@@ -14,8 +14,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::ObjectMeta;
 
 use super::{Input, pod};
+use crate::cluster::desired::{metadata, storage};
 use crate::cluster::names::CLUSTER_ID;
-use crate::cluster::{metadata, storage};
 use crate::crd::cluster::{DeletionPolicy, Pool, Volume};
 
 pub fn build(input: &Input<'_>, pool: &Pool, config_hash: &str) -> StatefulSet {

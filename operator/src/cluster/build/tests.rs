@@ -204,7 +204,7 @@ fn a_tier_gives_settings_and_mounts_its_secrets() {
         (Some(serde_json::from_str(tier).unwrap()), Some("old".into()));
     cluster.spec.restore_at = Some("2026-11-23T15:04:05Z".into());
     cluster.spec.restore_choice = Some(crate::crd::cluster::RestoreChoice::Newest);
-    let settings = crate::cluster::settings::static_settings(&cluster.spec, "id");
+    let settings = crate::cluster::desired::settings::static_settings(&cluster.spec, "id");
     let pod = objects_of(&cluster).stateful_sets.remove(0).spec.unwrap().template.spec.unwrap();
     let secret_at = |path: &str| {
         let mount = pod.containers[0].volume_mounts.iter().flatten().find(|it| it.mount_path == path)?;
@@ -229,7 +229,7 @@ fn a_tier_gives_settings_and_mounts_its_secrets() {
         ))
     );
     assert_eq!(
-        crate::cluster::settings::live(&cluster.spec, None).settings["chronik.tier.all.topics"],
+        crate::cluster::desired::settings::live(&cluster.spec, None).settings["chronik.tier.all.topics"],
         "true"
     );
 }

@@ -4,7 +4,7 @@ use chronik_client::Move;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::broker::admin::{ClusterBroker, PostRestart, Progress, SafetyCheck};
-use crate::cluster::facts::{Answer, PodFacts};
+use crate::cluster::observed::facts::{Answer, PodFacts};
 use crate::crd::cluster::{OnNodeLost, Operation, Restart, Unavoidable, Window};
 
 /// The state of one broker.

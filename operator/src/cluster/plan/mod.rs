@@ -15,12 +15,13 @@ mod window;
 mod tests;
 
 use chronik_client::Move;
+pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Spread, Wanted};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+pub use roll::Delete;
 
 use crate::broker::admin::{Maintenance, SafetyCheck};
 use crate::crd::cluster::{Operation, OperationKind, Step, Unavoidable};
-pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Spread, Wanted};
-pub use roll::{Cause, Delete};
+pub use crate::restart_cause::Cause;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Decision {

@@ -3,14 +3,15 @@
 //! New brokers join by themselves, and then get their share of the partitions. Those that leave are decommissioned together, so
 //! that nothing is copied twice. Then each in turn is stopped and unregistered, and its claims are deleted.
 
-use chronik_core::metadata::record::MAINTENANCE_LEVEL;
+use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use k8s_openapi::jiff::SignedDuration;
 
 use super::waiting::{left, objections, pending, unsettled};
-use super::{Action, Broker, Cause, Claim, Decision, Delete, Input};
+use super::{Action, Broker, Claim, Decision, Delete, Input};
 use crate::broker::admin::Maintenance;
-use crate::cluster::nodes::how_to_give_up;
+use crate::cluster::observed::nodes::how_to_give_up;
 use crate::crd::cluster::{OperationKind, Step};
+use crate::restart_cause::Cause;
 
 /// If an evicted pod gets the node back, the next attempt waits this long.
 const EVICT_AFTER: SignedDuration = SignedDuration::from_mins(1);

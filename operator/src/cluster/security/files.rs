@@ -9,9 +9,9 @@ use kube::ResourceExt;
 
 use super::keys::Keys;
 use crate::certificates::{self, OPERATOR_FILE, Purpose, Usage};
-use crate::cluster::address;
-use crate::cluster::facts::{Facts, PodFacts};
+use crate::cluster::desired::address;
 use crate::cluster::names::{self, ADVERTISED, CONFIG_FILE, Names, TLS_DIR};
+use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, ListenerType};
 
@@ -111,7 +111,7 @@ impl Input<'_> {
     fn may_be_in_use(&self, file: &str) -> bool {
         let config = self.facts.config_map.as_ref().and_then(|map| map.data.as_ref()?.get(CONFIG_FILE));
         let Some(config) = config else { return true };
-        let hash = crate::cluster::build::config_hash(config);
+        let hash = crate::cluster::desired::settings::config_hash(config);
         file == ADMIN
             || config.contains(file)
             || self.facts.pods.values().any(|pod| PodFacts::of(pod).config_hash.as_ref() != Some(&hash))

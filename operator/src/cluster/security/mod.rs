@@ -1,12 +1,7 @@
 //! What a secured cluster has in addition: certificates, TLS between brokers, and a listener for the operator.
 
-mod files;
-mod keys;
-mod peers;
-mod secrets;
+pub(super) mod files;
+pub(super) mod keys;
 pub mod settings;
 #[cfg(test)]
 mod tests;
-
-pub use peers::{PeerTls, uses_operator_listener};
-pub use secrets::{Outcome, maintain};

@@ -5,14 +5,16 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{from_value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::PeerTls::{self, Allowed, Disabled, Preferred, Required};
 use super::files::{ADMIN, Files, Input, PEER};
 use super::keys::{Keys, Moment};
-use super::{secrets, settings, uses_operator_listener};
+use super::settings;
 use crate::certificates::{Authority, OPERATOR_FILE, Purpose, Usage, covers, expiry};
+use crate::cluster::apply::secrets;
 use crate::cluster::build::tests::{objects_of, secured, small};
-use crate::cluster::facts::Facts;
 use crate::cluster::names::{Names, PEER_TLS, TLS_DIR};
+use crate::cluster::observed::facts::Facts;
+use crate::cluster::observed::peer_tls::PeerTls::{Allowed, Disabled, Preferred, Required};
+use crate::cluster::observed::peer_tls::{PeerTls, uses_operator_listener};
 use crate::crd::ChronikCluster;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);

@@ -2,12 +2,16 @@
 
 use k8s_openapi::jiff::SignedDuration;
 
-use super::{Blocker, GROWING, Input, POD_REFUSED, Why};
-use crate::cluster::facts::{NotRunning, PodFacts};
-use crate::cluster::placement::recorded_disk;
+use super::{GROWING, Input, POD_REFUSED, Why};
+use crate::cluster::apply::live;
+use crate::cluster::blocker::Blocker;
+use crate::cluster::desired::placement::recorded_disk;
+use crate::cluster::desired::storage;
+use crate::cluster::desired::storage::is_default;
+use crate::cluster::names;
+use crate::cluster::observed::facts::{NotRunning, PodFacts};
+use crate::cluster::observed::{nodes, replacement};
 use crate::cluster::plan::ConfigVerdict;
-use crate::cluster::storage::{self, is_default};
-use crate::cluster::{live, names, nodes, replacement};
 use crate::crd::cluster::{BrokerStatus, OperationKind};
 
 /// How long a volume may grow until this counts as a problem.

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::*;
 use crate::broker::admin::{self, ClusterBroker, Identity, Readiness};
 use crate::cluster::build::tests::{outside, small};
-use crate::cluster::facts::testing::{container, pod};
+use crate::cluster::observed::facts::testing::{container, pod};
 use crate::crd::cluster::{Operation, OperationKind, Step};
 
 /// The input of `status`, as owned values.

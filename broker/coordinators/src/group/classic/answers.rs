@@ -31,7 +31,7 @@ impl PendingJoin {
     }
 }
 
-pub(super) fn sync_error(error: ResponseError) -> SyncGroupResponse {
+pub(crate) fn sync_error(error: ResponseError) -> SyncGroupResponse {
     SyncGroupResponse::default().with_error_code(error.code())
 }
 

@@ -8,14 +8,15 @@ use uuid::Uuid;
 use super::super::context::{Context, own, own_bytes};
 use super::super::{Caller, GroupConfig, record};
 use super::answers::PendingJoin;
-use super::{ClassicGroup, Member, Protocol, State};
+use super::{ClassicGroup, Member, State};
+use crate::group::record::group::Protocol;
 
 /// How long a new member's JoinGroup may stay pending (Kafka: `classicGroupNewMemberJoinTimeoutMs`). The member sends
 /// no heartbeats meanwhile, and the coordinator does not notice a broken connection.
 const NEW_MEMBER_JOIN_TIMEOUT_MS: i32 = 5 * 60 * 1000;
 
 /// A JoinGroup request and its context.
-pub(super) struct Joining {
+pub(crate) struct Joining {
     waiting: PendingJoin,
     member_id: StrBytes,
     instance_id: Option<StrBytes>,
@@ -79,7 +80,7 @@ impl Joining {
 }
 
 impl ClassicGroup {
-    pub(super) fn join(&mut self, ctx: &mut Context<'_>, joining: Joining) {
+    pub(crate) fn join(&mut self, ctx: &mut Context<'_>, joining: Joining) {
         if !self.has_room_for(ctx.config, &joining.member_id) {
             self.remove(ctx, &joining.member_id);
             joining.waiting.reject(ctx, StrBytes::new(), ResponseError::GroupMaxSizeReached);

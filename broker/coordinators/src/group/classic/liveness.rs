@@ -10,7 +10,7 @@ use super::super::context::Context;
 use super::{ClassicGroup, State};
 
 impl ClassicGroup {
-    pub(super) fn heartbeat(
+    pub(crate) fn heartbeat(
         &self,
         ctx: &mut Context<'_>,
         request: &HeartbeatRequest,
@@ -84,7 +84,7 @@ impl ClassicGroup {
         }
     }
 
-    pub(super) fn leave(&mut self, ctx: &mut Context<'_>, leaving: &[MemberIdentity]) -> LeaveGroupResponse {
+    pub(crate) fn leave(&mut self, ctx: &mut Context<'_>, leaving: &[MemberIdentity]) -> LeaveGroupResponse {
         let mut any_left = false;
         let mut members = Vec::with_capacity(leaving.len());
         for identity in leaving {

@@ -8,13 +8,7 @@ use super::super::context::Context;
 use super::super::record::MemberValue;
 use super::super::{Answer, Ticket};
 use super::answers::{PendingJoin, sync_error};
-
-/// An assignment protocol that a member supports, with the member's metadata for it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) struct Protocol {
-    pub name: StrBytes,
-    pub metadata: Bytes,
-}
+use crate::group::record::group::Protocol;
 
 #[derive(Clone, Debug)]
 pub(in super::super) struct Member {

@@ -10,13 +10,12 @@
 //!
 //! There is no state Dead as in Kafka: dead groups are removed.
 
-mod answers;
-mod join;
+pub(super) mod answers;
+pub(super) mod join;
 mod liveness;
 mod member;
 mod protocols;
 mod rebalance;
-mod requests;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,8 +24,7 @@ use chronik_core::plant;
 pub(super) use join::protocols_of;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
-pub(super) use member::{Member, Protocol};
-pub(super) use requests::{heartbeat, join_group, leave_group, sync_group};
+pub(super) use member::Member;
 
 use super::context::Context;
 use super::record::{self, GroupValue, MemberValue};

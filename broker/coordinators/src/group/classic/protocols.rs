@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::embedded::Subscription;
-use super::{CONSUMER, ClassicGroup, Protocol};
+use super::{CONSUMER, ClassicGroup};
+use crate::group::record::group::Protocol;
 
 impl ClassicGroup {
     pub(super) fn add_protocols(&mut self, protocols: &[Protocol]) {

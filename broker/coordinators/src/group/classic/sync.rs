@@ -15,7 +15,7 @@ use super::answers::sync_error;
 use super::{ClassicGroup, State};
 
 impl ClassicGroup {
-    pub(super) fn sync(&mut self, ctx: &mut Context<'_>, ticket: Ticket, request: &SyncGroupRequest) {
+    pub(crate) fn sync(&mut self, ctx: &mut Context<'_>, ticket: Ticket, request: &SyncGroupRequest) {
         if let Err(error) = self.validate_sync(request) {
             ctx.answer(ticket, Answer::SyncGroup(sync_error(error)));
             return;

@@ -96,3 +96,10 @@ impl MemberValue {
         Ok(member)
     }
 }
+
+/// An assignment protocol that a member supports, with the member's metadata for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::group) struct Protocol {
+    pub name: StrBytes,
+    pub metadata: Bytes,
+}

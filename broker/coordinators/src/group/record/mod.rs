@@ -3,7 +3,7 @@
 //! its type.
 
 mod consumer;
-mod group;
+pub(super) mod group;
 mod offset;
 mod share;
 #[cfg(test)]

@@ -9,8 +9,8 @@ use chronik_protocol::record_batch::{
 };
 use proptest::prelude::*;
 
+use crate::feature_level::FEATURE_LEVEL;
 use crate::log::*;
-use crate::metadata::record::FEATURE_LEVEL;
 
 const PRODUCERS: usize = 100;
 

@@ -3,10 +3,10 @@
 use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, EndMarker, Verified};
 
+use crate::feature_level::{BATCH_CHECKSUMS_LEVEL, FEATURE_LEVEL};
 use crate::log::UndoLog;
 use crate::log::producer_state::*;
 use crate::log::transactions::EndedTransactions;
-use crate::metadata::record::{BATCH_CHECKSUMS_LEVEL, FEATURE_LEVEL};
 
 /// The header of a batch of `count` records, as stored at `base_offset`.
 fn batch(id: i64, epoch: i16, sequence: i32, count: i32, base_offset: Offset) -> BatchHeader {

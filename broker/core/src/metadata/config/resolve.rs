@@ -9,12 +9,12 @@ use chronik_protocol::record_batch::Compression;
 use super::table::{BrokerSetting, Fallback, TOPIC_SETTINGS, TopicSetting, broker_setting};
 use super::tier::{self, Tiering};
 use super::{ConfigSource, LocalConfig};
+use crate::feature_level::TIER_LEVEL;
+use crate::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use crate::link::Filters;
 use crate::log::retention::Retention;
-use crate::metadata::image::{
-    ConfigMap, MetadataImage, OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC, default_min_in_sync,
-};
-use crate::metadata::record::{ConfigResource, TIER_LEVEL};
+use crate::metadata::image::{ConfigMap, MetadataImage, default_min_in_sync};
+use crate::metadata::record::ConfigResource;
 use crate::wal::profile::{DEFAULT_PROFILE, WalProfile};
 
 /// Whose clock sets a record's timestamp: the producer's or the broker's.

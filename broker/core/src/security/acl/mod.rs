@@ -1,6 +1,5 @@
 //! Access control lists: rules that allow or deny a user an operation on resources, judged like Kafka's StandardAuthorizer.
 
-mod change;
 mod filter;
 mod hosts;
 mod judge;
@@ -8,7 +7,6 @@ mod rule;
 #[cfg(test)]
 mod tests;
 
-pub use change::{create_acls, delete_acls};
 pub use filter::{Filter, PatternFilter};
 pub use hosts::Hosts;
 pub use judge::{Acls, Policy, Standing, Subject};

@@ -5,6 +5,7 @@ use super::Operation::{All, AlterConfigs, Describe, DescribeConfigs, Read, Write
 use super::PatternType::{Literal, Prefixed};
 use super::Permission::{Allow, Deny};
 use super::*;
+use crate::controller::acls::{create_acls, delete_acls};
 use crate::metadata::testing::{apply, founded};
 
 fn rule(permission: Permission, operation: Operation, pattern_type: PatternType, name: &str) -> Acl {

@@ -4,7 +4,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::Entity;
 use super::entity::type_index;
-use crate::controller::ControllerError;
+use crate::controller_error::ControllerError;
 
 /// Matches the part with this name.
 const EXACT: i8 = 0;

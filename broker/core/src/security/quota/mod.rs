@@ -1,6 +1,5 @@
 //! Quotas: limits on the rates at which clients use a broker (KIP-13, 124, 599, 612).
 
-mod alter;
 mod entity;
 mod filter;
 mod ledger;
@@ -8,7 +7,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use alter::{Change, Parts, alter};
 pub use entity::{Entity, Kind, Name};
 pub use filter::Filter;
 pub use ledger::{Ledger, Limit, PAUSE_MAX, Windows};

@@ -4,6 +4,7 @@ use std::time::Duration;
 use super::Kind::*;
 use super::ledger::BUCKETS_MAX;
 use super::*;
+use crate::controller::quotas::{Change, alter};
 use crate::metadata::testing::{apply, apply_with_changes, founded};
 use crate::metadata::{Changes, MetadataRecord};
 

@@ -1,6 +1,5 @@
 //! Users: their SCRAM credentials, and the parts of authentication that need no cryptography.
 
-mod alter;
 pub mod claims;
 pub mod jaas;
 pub mod mapping;
@@ -11,8 +10,6 @@ use std::ops::RangeInclusive;
 
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
-
-pub use alter::{Change, UserResults, alter, check_count};
 
 /// How often a password may be hashed, as in Kafka.
 pub const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;

@@ -7,8 +7,8 @@ use chronik_protocol::ids::{
 };
 use chronik_protocol::record_batch::{BatchBuilder, patch_base};
 
+use crate::feature_level::FEATURE_LEVEL;
 use crate::log::{Effect, EndMarker, PartitionLog, ProducerStateMap, Replica, ReplicationError};
-use crate::metadata::record::FEATURE_LEVEL;
 use crate::store::checkpoint::{Checkpoint, PartitionState};
 use crate::store::replay::Replay;
 use crate::wal::format::{EntryKind, GroupHeader, Item};

@@ -10,16 +10,19 @@ mod tests;
 use std::sync::Arc;
 
 use chronik_controller::ControllerError;
+use chronik_coordinators::group::Caller;
 use chronik_core::metadata::MetadataImage;
 pub(super) use chronik_core::security::acl::{Operation, Resource};
 use chronik_core::security::acl::{Standing, Subject};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
+use kafka_protocol::protocol::Decodable;
 use serde_json::json;
 
-use super::{Request, RequestHead, audit, name};
+use super::{Close, Request, RequestHead, audit, name};
 use crate::audit::{Event, Kind, Outcome};
 use crate::broker::{Broker, ConnectionInfo};
+use crate::group::host_of;
 
 /// The APIs for which Kafka asks for no right.
 pub(super) const FOR_EVERYBODY: [ApiKey; 5] = [
@@ -163,5 +166,34 @@ impl Access {
         }
         let all = resource.type_and_name().0.operations().iter().copied();
         all.filter(|operation| self.allows(*operation, resource)).map(|operation| 1 << operation as i32).sum()
+    }
+}
+
+impl Request {
+    /// Decodes the body, and returns it with the rights of the client.
+    pub fn open<T: Decodable>(&mut self) -> Result<(T, Access), Close> {
+        Ok((self.decode_body()?, Access::of(self)))
+    }
+
+    /// Decodes the body of an API that needs no right. With an authorizer, it fails for all others.
+    pub fn decode<T: Decodable>(&mut self) -> Result<T, Close> {
+        let api_key = self.head.api_key;
+        if standing(self).is_some() && !FOR_EVERYBODY.iter().any(|key| *key as i16 == api_key) {
+            return Err(Close(format!("the handler of API key {api_key} does not ask the authorizer")));
+        }
+        self.decode_body()
+    }
+
+    fn decode_body<T: Decodable>(&mut self) -> Result<T, Close> {
+        T::decode(&mut self.body, self.head.version).map_err(|e| Close(format!("malformed request: {e}")))
+    }
+}
+
+/// The sender of a request, for the description of a group member.
+pub(super) fn caller_of(request: &Request, access: &Access) -> Caller {
+    Caller {
+        client_id: request.head.client_id.as_deref().unwrap_or_default().to_string(),
+        client_host: host_of(request.conn.peer.ip()),
+        subject: access.subject(),
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::BufMut;
+use chronik_core::feature_level::SECURITY_LEVEL;
 use chronik_core::metadata::MetadataRecord;
-use chronik_core::metadata::record::SECURITY_LEVEL;
 use chronik_core::security::acl::{Acl, PatternType, Permission};
 use chronik_protocol::ids::Uuid;
 use chronik_protocol::wire::guard::{Kind, REQUESTS};

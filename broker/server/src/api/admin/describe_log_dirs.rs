@@ -9,7 +9,7 @@ use kafka_protocol::messages::{ApiKey, DescribeLogDirsRequest, DescribeLogDirsRe
 
 use crate::api::access::{Operation, Resource};
 use crate::api::by_topic::group_by_topic;
-use crate::api::newest::{LogDir, Unchanged};
+use crate::api::newer_versions::{LogDir, Unchanged};
 use crate::api::{Api, Close, Reply, Request, text};
 use crate::broker::Broker;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use chronik_controller::check_topic_name;
-use chronik_core::metadata::image::INTERNAL_TOPICS;
+use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
 use chronik_protocol::ids;
 use kafka_protocol::error::ResponseError;

@@ -15,7 +15,7 @@ use kafka_protocol::messages::*;
 use serde_json::{Value, json};
 
 use super::{Change, Changes, Describe, short};
-use crate::api::newest::{DeletedGroups, Markers, Unchanged};
+use crate::api::newer_versions::{DeletedGroups, Markers, Unchanged};
 
 /// `None` for APIs that only read, and for the daily work of producers and consumers.
 pub(super) fn of(api: ApiKey) -> Option<Describe> {

@@ -19,7 +19,7 @@ use kafka_protocol::messages::{ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};
 use serde_json::Value;
 
-use super::newest::Unchanged;
+use super::newer_versions::Unchanged;
 use super::{Close, Frame, Reply, Request, RequestHead, name};
 use crate::audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use crate::broker::ConnectionInfo;

@@ -7,7 +7,7 @@ use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::Offset;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::partition::DeleteRefused;
-use chronik_storage::waiting::{Confirmation, Unconfirmed};
+use chronik_storage::partition::waiting::{Confirmation, Unconfirmed};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_records_response::{

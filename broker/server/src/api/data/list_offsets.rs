@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::LeaderEpoch;
-use chronik_storage::handle::{FoundOffset, PartitionHandle, ReadError};
-use chronik_storage::waiting::Confirmation;
+use chronik_storage::handle::PartitionHandle;
+use chronik_storage::partition::waiting::Confirmation;
+use chronik_storage::partition::{FoundOffset, ReadError};
 use futures::{StreamExt, stream};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
@@ -19,7 +20,7 @@ use tokio::time::timeout_at;
 
 use crate::api::access::{Operation, Resource};
 use crate::api::by_topic::group_by_topic;
-use crate::api::newest::Unchanged;
+use crate::api::newer_versions::Unchanged;
 use crate::api::{Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request};
 use crate::broker::Broker;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_controller::{BrokerAnswer, BrokerRequest, check_topic_name};
-use chronik_core::metadata::image::INTERNAL_TOPICS;
+use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
 use chronik_core::setting;
 use chronik_protocol::ids::{TopicId, Uuid};

@@ -31,7 +31,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             .flatten()
             .try_for_each(|topic| access.check(Operation::Describe, Resource::Topic(topic)))
     });
-    let caller = super::caller_of(&request, &access);
+    let caller = crate::api::access::caller_of(&request, &access);
     let group_id = body.group_id.clone();
     plant!(RevocationAssumed => body.topic_partitions = Some(Vec::new()));
     let pending = admitted.map_or_else(coordinator::refused, |()| {

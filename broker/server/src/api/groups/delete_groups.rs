@@ -9,7 +9,7 @@ use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{ApiKey, DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::newest::{DeletedGroups, Unchanged};
+use crate::api::newer_versions::{DeletedGroups, Unchanged};
 use crate::api::{Api, Close, Reply, Request};
 use crate::broker::Broker;
 use crate::coordinator;

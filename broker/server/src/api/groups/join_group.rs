@@ -18,7 +18,7 @@ const NULL_PROTOCOL: i16 = 7;
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<JoinGroupRequest>()?;
     let version = request.head.version;
-    let caller = super::caller_of(&request, &access);
+    let caller = crate::api::access::caller_of(&request, &access);
     let group_id = body.group_id.clone();
     let pending =
         access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {

@@ -15,17 +15,3 @@ pub(super) mod offset_fetch;
 pub(super) mod sync_group;
 #[cfg(test)]
 mod tests;
-
-use chronik_coordinators::group::Caller;
-
-use super::{Access, Request};
-use crate::group::host_of;
-
-/// The sender of a request, for the description of a group member.
-pub(super) fn caller_of(request: &Request, access: &Access) -> Caller {
-    Caller {
-        client_id: request.head.client_id.as_deref().unwrap_or_default().to_string(),
-        client_host: host_of(request.conn.peer.ip()),
-        subject: access.subject(),
-    }
-}

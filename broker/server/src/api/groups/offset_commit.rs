@@ -15,7 +15,7 @@ use kafka_protocol::messages::offset_commit_response::{
 use kafka_protocol::messages::{ApiKey, OffsetCommitRequest, OffsetCommitResponse};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::newest::{TOPIC_IDS, WithTopicIds};
+use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
 use crate::api::{Api, Close, Reply, Request, name_of};
 use crate::coordinator;
 

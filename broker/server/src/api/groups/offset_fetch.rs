@@ -11,7 +11,7 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{ApiKey, OffsetFetchRequest, OffsetFetchResponse};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::newest::{TOPIC_IDS, WithTopicIds};
+use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
 use crate::api::{Api, Close, Reply, Request, name_of, text};
 use crate::coordinator;
 

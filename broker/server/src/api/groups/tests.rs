@@ -4,7 +4,7 @@
 mod consumer;
 
 use bytes::{BufMut, BytesMut};
-use chronik_core::metadata::image::OFFSETS_TOPIC;
+use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_protocol::ids::Uuid;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use chronik_core::security::quota::{Kind, Limit, PAUSE_MAX};
-use chronik_storage::handle::BoxFuture;
+use chronik_storage::BoxFuture;
 use kafka_protocol::messages::ApiKey;
 
 use super::throttle_time;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use chronik_controller::{ControllerError, require_level};
-use chronik_core::metadata::record::SECURITY_LEVEL;
+use chronik_core::controller::acls::{create_acls, delete_acls};
+use chronik_core::feature_level::SECURITY_LEVEL;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
-use chronik_core::security::acl::{
-    ANY, Acl, Filter, PatternFilter, Permission, ResourceType, create_acls, delete_acls,
-};
+use chronik_core::security::acl::{ANY, Acl, Filter, PatternFilter, Permission, ResourceType};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::delete_acls_response::{DeleteAclsFilterResult, DeleteAclsMatchingAcl};

@@ -1,8 +1,8 @@
 //! AlterClientQuotas (49): sets and removes quotas (KIP-546).
 
 use chronik_controller::require_level;
-use chronik_core::metadata::record::SECURITY_LEVEL;
-use chronik_core::security::quota::{Change, alter};
+use chronik_core::controller::quotas::{Change, alter};
+use chronik_core::feature_level::SECURITY_LEVEL;
 use kafka_protocol::messages::alter_client_quotas_request::EntryData as Entry;
 use kafka_protocol::messages::alter_client_quotas_response::{EntityData, EntryData};
 use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse, ApiKey};

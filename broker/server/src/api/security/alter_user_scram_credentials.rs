@@ -1,6 +1,7 @@
 //! AlterUserScramCredentials (51): sets and deletes the passwords of users.
 
-use chronik_core::security::users::{Change, ScramMechanism, alter, check_count};
+use chronik_core::controller::users::{Change, alter, check_count};
+use chronik_core::security::users::ScramMechanism;
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka_protocol::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ApiKey};
 

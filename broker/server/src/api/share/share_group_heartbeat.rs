@@ -21,7 +21,7 @@ const INITIALIZE_LIMIT: Duration = Duration::from_secs(2);
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ShareGroupHeartbeatRequest>()?;
-    let (broker, caller) = (request.broker.clone(), crate::api::groups::caller_of(&request, &access));
+    let (broker, caller) = (request.broker.clone(), crate::api::access::caller_of(&request, &access));
     let pending =
         admit_member(&broker, &access, Some(&body.group_id), Some(&body.member_id)).and_then(|key| {
             let mut topics = body.subscribed_topic_names.iter().flatten();

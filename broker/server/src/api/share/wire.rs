@@ -1,4 +1,4 @@
-//! The versions of these APIs that the codec crate lacks, as in [`crate::api::newest`].
+//! The versions of these APIs that the codec crate lacks, as in [`crate::api::newer_versions`].
 
 use anyhow::Result;
 use kafka_protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition as PartitionOffset;
@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
-use crate::api::newest::{NO_TAGS, array, encoded_size, end, put_length, put_string, string_or_null};
+use crate::api::newer_versions::{NO_TAGS, array, encoded_size, end, put_length, put_string, string_or_null};
 
 /// From this version of ShareFetch and ShareAcknowledge on, locks can be renewed, and the number of records can be strict.
 const RENEWALS: i16 = 2;

@@ -2,7 +2,7 @@
 
 use chronik_coordinators::coordinator::partition_of_id;
 use chronik_coordinators::txn::{Producer, TransactionVersion};
-use chronik_core::metadata::image::OFFSETS_TOPIC;
+use chronik_core::internal_topics::OFFSETS_TOPIC;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, TopicName};
 

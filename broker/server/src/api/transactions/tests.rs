@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_coordinators::txn::Producer;
+use chronik_core::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_core::log::EndMarker;
-use chronik_core::metadata::image::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_protocol::record_batch::{BatchBuilder, Batches, Crc};
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
@@ -17,7 +17,7 @@ use kafka_protocol::messages::*;
 
 use crate::api::testing::{FakePartition, Fixture};
 use crate::api::text;
-use crate::txn::patience;
+use crate::txn::backoff;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -450,7 +450,7 @@ async fn writes_wait_briefly_for_the_previous_transaction() {
     assert_eq!(code, 0);
     let (id, next) = (id("tx"), Producer::new(next.0, next.1));
     let join = || fixture.broker.txn.include(&id, next, vec![(TopicName(text("t")), 1)], true);
-    let write = || patience::until_complete(patience::PATIENCE, join);
+    let write = || backoff::until_complete(backoff::PATIENCE, join);
     let start = Instant::now();
     assert_eq!(write().await, Err(ResponseError::ConcurrentTransactions), "after a short wait");
     assert!(start.elapsed() >= Duration::from_millis(100), "{:?}", start.elapsed());

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use chronik_coordinators::group::{Answer, Call};
+use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::image::OFFSETS_TOPIC;
 use chronik_protocol::ids::{ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::Verified;
 use kafka_protocol::error::ResponseError;
@@ -22,11 +22,11 @@ use uuid::Uuid;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::groups::offset_commit::{add_rejected, readable};
-use crate::api::newest::{TXN_TOPIC_IDS, TxnOffsetResults, TxnOffsets};
+use crate::api::newer_versions::{TXN_TOPIC_IDS, TxnOffsetResults, TxnOffsets};
 use crate::api::{Api, Close, Reply, Request, name_of, text};
 use crate::broker::Broker;
 use crate::coordinator;
-use crate::txn::patience::{PATIENCE, until_complete};
+use crate::txn::backoff::{PATIENCE, until_complete};
 use crate::txn::verifier::{IfMissing, TransactionPartition};
 
 pub const API: Api =

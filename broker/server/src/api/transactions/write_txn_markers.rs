@@ -15,7 +15,7 @@ use kafka_protocol::messages::{ApiKey, TopicName, WriteTxnMarkersResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::by_topic::group_by_topic;
-use crate::api::newest::{Markers, Unchanged};
+use crate::api::newer_versions::{Markers, Unchanged};
 use crate::api::{Api, Close, Reply, Request};
 use crate::broker::Broker;
 use crate::txn::end_marker::Appended;

@@ -88,7 +88,7 @@ impl SourceClient {
         if self.spec.groups.is_empty() {
             return Ok(groups);
         }
-        if let Some(Ok(offsets)) = topology.topics.get(chronik_core::metadata::image::OFFSETS_TOPIC) {
+        if let Some(Ok(offsets)) = topology.topics.get(chronik_core::internal_topics::OFFSETS_TOPIC) {
             ensure!(
                 offsets.partitions.values().all(Option::is_some),
                 "some of its groups have no coordinator"

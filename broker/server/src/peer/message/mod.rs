@@ -18,7 +18,7 @@ use chronik_coordinators::share::state::StateResponse;
 use chronik_core::security::acl::Standing;
 use chronik_protocol::ids::{LeaderEpoch, TopicIdPartition};
 use chronik_storage::Blob;
-use chronik_storage::repair::{RepairAnswer, RepairRequest};
+use chronik_storage::partition::repair::source::{RepairAnswer, RepairRequest};
 use serde::{Deserialize, Serialize};
 
 use self::link::{LinkRequest, LinkResponse};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use chronik_core::replication::{Answer, Fetch};
 use chronik_protocol::ids::{BrokerEpoch, TopicIdPartition, Uuid};
-use chronik_storage::fetchers::Fetcher;
+use chronik_storage::partition::replica::fetchers::Fetcher;
 use serde::{Deserialize, Serialize};
 
 use crate::peer::frame::DecodeError;

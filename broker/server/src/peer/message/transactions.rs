@@ -2,9 +2,9 @@
 //! a coordinator asks the leaders of partitions.
 
 use chronik_coordinators::txn::Producer;
+use chronik_core::feature_level::INTEGRITY_LEVEL;
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::record::INTEGRITY_LEVEL;
 use chronik_protocol::ids::{LeaderEpoch, TopicId, Uuid};
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use chronik_controller::{
     BrokerAnswer, BrokerRequest, ControllerError, DiskDelay, Join, Registration, VoterChange,
 };
-use chronik_core::metadata::record::FEATURE_LEVEL;
+use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::{Listener, LocalConfig, MetadataImage, MetadataRecord, SecurityProtocol};
 use chronik_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;

@@ -5,9 +5,10 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::clients::operator::Operator;
+use crate::os::now;
 use crate::random::pause;
 use crate::report::ensure;
-use crate::run::{PATIENCE, now};
+use crate::run::PATIENCE;
 
 const LINK: &str = "links/simulated";
 

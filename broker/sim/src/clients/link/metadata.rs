@@ -7,9 +7,10 @@ use chronik_core::security::acl::{Acl, Filter, Operation, PatternType, Permissio
 
 use super::TOPIC;
 use super::session::Session;
+use crate::os::now;
 use crate::random::{number, one_in};
 use crate::report::ensure;
-use crate::run::{PATIENCE, Run, now};
+use crate::run::{PATIENCE, Run};
 
 pub const SETTING: &str = "max.message.bytes";
 

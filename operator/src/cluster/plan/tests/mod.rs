@@ -11,7 +11,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::*;
 use crate::broker::admin::{ClusterBroker, PartitionReason, PostRestart, Progress, SafetyCheck};
-use crate::cluster::facts::{NotRunning, PodFacts};
+use crate::cluster::observed::facts::{NotRunning, PodFacts};
 use crate::crd::cluster::{OnNodeLost, Restart, Unavoidable};
 
 static ON_NODE_LOST: LazyLock<OnNodeLost> = LazyLock::new(OnNodeLost::default);

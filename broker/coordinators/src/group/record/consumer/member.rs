@@ -6,9 +6,9 @@ use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::super::RecordError;
-use super::super::super::classic::Protocol;
 use super::VERSION;
 use crate::coordinator::{Reader, Writer};
+use crate::group::record::group::Protocol;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in super::super::super) struct MemberValue {

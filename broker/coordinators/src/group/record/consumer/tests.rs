@@ -4,9 +4,9 @@ use chronik_protocol::ids::TopicId;
 use proptest::prelude::*;
 use uuid::Uuid;
 
-use super::super::super::classic::Protocol;
 use super::super::Key;
 use super::*;
+use crate::group::record::group::Protocol;
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_string())

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use chronik_core::metadata::MetadataImage;
-use chronik_storage::handle::{ListenerId, PartitionHandle};
+use chronik_storage::handle::PartitionHandle;
+use chronik_storage::partition::ListenerId;
 use tokio::sync::Notify;
 
 use super::read::Source;

@@ -15,7 +15,7 @@ use super::{Rejection, topic_of};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::text;
 use crate::broker::Broker;
-use crate::txn::patience::{PATIENCE, until_complete};
+use crate::txn::backoff::{PATIENCE, until_complete};
 
 /// From this version on, writing to a partition adds it to the transaction.
 const ADDS_FROM: i16 = 12;

@@ -9,7 +9,7 @@ use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::SessionKey;
 use chronik_coordinators::share::window::Demand;
 use chronik_protocol::ids::TopicIdPartition;
-use chronik_storage::handle::ListenerId;
+use chronik_storage::partition::ListenerId;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;

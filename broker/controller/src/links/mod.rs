@@ -1,0 +1,346 @@
+//! Creates links, and changes their states and those of their topics.
+
+mod access;
+mod promotion;
+pub(crate) mod source;
+
+use std::collections::BTreeSet;
+
+use chronik_core::feature_level::{LINK_DETAILS_LEVEL, LINKS_LEVEL};
+use chronik_core::link::status::{Selection, State, some_of};
+use chronik_core::link::{LinkSpec, check_name, topic_filter};
+use chronik_core::metadata::link::{COPY_ANEW, Link, LinkedTopic};
+use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use kafka_protocol::error::ResponseError::{InvalidRequest, PolicyViolation, ResourceNotFound};
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::access::{follow_access, unprotected};
+use self::promotion::{Complete, cancel, promote};
+pub use self::promotion::{Watched, expire_promotions, finish_promotion, is_watched};
+use super::{ControllerError, TopicRef, delete_topics, require_level};
+use crate::partitions::isr::{locate_in_epoch, reject};
+use crate::quorum::producer_ids::move_to_own_range;
+
+/// Each has connections to all brokers of its source.
+const LINKS_MAX: usize = 100;
+
+type Decided = Result<Vec<MetadataRecord>, ControllerError>;
+type Topic<'a> = (&'a TopicImage, &'a LinkedTopic);
+
+/// A change of one link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkChange {
+    /// Creates it, or replaces its definition.
+    Put {
+        spec: Box<LinkSpec>,
+        source_cluster_id: String,
+    },
+    Pause(Selection),
+    /// Also retries failed topics, cancels a promotion, and dismisses warnings if it has nothing else to do.
+    Resume(Selection),
+    Promote(Selection),
+    Delete {
+        with_topics: bool,
+    },
+    /// What the leader of a partition has found.
+    Report {
+        partition: TopicIdPartition,
+        leader_epoch: LeaderEpoch,
+        report: LinkReport,
+    },
+    /// A promotion that is cancelled at this time, in milliseconds.
+    PromoteUntil(Selection, i64),
+    /// Of a promotion.
+    Cancel(Selection),
+    /// Of failed topics.
+    Retry(Selection),
+    /// Of warnings.
+    Dismiss(Selection),
+    /// Partitions, with their leader epochs here and those of the source in which they are about to be copied. Ordered by topic.
+    SourceEpochs(Vec<(TopicIdPartition, LeaderEpoch, i32)>),
+}
+
+impl LinkChange {
+    /// # Errors
+    /// If a controller at the cluster's feature level may not know this change.
+    pub fn check_level(&self, image: &MetadataImage) -> Result<(), ControllerError> {
+        use LinkChange::*;
+        require_level(image, LINKS_LEVEL, "A link")?;
+        match self {
+            Report { report: LinkReport::Aborts(_), .. } => {
+                require_level(image, LINK_DETAILS_LEVEL, "Aborting several transactions")
+            }
+            Put { .. } | Pause(_) | Resume(_) | Promote(_) | Delete { .. } | Report { .. } => Ok(()),
+            _ => require_level(image, LINK_DETAILS_LEVEL, "Unlike `chronik link resume`, this"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkReport {
+    Failure(String),
+    Warning(String),
+    /// The first offsets of all transactions that are to be aborted. The log is committed to its end.
+    Aborts(BTreeSet<Offset>),
+}
+
+/// # Errors
+/// Why the change is refused, with the next step.
+pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> Decided {
+    change.check_level(image)?;
+    let link = || {
+        image
+            .link(name)
+            .ok_or_else(|| ControllerError::new(ResourceNotFound, format!("There is no link {name}.")))
+    };
+    match change {
+        LinkChange::Put { spec, source_cluster_id } => put(image, name, spec, source_cluster_id),
+        LinkChange::Pause(some)
+        | LinkChange::Resume(some)
+        | LinkChange::Cancel(some)
+        | LinkChange::Retry(some)
+        | LinkChange::Dismiss(some)
+            if some.force =>
+        {
+            reject(InvalidRequest, "Only a promotion can be forced.")
+        }
+        LinkChange::Pause(selection) => set_state(image, name, link()?, selection, State::Paused, None),
+        LinkChange::Resume(selection) => set_state(image, name, link()?, selection, State::Mirroring, None),
+        LinkChange::Promote(_) | LinkChange::PromoteUntil(..)
+            if link()?.state != State::Promoted && image.topics_of_link(name).next().is_none() =>
+        {
+            reject(
+                PolicyViolation,
+                format!("The link {name} has no topics to promote. See `chronik link status {name}`."),
+            )
+        }
+        LinkChange::Promote(selection) | LinkChange::PromoteUntil(selection, _) if selection.force => {
+            let mut records = promote(image, name, selected(image, name, selection)?, &Complete::new())?;
+            let whole = Link { state: State::Promoted, ..Link::clone(link()?) };
+            records.extend(selection.topics.is_none().then(|| whole.record(name)));
+            Ok(records)
+        }
+        LinkChange::Promote(selection) => set_state(image, name, link()?, selection, State::Promoting, None),
+        LinkChange::PromoteUntil(selection, ms) => {
+            set_state(image, name, link()?, selection, State::Promoting, Some(*ms))
+        }
+        LinkChange::Cancel(selection) => {
+            link().and_then(|_| Ok(cancel(image, name, Some(selected(image, name, selection)?))))
+        }
+        LinkChange::Retry(selection) => link().and_then(|_| retry(selected(image, name, selection)?)),
+        LinkChange::Dismiss(selection) => link()
+            .and_then(|_| Ok(matching(image, name, selection)?.into_iter().filter_map(dismiss).collect())),
+        LinkChange::SourceEpochs(epochs) => Ok(epochs
+            .chunk_by(|one, next| one.0.topic_id == next.0.topic_id)
+            .filter_map(|of_topic| raise_source_epochs(image, of_topic))
+            .collect()),
+        LinkChange::Delete { with_topics } => link().and_then(|_| delete(image, name, *with_topics)),
+        LinkChange::Report { partition, leader_epoch, report } => {
+            let (topic, ..) = locate_in_epoch(image, *partition, *leader_epoch)?;
+            Ok(match (topic.mirror(), report) {
+                (Some(linked), LinkReport::Failure(why)) => fail(image, (topic, linked), why),
+                (Some(linked), LinkReport::Warning(why)) => Vec::from_iter(warn((topic, linked), why)),
+                (Some(linked), LinkReport::Aborts(starts)) => Vec::from_iter(update(
+                    (topic, linked),
+                    linked.clone().with_aborts(partition.partition, starts),
+                )),
+                _ => Vec::new(),
+            })
+        }
+    }
+}
+
+/// The record that gives a topic this state, unless it has it.
+fn update((topic, linked): Topic<'_>, next: LinkedTopic) -> Option<MetadataRecord> {
+    (next != *linked).then(|| next.record(topic.id))
+}
+
+fn warn(topic: Topic<'_>, why: &str) -> Option<MetadataRecord> {
+    update(topic, topic.1.clone().with_warning(why))
+}
+
+fn raise_source_epochs(
+    image: &MetadataImage,
+    of_topic: &[(TopicIdPartition, LeaderEpoch, i32)],
+) -> Option<MetadataRecord> {
+    let topic = image.topic_by_id(of_topic.first()?.0.topic_id)?;
+    let mut next = topic.mirror()?.clone();
+    next.source_epochs.resize(topic.partitions.len(), -1);
+    for (id, _, epoch) in of_topic.iter().filter(|(id, own, _)| locate_in_epoch(image, *id, *own).is_ok()) {
+        let stored = next.source_epochs.get_mut(usize::try_from(id.partition).ok()?)?;
+        *stored = (*stored).max(*epoch);
+    }
+    update((topic, topic.mirror()?), next)
+}
+
+fn put(image: &MetadataImage, name: &str, spec: &LinkSpec, source_cluster_id: &str) -> Decided {
+    check_name(name).and_then(|()| spec.check()).or_else(|why| reject(InvalidRequest, why))?;
+    let state = match image.link(name) {
+        _ if source_cluster_id == image.cluster_id() => {
+            return reject(
+                PolicyViolation,
+                "The source has the id of this cluster. A link needs another cluster.",
+            );
+        }
+        Some(old) if old.state == State::Promoted => {
+            return reject(
+                PolicyViolation,
+                format!("The link {name} is promoted. Delete it, or create another one."),
+            );
+        }
+        Some(old) if old.source_cluster_id != source_cluster_id => {
+            let old = &old.source_cluster_id;
+            let why = format!(
+                "The link copies from cluster {old}, but the source is {source_cluster_id}. Create another link."
+            );
+            return reject(PolicyViolation, why);
+        }
+        Some(old) if old.spec == *spec => return Ok(Vec::new()),
+        Some(old) => old.state,
+        None if image.links().links.size() >= LINKS_MAX => {
+            return reject(PolicyViolation, format!("A cluster can have at most {LINKS_MAX} links."));
+        }
+        None => State::Mirroring,
+    };
+    let link = Link { spec: spec.clone(), source_cluster_id: source_cluster_id.to_owned(), state };
+    Ok(move_to_own_range(image).into_iter().chain([link.record(name)]).collect())
+}
+
+/// The selected topics that are not promoted.
+fn selected<'a>(
+    image: &'a MetadataImage,
+    name: &'a str,
+    selection: &Selection,
+) -> Result<Vec<Topic<'a>>, ControllerError> {
+    Ok(matching(image, name, selection)?
+        .into_iter()
+        .filter(|(_, linked)| linked.state != State::Promoted)
+        .collect())
+}
+
+fn matching<'a>(
+    image: &'a MetadataImage,
+    name: &'a str,
+    selection: &Selection,
+) -> Result<Vec<Topic<'a>>, ControllerError> {
+    let mut topics: Vec<Topic<'_>> = image.topics_of_link(name).collect();
+    if let Some(expression) = &selection.topics {
+        let filter = topic_filter(expression).or_else(|why| reject(InvalidRequest, why))?;
+        topics.retain(|(topic, _)| filter.is_match(&topic.name));
+        if topics.is_empty() {
+            return reject(
+                ResourceNotFound,
+                format!("The link {name} has no topic that matches {expression:.100}."),
+            );
+        }
+    }
+    Ok(topics)
+}
+
+fn set_state(
+    image: &MetadataImage,
+    name: &str,
+    link: &Link,
+    selection: &Selection,
+    state: State,
+    deadline_ms: Option<i64>,
+) -> Decided {
+    match (link.state, state) {
+        (State::Promoted, State::Promoting) => return Ok(Vec::new()),
+        (State::Promoted, _) => {
+            return reject(
+                PolicyViolation,
+                format!("The link {name} is promoted, and copies nothing any more."),
+            );
+        }
+        _ => {}
+    }
+    let topics = selected(image, name, selection)?;
+    let failed = topics.iter().filter(|(_, linked)| linked.state == State::Failed);
+    let failed = some_of(failed.map(|(topic, _)| &*topic.name));
+    if state == State::Promoting && !failed.is_empty() {
+        let why = format!(
+            "The copy of {failed} has failed. Follow the advice of `chronik link status {name}`, or promote by force."
+        );
+        return reject(PolicyViolation, why);
+    }
+    // Whoever resumes one topic may not have seen the warnings of the others.
+    let dismisses = topics.iter().all(|(_, linked)| linked.state == State::Mirroring);
+    let changed = topics.into_iter().filter_map(|(topic, linked)| match (linked.state, state) {
+        (State::Mirroring, State::Mirroring) if dismisses => dismiss((topic, linked)),
+        // A pause must not hide a failure.
+        (State::Failed, _) if state == State::Paused || linked.has_diverged() => None,
+        _ => with_state((topic, linked), state, deadline_ms),
+    });
+    let mut records: Vec<_> = changed.collect();
+    if selection.topics.is_none() && link.state != state {
+        records.push(Link { state, ..link.clone() }.record(name));
+    }
+    Ok(records)
+}
+
+fn with_state(topic: Topic<'_>, state: State, deadline_ms: Option<i64>) -> Option<MetadataRecord> {
+    update(topic, LinkedTopic { state, failure: None, deadline_ms, ..topic.1.clone() })
+}
+
+fn dismiss(topic: Topic<'_>) -> Option<MetadataRecord> {
+    update(topic, LinkedTopic { warning: None, ..topic.1.clone() })
+}
+
+fn retry(topics: Vec<Topic<'_>>) -> Decided {
+    let failed = topics.into_iter().filter(|(_, linked)| linked.state == State::Failed);
+    let (diverged, others): (Vec<Topic<'_>>, Vec<Topic<'_>>) =
+        failed.partition(|(_, linked)| linked.has_diverged());
+    if others.is_empty() && !diverged.is_empty() {
+        let names = some_of(diverged.iter().map(|(topic, _)| &*topic.name));
+        return reject(PolicyViolation, format!("The copy of {names} differs from the source. {COPY_ANEW}"));
+    }
+    Ok(others.into_iter().filter_map(|topic| with_state(topic, State::Mirroring, None)).collect())
+}
+
+/// Stops the copy of a topic. Topics that are promoted together stay together, so this cancels its promotion for all of them.
+pub(super) fn fail(image: &MetadataImage, (topic, linked): Topic<'_>, why: &str) -> Vec<MetadataRecord> {
+    let failed = LinkedTopic {
+        state: State::Failed,
+        failure: Some(why.to_owned()),
+        deadline_ms: None,
+        ..linked.clone()
+    };
+    if linked.has_diverged() || !linked.state.is_active() && !failed.has_diverged() {
+        return Vec::new();
+    }
+    let mut records =
+        if linked.state == State::Promoting { cancel(image, &linked.link, None) } else { Vec::new() };
+    records.push(failed.record(topic.id));
+    records
+}
+
+fn delete(image: &MetadataImage, name: &str, with_topics: bool) -> Decided {
+    let topics = selected(image, name, &Selection::default())?;
+    if !with_topics && !topics.is_empty() {
+        let names = some_of(topics.iter().map(|(topic, _)| &*topic.name));
+        return reject(
+            PolicyViolation,
+            format!("The link has read-only topics: {names}. Promote them first, or add --delete-topics."),
+        );
+    }
+    let (mut records, results) =
+        delete_topics(image, &Vec::from_iter(topics.iter().map(|(it, _)| TopicRef::Id(it.id))));
+    for deleted in results {
+        let topic = deleted.name.unwrap_or_default();
+        deleted.result.or_else(|e| reject(PolicyViolation, format!("Topic {topic}: {e}")))?;
+    }
+    // A later link of this name has nothing to do with them.
+    for (topic, linked) in image.topics_of_link(name).filter(|(topic, _)| topic.mirror().is_none()) {
+        records.push(
+            LinkedTopic { link: String::new(), source_ends: Vec::new(), warning: None, ..linked.clone() }
+                .record(topic.id),
+        );
+    }
+    records.push(MetadataRecord::Link { name: name.to_owned(), link: None });
+    Ok(records)
+}
+
+#[cfg(test)]
+mod tests;

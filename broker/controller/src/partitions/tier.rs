@@ -1,0 +1,145 @@
+//! Changes of the partitions in the tier, and of the settings for it.
+
+use std::collections::BTreeMap;
+
+use chronik_core::feature_level::TIER_LEVEL;
+use chronik_core::metadata::config::Resolver;
+use chronik_core::metadata::config::tier::{ALL_TOPICS, ENABLE, URL, has_store};
+use chronik_core::metadata::image::ConfigMap;
+use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
+use chronik_core::tier::{TierOp, TierState};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
+use kafka_protocol::error::ResponseError;
+use serde::{Deserialize, Serialize};
+
+use super::isr::{locate_in_epoch, reject};
+use crate::{ControllerError, IsrResults, require_level};
+
+/// What the leader of a partition asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierChange {
+    pub partition: TopicIdPartition,
+    pub leader_epoch: LeaderEpoch,
+    pub op: TierOp,
+}
+
+/// Greater than that of every earlier decision, also after `chronik quorum recover`.
+pub(crate) fn next_generation(image: &MetadataImage) -> u64 {
+    image.offset() + 1
+}
+
+/// Decides the changes of one leader in their order. Those that are rejected have no effect.
+pub fn change_tiers(
+    image: &MetadataImage,
+    leader: BrokerId,
+    changes: &[TierChange],
+) -> (Vec<MetadataRecord>, IsrResults) {
+    let stored = |id: &TopicIdPartition| image.tier().states.get(id).map(|state| TierState::clone(state));
+    let mut states: BTreeMap<TopicIdPartition, Option<TierState>> = BTreeMap::new();
+    let results = changes.iter().map(|change| {
+        let state = states.entry(change.partition).or_insert_with(|| stored(&change.partition));
+        *state = change_tier(image, leader, state.as_ref(), change)?;
+        Ok(())
+    });
+    let results = results.collect();
+    let changed = states.into_iter().filter(|(id, state)| *state != stored(id));
+    let records =
+        changed.map(|(partition, state)| MetadataRecord::Tier { partition, state: state.map(Box::new) });
+    (records.collect(), results)
+}
+
+fn change_tier(
+    image: &MetadataImage,
+    leader: BrokerId,
+    state: Option<&TierState>,
+    TierChange { partition, leader_epoch, op }: &TierChange,
+) -> Result<Option<TierState>, ControllerError> {
+    let (topic, _, p) = locate_in_epoch(image, *partition, *leader_epoch)?;
+    if p.leader != leader {
+        return reject(ResponseError::FencedLeaderEpoch, "The partition has another leader.");
+    }
+    let (config, generation) = (&topic.config, next_generation(image));
+    let next = match (state, op) {
+        (None, TierOp::Start { offset, .. }) if config.tier.is_enabled => {
+            Some(Some(TierState::empty(topic.id, *offset, generation)))
+        }
+        (None, _) => None,
+        // The topic has become compacted since the upload began.
+        (Some(state), TierOp::Append { head, .. })
+            if config.cleanup.compact && !head.is_backup && state.readable().is_none() =>
+        {
+            None
+        }
+        (Some(state), op) => state.after(op, generation),
+    };
+    next.ok_or_else(|| {
+        ControllerError::new(
+            ResponseError::InvalidUpdateVersion,
+            "The change is based on an old state of the tier.",
+        )
+    })
+}
+
+fn invalid<T>(why: impl Into<String>) -> Result<T, ControllerError> {
+    reject(ResponseError::InvalidConfig, why)
+}
+
+/// Checks that a setting may turn the tier on.
+fn check_available(image: &MetadataImage, name: &str) -> Result<(), ControllerError> {
+    if !has_store(image) {
+        return invalid(format!("{name}=true needs {URL} in the configuration of the brokers."));
+    }
+    require_level(image, TIER_LEVEL, "Tiered storage")
+}
+
+pub(crate) fn check_new_topic(image: &MetadataImage, settings: &ConfigMap) -> Result<(), ControllerError> {
+    if settings.get(ENABLE).is_some_and(|value| value == "true") {
+        check_available(image, ENABLE)?;
+    }
+    check_own_bounds(image, Some(settings))
+}
+
+/// A default for local retention may exceed a topic's retention, which then applies.
+fn check_own_bounds(image: &MetadataImage, own: Option<&ConfigMap>) -> Result<(), ControllerError> {
+    let Some(own) = own else { return Ok(()) };
+    let mut own = own.clone();
+    for name in ["local.retention.ms", "local.retention.bytes"] {
+        own.entry(name.to_string()).or_insert_with(|| "-2".to_string());
+    }
+    let config = Resolver::new(image).resolve(Some(&own));
+    config.tier.check_bounds(config.retention()).or_else(|e| invalid(e.to_string()))
+}
+
+/// Checks the `records` that alter the settings of one resource, and lead to `next`.
+pub(crate) fn check_altered(
+    image: &MetadataImage,
+    next: &MetadataImage,
+    resource: &ConfigResource,
+    records: &[MetadataRecord],
+) -> Result<(), ControllerError> {
+    for record in records {
+        if let MetadataRecord::Config { name, value: Some(value), .. } = record
+            && [ENABLE, ALL_TOPICS].contains(&name.as_str())
+            && value == "true"
+        {
+            check_available(image, name)?;
+        }
+    }
+    let ConfigResource::Topic(name) = resource else { return Ok(()) };
+    let Some((topic, altered)) = image.topic(name).zip(next.topic(name)) else { return Ok(()) };
+    let (before, after) = (&topic.config, &altered.config);
+    if before.tier.is_enabled && !after.tier.is_enabled && !after.tier.is_turned_off {
+        return invalid(format!(
+            "The tier cannot be turned off without deleting the topic's records there. To do that, set {ENABLE}=false and \
+             remote.log.delete.on.disable=true. To keep them and stop uploads, set remote.log.copy.disable=true."
+        ));
+    }
+    let is_read_from_tier = || image.tier().states_of(topic.id).any(|(_, state)| state.readable().is_some());
+    if after.cleanup.compact && !before.cleanup.compact && is_read_from_tier() {
+        return invalid(format!(
+            "Records in the tier cannot be compacted. First delete them, in a request of its own, with {ENABLE}=false and \
+             remote.log.delete.on.disable=true."
+        ));
+    }
+    check_own_bounds(next, next.config(resource))
+}

@@ -1,0 +1,213 @@
+//! The metadata with which a cluster goes on after it has lost the majority of its voters.
+//!
+//! The lost voters may have committed changes that no survivor knows. So every number that must not be given twice skips far
+//! ahead, and partitions get their leaders by what the surviving logs contain: the last known ISR may be out of date.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core::metadata::image::{NO_LEADER, PartitionImage};
+use chronik_core::metadata::tier::TierOwner;
+use chronik_core::metadata::{AckRule, EarlyAcks, MetadataImage, MetadataRecord};
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, Offset, ProducerId, TopicIdPartition};
+use kafka_protocol::error::ResponseError;
+
+use crate::replicas::all_partitions;
+use crate::{ControllerError, LogEnd, after, unregister_broker};
+
+/// Broker epochs, the numbers of leases and the names of backups are offsets of the metadata log.
+pub(crate) const SKIPPED_OFFSETS: u64 = 1_000_000_000;
+/// Clients ignore a leader whose epoch is lower than one that they have seen.
+pub(crate) const SKIPPED_EPOCHS: i32 = 10_000;
+pub(crate) const SKIPPED_PRODUCER_IDS: i64 = 1_000_000_000;
+const SKIPPED_GENERATIONS: u32 = 1_000;
+
+/// The logs of the surviving brokers.
+pub type Survivors = BTreeMap<BrokerId, BTreeMap<TopicIdPartition, LogEnd>>;
+
+/// What is left of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Survival {
+    /// A replica that had all committed records, according to the last known metadata.
+    InSync,
+    /// Only replicas that were behind, or are damaged.
+    Behind,
+    /// No replica: it begins anew on a survivor.
+    Nothing,
+}
+
+/// How a partition goes on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveredPartition {
+    pub survival: Survival,
+    /// The brokers with the best log. The first one that starts leads.
+    pub eligible: Vec<BrokerId>,
+    pub end: Offset,
+}
+
+/// The result of [`recover`].
+#[derive(Debug)]
+pub struct Recovery {
+    pub image: MetadataImage,
+    pub partitions: BTreeMap<TopicIdPartition, RecoveredPartition>,
+}
+
+/// `None` if no replica has survived.
+fn choose(
+    id: TopicIdPartition,
+    p: &PartitionImage,
+    survivors: &Survivors,
+    restored: &BTreeSet<BrokerId>,
+) -> Option<RecoveredPartition> {
+    let log_of =
+        |broker: &BrokerId| Some((*broker, survivors.get(broker)?.get(&id).copied().unwrap_or_default()));
+    let logs: Vec<(BrokerId, LogEnd)> = p.replicas.iter().filter_map(log_of).collect();
+    let committed = logs.iter().map(|(_, log)| log.committed).max()?;
+    // As in Raft, the longest log of the newest epoch has all committed records that any other has.
+    let rank = |log: &LogEnd| (!log.is_damaged, log.end >= committed, log.epoch, log.end);
+    let best = logs.iter().map(|(_, log)| *log).max_by_key(rank)?;
+    let was_in_sync = logs.iter().any(|(id, log)| {
+        !log.is_damaged && !restored.contains(id) && (p.isr.contains(id) || p.elr.contains(id))
+    });
+    // A record that was acknowledged early may have been flushed on the lost brokers only.
+    let copies = if p.early_acks.rule == AckRule::Quorum { p.majority() } else { 1 };
+    let was_in_sync = was_in_sync && (p.early_acks.is_none() || logs.len() + copies > p.replicas.len());
+    Some(RecoveredPartition {
+        survival: if was_in_sync { Survival::InSync } else { Survival::Behind },
+        eligible: logs.iter().filter(|(_, log)| rank(log) == rank(&best)).map(|(id, _)| *id).collect(),
+        end: best.end,
+    })
+}
+
+/// Fences the survivors, unregisters all other brokers and retires their disks. These keep their places in the lists of
+/// replicas, for new brokers with the same ids. `unused` is a random id, which takes the skipped generations. The disks of the
+/// `restored` survivors are backups.
+///
+/// # Errors
+/// If there are no survivors.
+pub fn recover(
+    image: &MetadataImage,
+    survivors: &Survivors,
+    restored: &BTreeSet<BrokerId>,
+    unused: DiskUuid,
+) -> Result<Recovery, ControllerError> {
+    let invalid = |why: String| ControllerError::new(ResponseError::InvalidRequest, why);
+    let (mut partitions, mut hosts) = (BTreeMap::new(), survivors.keys().copied().cycle());
+    for (topic, partition, p) in all_partitions(image) {
+        let id = TopicIdPartition { topic_id: topic.id, partition };
+        let anew = || {
+            Some(RecoveredPartition { survival: Survival::Nothing, eligible: vec![hosts.next()?], end: 0 })
+        };
+        let chosen = choose(id, p, survivors, restored).or_else(anew);
+        partitions.insert(id, chosen.ok_or_else(|| invalid("no broker has survived".to_string()))?);
+    }
+    let offset = image.offset().saturating_add(SKIPPED_OFFSETS);
+    // A decision whose last part is missing has no effect.
+    let records =
+        image.to_records().into_iter().take_while(|r| !matches!(r, MetadataRecord::DecidedIn { .. }));
+    let mut records: Vec<_> = records.filter_map(|record| carry_over(record, offset, &partitions)).collect();
+
+    let owner = image.tier().owner.filter(|owner| owner.is_stored);
+    records.extend(owner.map(|owner| {
+        let recovered_from = owner.recovered_from.or(Some(image.offset()));
+        MetadataRecord::TierOwner(TierOwner { recovered_from, ..owner })
+    }));
+    let next_producer_id = ProducerId(image.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
+    records.push(MetadataRecord::ProducerIds {
+        broker_id: BrokerId(-1),
+        broker_epoch: BrokerEpoch(-1),
+        next_producer_id,
+    });
+    let generations = image.disk_generations();
+    let generation = generations.values().max().unwrap_or(&0).saturating_add(SKIPPED_GENERATIONS);
+    records.push(MetadataRecord::DiskGeneration { disk_uuid: unused, generation });
+    let unregistered =
+        generations.keys().filter(|disk| image.brokers().values().all(|b| b.disk_uuid != **disk));
+    records.extend(unregistered.map(|&disk_uuid| MetadataRecord::RetireDisk { disk_uuid }));
+
+    let next = MetadataImage::from_records(image.local().clone(), offset, &records);
+    let mut next = next.map_err(|e| invalid(e.to_string()))?;
+    for lost in image.brokers().keys().filter(|id| !survivors.contains_key(id)) {
+        next = after(&next, &unregister_broker(&next, *lost)?.0)?;
+    }
+    Ok(Recovery { image: next, partitions })
+}
+
+/// What becomes of a record of the last image.
+fn carry_over(
+    mut record: MetadataRecord,
+    offset: u64,
+    partitions: &BTreeMap<TopicIdPartition, RecoveredPartition>,
+) -> Option<MetadataRecord> {
+    match &mut record {
+        // These were meant for a cluster that had all its brokers.
+        MetadataRecord::UnfenceBroker { .. }
+        | MetadataRecord::BeginFencing { .. }
+        | MetadataRecord::Maintenance { .. }
+        | MetadataRecord::Impairment { .. }
+        | MetadataRecord::DisruptionLease { .. }
+        | MetadataRecord::Voters { .. } => return None,
+        // Leaders are chosen by what the logs contain, so a restored disk is as good as any other.
+        MetadataRecord::DiskStart { .. } | MetadataRecord::LastLeader { .. } => return None,
+        // The logs may have records from later ones.
+        MetadataRecord::LinkedTopic { state, .. } => state.source_epochs.clear(),
+        // The handshake then refuses any process from before.
+        MetadataRecord::RegisterBroker { broker_epoch, .. } | MetadataRecord::LogDir { broker_epoch, .. } => {
+            *broker_epoch = BrokerEpoch(i64::try_from(offset).unwrap_or(i64::MAX));
+        }
+        MetadataRecord::Partition {
+            topic_id,
+            partition,
+            replicas,
+            reassignment,
+            isr,
+            elr,
+            early_acks,
+            leader,
+            leader_epoch,
+            partition_epoch,
+        } => {
+            let chosen = partitions.get(&TopicIdPartition { topic_id: *topic_id, partition: *partition })?;
+            if chosen.survival == Survival::Nothing {
+                let target = reassignment.take().map_or(replicas.clone(), |moving| moving.target);
+                *replicas = chosen.eligible.iter().chain(target.iter().skip(1)).copied().collect();
+            }
+            (*isr, *elr, *leader) = (Vec::new(), chosen.eligible.clone(), NO_LEADER);
+            *early_acks = EarlyAcks::default();
+            leader_epoch.0 = leader_epoch.0.saturating_add(SKIPPED_EPOCHS);
+            partition_epoch.0 = partition_epoch.0.saturating_add(SKIPPED_EPOCHS);
+        }
+        _ => {}
+    }
+    Some(record)
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_protocol::ids::LeaderEpoch;
+
+    use super::*;
+    use crate::testing::{broker_ids, brokers, in_sync, partition, registered, registration, replicated};
+
+    #[test]
+    fn the_best_surviving_log_leads_whatever_the_last_isr() {
+        let image = in_sync(&replicated(&brokers(5), "t", &[1, 2, 3], 2), &[1, 2]);
+        let id = TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 };
+        let log = |epoch, end| LogEnd { epoch: Some(LeaderEpoch(epoch)), end, ..LogEnd::default() };
+        let all_deleted = LogEnd { committed: 9, end: 9, ..LogEnd::default() };
+        for (logs, leader, survival) in [
+            ([(2, log(0, 5)), (3, log(0, 7))], 3, Survival::InSync),
+            ([(3, log(0, 7)), (2, log(1, 5))], 2, Survival::InSync),
+            ([(3, log(0, 7)), (2, all_deleted)], 2, Survival::InSync),
+            ([(2, LogEnd { is_damaged: true, ..log(0, 7) }), (3, log(0, 5))], 3, Survival::Behind),
+            ([(5, LogEnd::default()), (4, LogEnd::default())], 4, Survival::Nothing),
+        ] {
+            let survivors = logs.map(|(broker, log)| (BrokerId(broker), [(id, log)].into())).into();
+            let recovery = recover(&image, &survivors, &BTreeSet::new(), DiskUuid::default()).unwrap();
+            assert_eq!(recovery.partitions[&id].survival, survival, "{logs:?}");
+            assert!(recovery.image.is_retired(registration(1).disk_uuid));
+            let started =
+                logs.iter().fold(recovery.image, |image, (id, _)| registered(&image, &registration(*id)));
+            assert_eq!(partition(&started).isr, broker_ids(&[leader]), "{logs:?}");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Topics that are created from the tier: those of another cluster, and deleted ones. Their leaders continue at the tier's end.
+
+pub(crate) mod newer_backup;
+
+use chronik_core::internal_topics::{INTERNAL_TOPICS, TRANSACTIONS_TOPIC};
+use chronik_core::link::status::State;
+use chronik_core::metadata::config::tier::ADOPTED;
+use chronik_core::metadata::image::ConfigMap;
+use chronik_core::metadata::link::{Link, LinkedTopic};
+use chronik_core::metadata::tier::Restore;
+use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
+use chronik_core::tier::TierState;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, ProducerId, TopicId, TopicIdPartition};
+use kafka_protocol::error::ResponseError;
+
+use super::placement::place;
+use super::topics::{NewPartition, check_new_name};
+use super::{ControllerError, is_active};
+use crate::partitions::isr::reject;
+use crate::partitions::tier::next_generation;
+use crate::quorum::recovery::{SKIPPED_EPOCHS, SKIPPED_PRODUCER_IDS};
+use crate::topics::capacity::Capacity;
+
+/// Records that have to be written together.
+pub type Step = Vec<MetadataRecord>;
+
+/// A topic to create.
+struct Definition<'a> {
+    name: &'a str,
+    id: TopicId,
+    replicas: usize,
+    settings: Option<&'a ConfigMap>,
+    link: Option<LinkedTopic>,
+    /// The first leader epoch and the state of each partition.
+    partitions: Vec<(LeaderEpoch, Option<&'a TierState>)>,
+}
+
+impl Definition<'_> {
+    /// The step for the topic, then one for each partition.
+    fn steps(&self, image: &MetadataImage) -> Result<Vec<Step>, ControllerError> {
+        let topic_id = self.id;
+        let factor = self.replicas.min(image.uncordoned().count());
+        let mut topic = vec![MetadataRecord::Topic { name: self.name.to_string(), topic_id }];
+        topic.extend(self.link.clone().map(|linked| linked.record(topic_id)));
+        if factor < self.replicas {
+            topic.push(MetadataRecord::WantedReplicas { topic_id, count: u16::try_from(self.replicas).ok() });
+        }
+        topic.extend(self.settings.into_iter().flatten().map(|(name, value)| MetadataRecord::Config {
+            resource: ConfigResource::Topic(self.name.to_string()),
+            name: name.clone(),
+            value: Some(value.clone()),
+        }));
+        let factor = i16::try_from(factor).unwrap_or(i16::MAX);
+        let placed = place(image, 0, self.partitions.len(), factor, topic_id.0.as_u128())?;
+        let placed = placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas));
+        let partitions =
+            (0..).zip(placed).zip(&self.partitions).map(|((partition, placed), (epoch, state))| {
+                let state = state.map(|state| moved(image, TopicIdPartition { topic_id, partition }, state));
+                state.into_iter().chain([placed.record_in(*epoch, topic_id, partition)]).collect()
+            });
+        Ok([topic].into_iter().chain(partitions).collect())
+    }
+}
+
+/// The record for a state that comes from another cluster or topic.
+pub(super) fn moved(image: &MetadataImage, partition: TopicIdPartition, state: &TierState) -> MetadataRecord {
+    let is_for_earlier_time =
+        image.tier().restore.as_ref().is_some_and(|it| !it.is_complete && it.at_ms.is_some());
+    let copy_until =
+        state.readable().filter(|_| is_for_earlier_time).map(|page| page.extent.end).or(state.copy_until);
+    let state = TierState {
+        generation: next_generation(image),
+        mark: None,
+        is_marked: false,
+        copy_until,
+        ..state.clone()
+    };
+    MetadataRecord::Tier { partition, state: Some(Box::new(state)) }
+}
+
+/// How many more brokers have to run before the topics are placed.
+pub fn brokers_awaited(image: &MetadataImage) -> usize {
+    let running = image.brokers().keys().filter(|id| is_active(image, **id)).count();
+    usize::from(image.expected_brokers()).saturating_sub(running)
+}
+
+/// The steps that are left to restore a cluster from the `source`'s backup. What the new cluster has already, such as the password of
+/// its administrator, is kept.
+///
+/// # Errors
+/// If no broker can take replicas.
+pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Vec<Step>, ControllerError> {
+    let mut steps: Vec<Step> =
+        source.to_records().into_iter().filter(|record| is_missing(image, record)).map(|r| vec![r]).collect();
+    let links = source.links().links.iter().filter(|(name, _)| image.link(name).is_none());
+    steps.extend(
+        links.map(|(name, link)| vec![Link { state: paused(link.state), ..Link::clone(link) }.record(name)]),
+    );
+    for name in source.links().links.keys() {
+        let missing = source.links().copied_by(name).filter(|item| !image.links().has_copied(name, item));
+        steps.extend(missing.map(|item| vec![item.clone().record(name, true)]));
+    }
+    let resource = ConfigResource::BrokerDefault;
+    let is_set = |name: &String| {
+        let has = |image: &MetadataImage| {
+            image.config(&resource).is_some_and(|settings| settings.contains_key(name))
+        };
+        has(image) || has(source) || image.local().settings.contains_key(name)
+    };
+    steps.extend(source.local().settings.iter().filter(|(name, _)| !is_set(name)).map(|(name, value)| {
+        vec![MetadataRecord::Config {
+            resource: resource.clone(),
+            name: name.clone(),
+            value: Some(value.clone()),
+        }]
+    }));
+    let next_producer_id = ProducerId(source.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
+    if image.next_producer_id() < next_producer_id {
+        let (broker_id, broker_epoch) = (BrokerId(-1), BrokerEpoch(-1));
+        steps.push(vec![MetadataRecord::ProducerIds { broker_id, broker_epoch, next_producer_id }]);
+    }
+    for topic_id in source.tier().deleted_topics.keys() {
+        let missing =
+            source.tier().states_of(*topic_id).filter(|(id, _)| !image.tier().states.contains_key(id));
+        steps.extend(missing.map(|(id, state)| vec![moved(image, *id, state)]));
+    }
+    let mut topics: Vec<_> = source.topics().filter(|topic| &*topic.name != TRANSACTIONS_TOPIC).collect();
+    // Coordinators remove the progress of groups in topics that do not exist.
+    topics.sort_by_key(|topic| topic.is_internal);
+    for topic in topics {
+        let id_of = |partition| TopicIdPartition { topic_id: topic.id, partition };
+        let state_of = |partition| source.tier().states.get(&id_of(partition)).map(|state| &**state);
+        let partitions = (0..).zip(&topic.partitions).map(|(number, p)| {
+            (LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)), state_of(number))
+        });
+        let definition = Definition {
+            name: &topic.name,
+            id: topic.id,
+            replicas: topic.partitions.first().map_or(1, |p| p.target().len()),
+            settings: source.config(&ConfigResource::Topic(topic.name.to_string())),
+            link: topic.link.as_deref().map(|it| LinkedTopic { state: paused(it.state), ..it.clone() }),
+            partitions: partitions.collect(),
+        };
+        let mut of_topic = definition.steps(image)?;
+        if topic.kafka_placement {
+            of_topic[0].push(MetadataRecord::KafkaPlacement { topic_id: topic.id });
+        }
+        for (number, step) in (0..).zip(&mut of_topic[1..]) {
+            let end = state_of(number).map(TierState::end).filter(|end| *end > 0);
+            let (partition, earlier) = (id_of(number), source.tier().restored_ends(id_of(number)).to_vec());
+            step.extend(end.map(|end| MetadataRecord::RestoredEnd { partition, end, earlier }));
+        }
+        let written = image.topic_by_id(topic.id).map_or(0, |begun| 1 + begun.partitions.len());
+        steps.extend(of_topic.into_iter().skip(written));
+    }
+    let complete = image.tier().restore.clone().map(|restore| Restore { is_complete: true, ..restore });
+    steps.push(Vec::from_iter(complete.map(MetadataRecord::Restore)));
+    Ok(steps)
+}
+
+/// A restore may be a drill, which must not put load on the sources of links.
+fn paused(state: State) -> State {
+    if state.is_active() { State::Paused } else { state }
+}
+
+/// Whether this is a record that is taken over as it is, and the new cluster has none of its own for the same thing.
+fn is_missing(image: &MetadataImage, record: &MetadataRecord) -> bool {
+    match record {
+        MetadataRecord::Config { resource: ConfigResource::Topic(_), .. } => false,
+        // A drill must not delete what the source still uses.
+        MetadataRecord::Config { name, .. } if name == ADOPTED => false,
+        MetadataRecord::Config { resource, name, .. } => {
+            image.config(resource).is_none_or(|settings| !settings.contains_key(name))
+        }
+        MetadataRecord::WalProfile { name, .. } => {
+            let built_in =
+                chronik_core::wal::profile::built_in().remove(name.as_str()).map(|(profile, _)| profile);
+            image.wal_profile(name).map(|profile| &**profile) == built_in.as_ref()
+        }
+        MetadataRecord::ScramCredential { user, mechanism, .. } => {
+            image.users().get(user, *mechanism).is_none()
+        }
+        MetadataRecord::DeletedTopic { topic_id, .. } => !image.tier().deleted_topics.contains_key(topic_id),
+        MetadataRecord::Acl { .. } | MetadataRecord::Quota { .. } => true,
+        _ => false,
+    }
+}
+
+/// Brings a deleted topic back, with the records that it has in the tier. It gets `new_id`, because brokers and coordinators have
+/// removed all that belongs to the old one.
+///
+/// # Errors
+/// If its grace period is over, or the name cannot be used.
+pub fn undelete_topic(
+    image: &MetadataImage,
+    old_id: TopicId,
+    name: &str,
+    new_id: TopicId,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let Some(topic) = image.tier().deleted_topics.get(&old_id).filter(|topic| !topic.is_expired) else {
+        let why = "The topic is not in the tier any more: its grace period is over, or it was brought back.";
+        return reject(ResponseError::UnknownTopicId, why);
+    };
+    if INTERNAL_TOPICS.contains(&name) {
+        return reject(ResponseError::InvalidTopicException, format!("{name} is an internal topic."));
+    }
+    check_new_name(image, image, name)?;
+    let state_of = |partition| image.tier().states.get(&TopicIdPartition { topic_id: old_id, partition });
+    let numbers = (0..).take(topic.partitions);
+    let definition = Definition {
+        name,
+        id: new_id,
+        replicas: topic.replicas,
+        settings: Some(&topic.settings),
+        link: topic
+            .link
+            .as_ref()
+            .map(|it| it.promoted(numbers.clone().map(|_| LeaderEpoch(topic.leader_epoch)))),
+        partitions: numbers.map(|n| (LeaderEpoch(topic.leader_epoch), state_of(n).map(|it| &**it))).collect(),
+    };
+    let mut records = definition.steps(image)?.concat();
+    Capacity::of(image).with(&records)?;
+    records.push(MetadataRecord::DeletedTopic { topic_id: old_id, topic: None });
+    Ok(records)
+}

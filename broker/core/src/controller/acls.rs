@@ -1,0 +1,79 @@
+//! The controller's decisions on requests to create and delete rules. The cluster must have
+//! [`crate::feature_level::SECURITY_LEVEL`].
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::error::ResponseError;
+
+use crate::controller::ControllerError;
+use crate::metadata::{MetadataImage, MetadataRecord};
+use crate::security::acl::{Acl, CLUSTER_NAME, Filter, Hosts, ResourceType};
+
+/// The most rules that one request may change, as in Kafka.
+const RULES_MAX: usize = 10_000;
+/// The most bytes of their names, principals and hosts, which limits the entries of the metadata log.
+const TEXT_BYTES_MAX: usize = 2 << 20;
+
+/// The records, and a result for each element of the request.
+type Decided<T> = Result<(Vec<MetadataRecord>, Vec<T>), ControllerError>;
+
+/// Creates the valid rules, together. One that exists is no error.
+///
+/// # Errors
+/// If there are too many.
+pub fn create_acls(image: &MetadataImage, acls: &[Acl]) -> Decided<Result<(), ControllerError>> {
+    check_size(acls.len(), acls.iter().map(text_bytes).sum())?;
+    let results: Vec<_> = acls.iter().map(check).collect();
+    let new = acls.iter().zip(&results).filter(|(acl, valid)| valid.is_ok() && !image.acls().contains(acl));
+    Ok((records(new.map(|(acl, _)| acl), true), results))
+}
+
+/// Deletes the rules that the filters select, together, and returns them by filter.
+///
+/// # Errors
+/// If there are too many.
+pub fn delete_acls(image: &MetadataImage, filters: &[Filter]) -> Decided<Vec<Acl>> {
+    let (mut count, mut bytes) = (0, 0);
+    let mut take = |acl: &Acl| {
+        (count, bytes) = (count + 1, bytes + text_bytes(acl));
+        check_size(count, bytes).map(|()| acl.clone())
+    };
+    let selected = filters.iter().map(|filter| image.acls().select(filter).map(&mut take).collect());
+    let selected: Vec<Vec<Acl>> = selected.collect::<Result<_, ControllerError>>()?;
+    Ok((records(selected.iter().flatten(), false), selected))
+}
+
+fn records<'a>(acls: impl Iterator<Item = &'a Acl>, exists: bool) -> Vec<MetadataRecord> {
+    let distinct: BTreeSet<&Acl> = acls.collect();
+    distinct.into_iter().map(|acl| MetadataRecord::Acl { acl: acl.clone(), exists }).collect()
+}
+
+fn text_bytes(acl: &Acl) -> usize {
+    acl.name.len() + acl.principal.len() + acl.host.len()
+}
+
+fn check_size(count: usize, bytes: usize) -> Result<(), ControllerError> {
+    if count <= RULES_MAX && bytes <= TEXT_BYTES_MAX {
+        return Ok(());
+    }
+    let why = format!(
+        "One request can change at most {RULES_MAX} ACLs with {TEXT_BYTES_MAX} bytes of text. Nothing was changed; use several requests."
+    );
+    Err(ControllerError::new(ResponseError::InvalidRequest, why))
+}
+
+fn check(acl: &Acl) -> Result<(), ControllerError> {
+    let why = if acl.resource_type == ResourceType::Cluster && acl.name != CLUSTER_NAME {
+        format!("In ACLs, the cluster is named {CLUSTER_NAME}.")
+    } else if acl.name.is_empty() {
+        "The resource has no name. Use * for all resources of a type.".to_string()
+    } else if !acl.principal.contains(':') {
+        "The principal has no type. Write it as User:NAME.".to_string()
+    } else if acl.host.contains('/') && Hosts::parse(&acl.host).is_none() {
+        // Like Kafka, accepts any other host, although only addresses ever match.
+        "The host is not a valid network. Write it like 10.0.0.0/8 or 2001:db8::/32.".to_string()
+    } else {
+        return Ok(());
+    };
+    Err(ControllerError::new(ResponseError::InvalidRequest, why))
+}

@@ -1,0 +1,191 @@
+//! What the metadata says about a partition in the tier, and how its leader changes that.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicId};
+use serde::{Deserialize, Serialize};
+
+use super::manifest::Entry;
+
+/// The committed state of a partition in the tier. Its size does not depend on the number of objects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TierState {
+    /// The topic id in the keys of its objects. A topic that was brought back has another id itself.
+    pub directory: TopicId,
+    /// Everything below is deleted. It never decreases.
+    pub start: Offset,
+    /// The offset of the metadata at which `head` has last changed.
+    pub generation: u64,
+    /// `None` while there are no records.
+    pub head: Option<Head>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<Mark>,
+    /// Nothing has changed since the last mark, so there is no other garbage.
+    pub is_marked: bool,
+    /// The objects up to this offset are another cluster's, and have to be copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_until: Option<Offset>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied: Option<CopiedObjects>,
+    /// From the first to the last of the offsets that were lost before their upload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<Range<Offset>>,
+}
+
+/// The objects up to `end` are read from the copies that `cluster` has made of them, whoever has written them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CopiedObjects {
+    pub cluster: Arc<str>,
+    pub end: Offset,
+}
+
+/// The records of a partition in the tier.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Head {
+    /// The manifest of the newest object.
+    pub page: Entry,
+    /// The leader epoch of the last batch.
+    pub last_epoch: Option<LeaderEpoch>,
+    /// It is a copy of a compacted log, which stays whole on the brokers. Only a restore reads it.
+    pub is_backup: bool,
+}
+
+/// An earlier state. What was garbage then is deleted when the grace period is over.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Mark {
+    pub at_ms: i64,
+    /// A backup of the metadata from this offset on refers to none of the garbage.
+    pub offset: u64,
+    pub start: Offset,
+    pub generation: u64,
+    pub page: Option<Entry>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied: Option<CopiedObjects>,
+    /// Not all objects were copied yet, so their originals stay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_copying: bool,
+}
+
+/// A change that a partition's leader asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TierOp {
+    /// Deletes the records below `offset`, which have `position` bytes if that is known. Creates the state if there is none.
+    Start { offset: Offset, position: Option<u64> },
+    /// Commits uploaded objects.
+    Append { generation: u64, head: Box<Head> },
+    /// Gives up all objects. The brokers have the records from `start` on.
+    Clear { generation: u64, start: Offset },
+    /// The garbage of the mark of this time is deleted. Takes the next mark, if there may be more.
+    Mark { swept_ms: Option<i64>, now_ms: i64 },
+    /// The objects up to [`TierState::copy_until`] are copied: all, or those that are not missing.
+    Copied { objects: CopiedObjects, is_complete: bool },
+    /// These offsets cannot be uploaded. From feature level 11 on.
+    Gap(Range<Offset>),
+    /// Nothing of the partition is left in the store.
+    Remove { generation: u64 },
+}
+
+impl TierState {
+    pub fn empty(directory: TopicId, start: Offset, generation: u64) -> TierState {
+        TierState {
+            directory,
+            start,
+            generation,
+            head: None,
+            mark: None,
+            is_marked: true,
+            copy_until: None,
+            copied: None,
+            gap: None,
+        }
+    }
+
+    /// Where the next upload begins.
+    pub fn end(&self) -> Offset {
+        self.head.as_ref().map_or(self.start, |head| head.page.extent.end)
+    }
+
+    /// The size of its batches.
+    pub fn bytes(&self) -> u64 {
+        self.head.as_ref().map_or(0, |head| head.page.extent.bytes())
+    }
+
+    /// The page of all records that can be read from the tier, so that the brokers need not keep them.
+    pub fn readable(&self) -> Option<&Entry> {
+        self.head.as_ref().filter(|head| !head.is_backup).map(|head| &head.page)
+    }
+
+    /// The state after a change, if that is based on this one; within it, `None` if the partition has no state any more.
+    /// `generation` is greater than all before.
+    pub fn after(&self, op: &TierOp, generation: u64) -> Option<Option<TierState>> {
+        let changed = TierState { is_marked: false, ..self.clone() };
+        let mut next = match op {
+            TierOp::Start { offset, .. } if *offset < self.start => self.clone(),
+            TierOp::Start { offset, .. } if *offset == self.start && self.head.is_none() => self.clone(),
+            TierOp::Start { offset, .. } if *offset >= self.end() => {
+                // Uploads that were refused may have left objects even if there is no head.
+                TierState { start: *offset, generation, head: None, ..changed }
+            }
+            TierOp::Start { offset, position } => {
+                let mut next = TierState { start: *offset, ..changed };
+                if let Some((head, position)) = next.head.as_mut().zip(*position) {
+                    head.page.extent.base_position = head.page.extent.base_position.max(position);
+                }
+                next
+            }
+            TierOp::Append { generation: base, head } => {
+                let end = head.page.extent.end;
+                (*base == self.generation && end > self.start && end >= self.end()).then_some(())?;
+                TierState { generation, head: Some(Head::clone(head)), ..changed }
+            }
+            TierOp::Clear { generation: base, start } => {
+                (*base == self.generation).then_some(())?;
+                TierState { start: self.start.max(*start), generation, head: None, ..changed }
+            }
+            TierOp::Mark { swept_ms, now_ms } => {
+                (*swept_ms == self.mark.as_ref().map(|mark| mark.at_ms)).then_some(())?;
+                let mark = (!self.is_marked).then(|| Mark {
+                    at_ms: *now_ms,
+                    offset: generation,
+                    start: self.start,
+                    generation: self.generation,
+                    page: self.head.as_ref().map(|head| head.page.clone()),
+                    copied: self.copied.clone(),
+                    is_copying: self.copy_until.is_some(),
+                });
+                TierState { mark, is_marked: true, ..self.clone() }
+            }
+            TierOp::Copied { objects, is_complete } => {
+                (self.copy_until == Some(objects.end)).then_some(())?;
+                TierState {
+                    copy_until: self.copy_until.filter(|_| !is_complete),
+                    copied: Some(objects.clone()),
+                    ..changed
+                }
+            }
+            TierOp::Gap(lost) => {
+                let known = self.gap.as_ref().unwrap_or(lost);
+                TierState { gap: Some(known.start.min(lost.start)..known.end.max(lost.end)), ..self.clone() }
+            }
+            TierOp::Remove { generation: base } => {
+                return (*base == self.generation && self.is_unused()).then_some(None);
+            }
+        };
+        if next.head.is_none() {
+            // New objects may get the same offsets.
+            (next.copy_until, next.copied) = (None, None);
+        }
+        next.gap.take_if(|gap| gap.end <= next.start);
+        Some(Some(next))
+    }
+
+    /// Whether it has neither records nor garbage.
+    pub fn is_unused(&self) -> bool {
+        self.head.is_none() && self.mark.is_none() && self.is_marked
+    }
+}

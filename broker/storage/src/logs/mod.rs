@@ -1,0 +1,462 @@
+//! The partitions of this broker: recovered from disk at startup, and kept in sync with the metadata image.
+
+pub(crate) mod recovery;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use chronik_core::clock::Now;
+use chronik_core::expired::Expired;
+use chronik_core::internal_topics::INTERNAL_TOPICS;
+use chronik_core::log::{Closed, PartitionLog, ProducerBudget, ProducerStateMap};
+use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
+use chronik_core::store::replay::Replayed;
+use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
+
+use crate::clock::{SystemClock, now_ms};
+use crate::handle::{Logs, PartitionHandle};
+pub use crate::logs::recovery::{OpenError, Opened, RecoveredPartitions, inspect, open};
+use crate::partition::disk::live_settings::LiveSettings;
+use crate::partition::disk::{Disk, trash};
+use crate::partition::repair::source::Replicas;
+use crate::partition::replica::Links;
+use crate::partition::{OnDisk, Partition, PartitionMap, Settings};
+use crate::segments::{Chunk, Limits, ROOTS, Segments};
+use crate::upkeep::cleaner::Cleaner;
+use crate::upkeep::scrub::Scrub;
+use crate::upkeep::segment_writer::SegmentWriter;
+use crate::wal::{Entry, LoggedRun, WalClient};
+
+/// The maximum number of idempotent producers tracked per partition.
+const PRODUCERS_MAX: usize = 100_000;
+
+/// See the module's documentation.
+pub struct LogManager {
+    broker_id: BrokerId,
+    /// The epoch of the broker's last incarnation, until this one has registered. What was decided for that one does not count.
+    last_epoch: Option<BrokerEpoch>,
+    pub links: Arc<Links>,
+    pub disk: Arc<Disk>,
+    pub(super) partitions: Arc<PartitionMap>,
+
+    writer: Mutex<Option<std::thread::JoinHandle<()>>>,
+    /// The threads of the cleaners, the scrub and the trash.
+    upkeep: Mutex<Vec<std::thread::JoinHandle<()>>>,
+}
+
+impl LogManager {
+    /// Opens the partitions, and starts the threads that maintain their files.
+    pub fn start(
+        broker_id: BrokerId,
+        disk: Arc<Disk>,
+        recovered: RecoveredPartitions,
+        image: &MetadataImage,
+    ) -> Result<Arc<LogManager>, OpenError> {
+        let manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
+        let metrics = &disk.profiles.metrics;
+        let cleaner =
+            |takes| Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone(), takes);
+        let upkeep = [
+            cleaner(|topic| !INTERNAL_TOPICS.contains(&topic)),
+            cleaner(|topic| INTERNAL_TOPICS.contains(&topic)),
+            Scrub::start(disk.clone(), manager.partitions.clone(), metrics.scrub.clone()),
+            trash::start(disk.clone()),
+        ];
+        *manager.upkeep.lock().unwrap_or_else(PoisonError::into_inner) =
+            upkeep.into_iter().collect::<io::Result<_>>().map_err(OpenError::Thread)?;
+        let writer = SegmentWriter::start(disk, manager.partitions.clone());
+        *manager.writer.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(writer.map_err(OpenError::Thread)?);
+        Ok(Arc::new(manager))
+    }
+
+    /// Opens the partitions that the image assigns to this broker, with the recovered data. Recovered partitions that are
+    /// not in the image were deleted; their files are removed. Those that have moved away are discarded after the registration.
+    pub(super) fn open(
+        broker_id: BrokerId,
+        disk: Arc<Disk>,
+        recovered: RecoveredPartitions,
+        image: &MetadataImage,
+    ) -> Result<LogManager, OpenError> {
+        let RecoveredPartitions { mut replayed, fence_unknown } = recovered;
+        let manager = LogManager {
+            broker_id,
+            last_epoch: image.broker(broker_id).map(|broker| broker.broker_epoch),
+            links: Arc::new(Links::new(broker_id)),
+
+            disk,
+            partitions: Arc::new(ArcSwap::default()),
+            writer: Mutex::new(None),
+            upkeep: Mutex::default(),
+        };
+        manager.update_settings(image);
+        let mut partitions = HashMap::new();
+        for topic in image.topics() {
+            for id in partition_ids(topic) {
+                let found = replayed.remove(&id);
+                let partition = match found {
+                    Some(found) => manager.reopen(id, topic, found)?,
+                    None if !manager.has_replica(topic, id) => continue,
+                    None => manager.create(id, topic, fence_unknown.clone().map(Closed::Fenced)),
+                };
+                partition.set_tier(image.tier().states.get(&id).cloned());
+                // It gets its leader once this broker has registered, in a new epoch.
+                partitions.insert(id, partition);
+            }
+        }
+        for id in replayed.keys() {
+            let mut deleted = Segments::of(&manager.disk.data_dir, *id, Vec::new());
+            if let Err(e) = deleted.remove(&|path| manager.disk.discard_file(path)) {
+                tracing::warn!(dir = %deleted.dir().display(), "cannot remove the files of a deleted topic: {e}");
+            }
+        }
+        manager.remove_deleted_topics(image);
+        for partition in partitions.values().filter(|p| p.oldest_needed().is_some()) {
+            partition.list();
+        }
+        manager.partitions.store(Arc::new(partitions));
+        Ok(manager)
+    }
+
+    /// Removes directories of deleted topics that a crash has left behind.
+    fn remove_deleted_topics(&self, image: &MetadataImage) {
+        let roots = ROOTS.iter().filter_map(|root| std::fs::read_dir(self.disk.data_dir.join(root)).ok());
+        for entry in roots.flatten().flatten() {
+            let id = entry.file_name().to_str().and_then(|name| name.parse().ok()).map(TopicId);
+            if id.is_some_and(|id| image.topic_by_id(id).is_none())
+                && let Err(e) = std::fs::remove_dir_all(entry.path())
+            {
+                tracing::warn!(dir = %entry.path().display(), "cannot remove the files of a deleted topic: {e}");
+            }
+        }
+    }
+
+    fn has_replica(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
+        topic.partition(id.partition).is_some_and(|p| p.replicas.contains(&self.broker_id))
+    }
+
+    fn has_others(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
+        topic.partition(id.partition).is_some_and(|p| p.replicas != [self.broker_id])
+    }
+
+    fn settings(&self, topic: &TopicImage) -> Settings {
+        let config = &topic.config;
+        let (profile, changed) = self.disk.profiles.define(&config.wal_profile_name, &config.wal_profile);
+        if changed {
+            self.disk.wal.set_profiles(self.disk.profiles.definitions());
+        }
+        Settings { topic: config.clone(), profile }
+    }
+
+    /// A new, empty partition.
+    fn create(&self, id: TopicIdPartition, topic: &TopicImage, closed: Option<Closed>) -> Arc<Partition> {
+        let on_disk = OnDisk {
+            segments: Segments::of(&self.disk.data_dir, id, Vec::new()),
+            producers: ProducerStateMap::new(0, PRODUCERS_MAX),
+            cleaned_to: 0,
+            failing_since: None,
+        };
+        let mut log = PartitionLog::empty(PRODUCERS_MAX);
+        if closed.is_some() && self.has_others(topic, id) {
+            log.set_commit_limit(0);
+            log.set_incomplete();
+        }
+        let settings = self.settings(topic);
+        Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk)
+    }
+
+    /// A partition with recovered data.
+    fn reopen(
+        &self,
+        id: TopicIdPartition,
+        topic: &TopicImage,
+        found: Replayed,
+    ) -> Result<Arc<Partition>, OpenError> {
+        let has_others = self.has_others(topic, id);
+        let found = if has_others { found.with_other_replicas() } else { found };
+        let mut is_incomplete = found.is_incomplete;
+        let mut segments = Segments::of(&self.disk.data_dir, id, found.segments);
+        let dir = segments.dir().to_path_buf();
+        let io = |source| OpenError::Io { path: dir.clone(), source };
+        let mut producers = found.segment_producers;
+        let closed = if let Some(why) = found.fenced {
+            // Copy the records around the gap into segments, so that the log's files can be reused.
+            for run in &found.salvaged {
+                let read = self.disk.wal.read(run.span.position, run.span.len as usize).map_err(io)?;
+                if let Some(bytes) = read {
+                    let chunk = Chunk {
+                        bytes: &bytes,
+                        first: run.base_offset,
+                        next: run.last_offset + 1,
+                        first_timestamp: run.max_timestamp,
+                        max_timestamp: run.max_timestamp,
+                        now_ms: now_ms(),
+                    };
+                    segments.append(&chunk, &Limits::of(&topic.config)).map_err(io)?;
+                }
+            }
+            segments.sync().map_err(io)?;
+            producers = found.log.producers.clone();
+            Some(why)
+        } else if let Err(e) = segments.check() {
+            segments.seal();
+            is_incomplete = true;
+            Some(format!("a segment is damaged: {e}"))
+        } else {
+            None
+        };
+        if let Some(why) = &closed {
+            tracing::error!(
+                topic = &*topic.name,
+                partition = id.partition,
+                "the partition is fenced and not served (see `chronik wal fenced`): {why}"
+            );
+        }
+        let closed = closed.map(Closed::Fenced);
+        let mut log = PartitionLog::new(found.log).map_err(|e| OpenError::Partition(id, e))?;
+        if has_others && is_incomplete {
+            log.set_incomplete();
+        }
+        let on_disk = OnDisk { segments, producers, cleaned_to: found.cleaned_to, failing_since: None };
+        let settings = self.settings(topic);
+        Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
+    }
+
+    /// Makes this broker the leader of a partition, a follower, or neither, according to the image.
+    fn update_leadership(&self, partition: &Arc<Partition>, topic: &TopicImage) {
+        let Some(image) = topic.partition(partition.id.partition) else { return };
+        let (had_others, awaits_tier) = {
+            let log = &mut partition.state().log;
+            log.set_writers(topic.writers(partition.id.partition));
+            (log.has_other_replicas(), log.awaits_tier())
+        };
+        if !image.replicas.contains(&self.broker_id) {
+            partition.moved_away(&self.links, image);
+        } else if image.replicas.len() > 1 || had_others || awaits_tier {
+            partition.decided(&self.links, image, topic.min_in_sync(image));
+        } else if image.leader != self.broker_id {
+            partition.resign();
+        } else if let Err(e) = partition.become_leader(image.leader_epoch) {
+            tracing::error!(partition = partition.name(), "cannot become leader: {e}");
+        }
+    }
+
+    /// Applies a change of the metadata. Called in order, whenever a change is applied.
+    pub fn apply(&self, image: &MetadataImage, changes: &Changes) {
+        let epoch = image.broker(self.broker_id).map(|broker| broker.broker_epoch);
+        let has_registered = epoch != self.last_epoch;
+        let mut map: Option<HashMap<TopicIdPartition, Arc<Partition>>> = None;
+        let current = self.partitions.load_full();
+        let mut created = Vec::new();
+        let of_new_topics = changes.topics_created.iter().flat_map(|topic| partition_ids(topic));
+        let others = changes.partitions_created.iter().chain(&changes.partitions_changed).copied();
+        for id in of_new_topics.chain(others).filter(|id| !current.contains_key(id)) {
+            if let Some(topic) = image.topic_by_id(id.topic_id).filter(|topic| self.has_replica(topic, id)) {
+                let partition = self.create(id, topic, None);
+                partition.set_tier(image.tier().states.get(&id).cloned());
+                self.log_event(&partition, EntryKind::PartitionCreated);
+                created.push(partition.clone());
+                map.get_or_insert_with(|| current.as_ref().clone()).insert(id, partition);
+            }
+        }
+        let mut removed = Vec::new();
+        for topic in &changes.topics_deleted {
+            for id in partition_ids(topic) {
+                let map = map.get_or_insert_with(|| current.as_ref().clone());
+                removed.extend(map.remove(&id));
+            }
+        }
+        if let Some(map) = map {
+            self.partitions.store(Arc::new(map));
+            self.disk.work.lock().partitions_changed = true;
+        }
+        for partition in &removed {
+            partition.close(Closed::Deleted);
+            self.log_event(partition, EntryKind::PartitionDeleted);
+        }
+        if !removed.is_empty() {
+            self.disk.work.request(|tasks| tasks.removed.extend(removed));
+        }
+        self.update_settings(image);
+        let partitions = self.partitions.load();
+        // Before any change of leadership, which depends on it.
+        for partition in changes.tiers_changed.iter().filter_map(|id| partitions.get(id)) {
+            partition.set_tier(image.tier().states.get(&partition.id).cloned());
+        }
+        let update = |partition: &Arc<Partition>| {
+            if let Some(topic) = image.topic_by_id(partition.id.topic_id).filter(|_| has_registered) {
+                self.update_leadership(partition, topic);
+            }
+        };
+        // Not before they can be found: other tasks are told of a new role.
+        created.iter().for_each(update);
+        match changes.brokers_changed.contains(&self.broker_id) {
+            true => partitions.values().for_each(update),
+            false => changes.partitions_changed.iter().filter_map(|id| partitions.get(id)).for_each(update),
+        }
+        for topic in &changes.topic_configs_changed {
+            for partition in partition_ids(topic).filter_map(|id| partitions.get(&id)) {
+                partition.set_settings(self.settings(topic));
+                // `min.insync.replicas` may be another.
+                update(partition);
+            }
+        }
+    }
+
+    fn update_settings(&self, image: &MetadataImage) {
+        self.links.draining.store(Arc::new(image.draining()));
+        self.links.feature_level.store(image.feature_level(), Ordering::Relaxed);
+        let live = LiveSettings::of(image);
+        if **self.disk.live.load() != live {
+            self.disk.live.store(Arc::new(live));
+            self.disk.work.lock().partitions_changed = true;
+        }
+    }
+
+    fn log_event(&self, partition: &Arc<Partition>, kind: EntryKind) {
+        self.disk.wal.submit(Entry {
+            kind,
+            tp: partition.id,
+            first: 0,
+            last: 0,
+            leader_epoch: LeaderEpoch(-1),
+            records: 0,
+            patch: false,
+            body: Bytes::new(),
+            profile: partition.settings().profile.index,
+            client: Arc::new(NoClient),
+        });
+    }
+
+    /// The partition, if this broker has a replica of it, or the empty log of one that has moved away.
+    /// To be called once, on a broker with a peer listener.
+    pub fn set_repair_sources(&self, replicas: Box<dyn Replicas>) {
+        let _ = self.disk.repairs.replicas.set(replicas);
+    }
+
+    /// Repairs damaged segments, until the future is dropped.
+    pub fn repair(&self) -> impl Future<Output = ()> + use<> {
+        crate::upkeep::repair::run(self.disk.clone(), self.partitions.clone())
+    }
+
+    pub fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
+        self.partitions.load().get(&id).cloned()
+    }
+
+    /// All such partitions.
+    pub fn all(&self) -> Vec<Arc<Partition>> {
+        self.partitions.load().values().cloned().collect()
+    }
+
+    /// Removes the state of idempotent producers that have sent nothing for `expiration_ms`.
+    pub fn expire_producers(&self, now: &Now, expiration_ms: i64) {
+        let (mut producers, mut of) = (0, Expired::new("idle producers forgotten in partitions"));
+        for partition in self.partitions.load().values() {
+            let expired = partition.state().log.expire_producers(now.clone(), expiration_ms);
+            if expired > 0 {
+                producers += expired;
+                of.add(partition.name());
+            }
+        }
+        if producers > 0 {
+            tracing::info!(producers, "{of}");
+        }
+    }
+
+    /// Forgets the least recent producers if the partitions know too many. Returns how many each may keep then.
+    pub fn limit_producers(&self, budget: ProducerBudget) -> Option<usize> {
+        let all = self.all();
+        let limit = budget.limit(all.iter().map(|it| it.state().log.producers().len()).collect())?;
+        let removed: usize = all.iter().map(|it| it.state().log.keep_most_recent_producers(limit)).sum();
+        (removed > 0).then_some(limit)
+    }
+
+    /// The partitions whose replica here must not be in sync, because committed records may be missing in it. Those without
+    /// other replicas are not among them.
+    pub fn damaged(&self) -> BTreeMap<TopicId, Vec<i32>> {
+        let mut damaged: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
+        for partition in self.partitions.load().values() {
+            let state = partition.state();
+            let is_fenced = matches!(state.closed(), Some(Closed::Fenced(_)));
+            if state.log.is_incomplete() || (is_fenced && state.log.has_other_replicas()) {
+                damaged.entry(partition.id.topic_id).or_default().push(partition.id.partition);
+            }
+        }
+        damaged
+    }
+
+    /// The partitions that are fenced, and why.
+    pub fn fenced(&self) -> Vec<(String, String)> {
+        let why = |p: &Arc<Partition>| match p.state().closed() {
+            Some(Closed::Fenced(why)) => Some((p.name(), why.clone())),
+            _ => None,
+        };
+        self.partitions.load().values().filter_map(why).collect()
+    }
+
+    /// Stops all threads, and moves the records that are only in the write-ahead log into segments. Blocks.
+    pub fn stop(&self) {
+        self.disk.cleaner_stop.stop();
+        self.disk.scrub_stop.stop();
+        self.disk.trash.stop.stop();
+        for thread in std::mem::take(&mut *self.upkeep.lock().unwrap_or_else(PoisonError::into_inner)) {
+            let _ = thread.join();
+        }
+        self.disk.wal.stop();
+        self.disk.work.request(|tasks| tasks.stop = true);
+        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(writer) = writer {
+            let _ = writer.join();
+        }
+    }
+
+    /// Closes all partitions after [`LogManager::stop`]. Returns whether they have flushed all records that they ever had.
+    pub fn close(&self) -> bool {
+        let close = |partition: &Arc<Partition>| {
+            let mut state = partition.state();
+            // From now on, no leader is told of another record.
+            state.close(Closed::Failed);
+            state.log.durable_end() == state.log.log_end()
+        };
+        self.partitions.load().values().filter(|partition| !close(partition)).count() == 0
+    }
+}
+
+fn partition_ids(topic: &TopicImage) -> impl Iterator<Item = TopicIdPartition> {
+    (0..).take(topic.partitions.len()).map(|partition| TopicIdPartition { topic_id: topic.id, partition })
+}
+
+/// The client of entries that nobody waits for.
+struct NoClient;
+
+impl WalClient for NoClient {
+    fn durable(self: Arc<Self>, _: LoggedRun) {}
+    fn failed(self: Arc<Self>) {}
+}
+
+impl Logs for LogManager {
+    fn partition(&self, id: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>> {
+        Some(self.get(id)?)
+    }
+
+    fn clock(&self) -> &Arc<SystemClock> {
+        &self.disk.system_clock
+    }
+
+    fn replica_lag(&self) -> Offset {
+        self.partitions.load().values().filter_map(|partition| partition.replica_lag()).max().unwrap_or(0)
+    }
+
+    fn partitions_fenced(&self) -> usize {
+        self.fenced().len()
+    }
+
+    fn refuses_produce(&self) -> Option<String> {
+        self.disk.space.refuses_produce()
+    }
+}

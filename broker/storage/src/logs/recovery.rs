@@ -1,0 +1,130 @@
+//! Reads the checkpoint at the start, and replays the write-ahead log from there.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use chronik_core::controller::LogEnd;
+use chronik_core::log::{LogError, ProducerBudget};
+use chronik_core::store::replay::{Replay, Replayed};
+use chronik_core::wal::recovery::{Event, Recovered};
+use chronik_protocol::ids::{DiskUuid, TopicIdPartition, WalPosition};
+use thiserror::Error;
+
+use crate::logs::PRODUCERS_MAX;
+use crate::segments::Segments;
+use crate::upkeep::checkpoints;
+use crate::upkeep::checkpoints::{CHECKPOINT_FILE, ReadCheckpointError};
+use crate::wal::{self, Recovering, WalError, WalOptions};
+
+#[derive(Debug, Error)]
+pub enum OpenError {
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    #[error("{}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Checkpoint(#[from] ReadCheckpointError),
+    #[error(
+        "{}: the checkpoint is missing, but the write-ahead log begins at position {begins}: earlier records cannot be found without it. Restore this file",
+        path.display()
+    )]
+    CheckpointMissing { path: PathBuf, begins: u64 },
+    #[error("partition {0}: {1}")]
+    Partition(TopicIdPartition, LogError),
+    #[error("cannot start the segment writer, the cleaner or the scrub: {0}")]
+    Thread(io::Error),
+}
+
+/// The result of recovery, before the log is opened for writing.
+pub struct Opened {
+    pub wal: Recovering,
+    partitions: RecoveredPartitions,
+}
+
+/// Reads the checkpoint, and replays the write-ahead log from there.
+pub fn open(data_dir: &Path, options: WalOptions, producers: ProducerBudget) -> Result<Opened, OpenError> {
+    // Make sure that the rename of the newest checkpoint is durable before anything relies on it.
+    wal::files::sync_dir(data_dir)
+        .map_err(|source| OpenError::Io { path: data_dir.to_path_buf(), source })?;
+    let (wal, partitions) =
+        replay(data_dir, producers, |from, sink| wal::recover(options, from, sink), |it| &it.recovered)?;
+    Ok(Opened { wal, partitions })
+}
+
+/// How far the logs of a stopped broker go. Writes nothing.
+pub fn inspect(
+    data_dir: &Path,
+    wal_dir: &Path,
+    wal_id: DiskUuid,
+) -> Result<Vec<(TopicIdPartition, LogEnd)>, OpenError> {
+    let (_, partitions) = replay(
+        data_dir,
+        ProducerBudget::UNLIMITED,
+        |from, sink| wal::inspect(wal_dir, wal_id, from, sink),
+        |it| it,
+    )?;
+    let end_of = |(id, found): (TopicIdPartition, Replayed)| {
+        let Replayed { log, segments, fenced, is_incomplete, .. } = found.with_other_replicas();
+        let lacks_bytes = Segments::of(data_dir, id, segments).check_lengths().is_err();
+        let is_damaged = is_incomplete || lacks_bytes || fenced.is_some();
+        let epoch = log.leader_epochs.epoch_for(log.log_end - 1);
+        (id, LogEnd { is_damaged, committed: log.high_watermark.max(log.log_start), epoch, end: log.log_end })
+    };
+    Ok(partitions.replayed.into_iter().map(end_of).collect())
+}
+
+/// Replays what `read` finds in the write-ahead log after the checkpoint.
+fn replay<T>(
+    data_dir: &Path,
+    producers: ProducerBudget,
+    read: impl FnOnce(WalPosition, &mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
+    recovered: fn(&T) -> &Recovered,
+) -> Result<(T, RecoveredPartitions), OpenError> {
+    let path = data_dir.join(CHECKPOINT_FILE);
+    let checkpoint = checkpoints::read(data_dir)?;
+    let known = checkpoint.is_some();
+    let checkpoint = checkpoint.unwrap_or_default();
+    let position = checkpoint.position;
+    let mut replay = Replay::new(checkpoint, PRODUCERS_MAX);
+    let mut unchecked_bytes = 0;
+    let result = read(position, &mut |event| match event {
+        Event::Group(group) => {
+            replay.group(&group, &mut |_: &[u8]| -> Option<Bytes> { None });
+            unchecked_bytes += group.items.iter().map(|item| group.body(item).len() as u64).sum::<u64>();
+            if unchecked_bytes >= ProducerBudget::CHECK_EVERY_BYTES {
+                unchecked_bytes = 0;
+                replay.limit_producers(producers);
+            }
+        }
+        Event::Hole(hole) => {
+            tracing::error!(
+                from = hole.start.0,
+                to = hole.end.0,
+                row = %hole.row,
+                "the write-ahead log is damaged in a range that was already acknowledged"
+            );
+            replay.hole(hole);
+        }
+    })?;
+    let begins = recovered(&result).files.iter().filter(|f| f.end > f.base).map(|f| f.base.0).min();
+    if let Some(begins) = begins.filter(|begins| !known && *begins > 0) {
+        return Err(OpenError::CheckpointMissing { path, begins });
+    }
+    let (replayed, fence_unknown) = replay.finish();
+    Ok((result, RecoveredPartitions { replayed, fence_unknown }))
+}
+
+/// The recovered data of the partitions, without the write-ahead log itself.
+pub struct RecoveredPartitions {
+    pub(crate) replayed: BTreeMap<TopicIdPartition, Replayed>,
+    /// Why partitions missing from `replayed` must be fenced: damage in the log may have hidden their records.
+    pub(crate) fence_unknown: Option<String>,
+}
+
+impl Opened {
+    pub fn split(self) -> (Recovering, RecoveredPartitions) {
+        (self.wal, self.partitions)
+    }
+}

@@ -1,0 +1,87 @@
+//! Admission of a partition's batches: room in the queues of the write-ahead log, and pauses for slow replicas.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Partition;
+use super::disk::Disk;
+use super::disk::profiles::ProfileEntry;
+use crate::clock::steady_ms;
+
+/// How often a waiting producer checks whether it still has to wait for a replica.
+const PAUSE_STEP: Duration = Duration::from_millis(100);
+
+/// Reserved room in the queues. It is released when this is dropped, or, after [`Room::queued`], when the batch is durable.
+pub(crate) struct Room {
+    disk: Arc<Disk>,
+    profile: usize,
+    records: u64,
+    bytes: u64,
+    in_broker: bool,
+}
+
+impl Room {
+    /// The batch was submitted to the write-ahead log, which releases the room later.
+    pub fn queued(mut self) {
+        self.records = 0;
+        self.bytes = 0;
+    }
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        if self.records > 0 || self.bytes > 0 {
+            self.disk.release(self.profile, self.in_broker, self.records, self.bytes);
+        }
+    }
+}
+
+impl Partition {
+    /// How long producers have to wait for other replicas, if at all.
+    fn pause(&self) -> Option<Duration> {
+        let until_ms = Some(self.paused_until_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0)?;
+        let pause_ms = until_ms - steady_ms();
+        u64::try_from(pause_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+
+    /// Reserves room in the queues of the profile and of the broker, if there is enough at the moment and no replica has to catch
+    /// up first.
+    pub(crate) fn room_now(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Option<Room> {
+        if self.pause().is_some() {
+            return None;
+        }
+        profile.queue.try_admit(records, bytes).then_some(())?;
+        let mut room = self.room(profile, records, bytes);
+        room.in_broker = self.disk.queue.try_admit(records, bytes);
+        room.in_broker.then_some(room)
+    }
+
+    /// Waits for room in the queues of the profile and of the broker, and reserves it.
+    pub(crate) async fn find_room(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Room {
+        while let Some(pause) = self.pause() {
+            // It ends early if this broker does not lead any more.
+            tokio::time::sleep(pause.min(PAUSE_STEP)).await;
+        }
+        profile.queue.admit(records, bytes).await;
+        let mut room = self.room(profile, records, bytes);
+        self.disk.queue.admit(records, bytes).await;
+        room.in_broker = true;
+        room
+    }
+
+    /// Reserves room for batches that the broker itself writes, even if the queues are full: it cannot wait, since others
+    /// wait for it. The number of these batches is bounded by the requests that cause them.
+    pub(crate) fn room_for_own(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Room {
+        profile.queue.force(records, bytes);
+        self.disk.queue.force(records, bytes);
+        let mut room = self.room(profile, records, bytes);
+        room.in_broker = true;
+        room
+    }
+
+    /// Room that has been reserved in the profile's queue only.
+    fn room(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Room {
+        Room { disk: self.disk.clone(), profile: profile.index, records, bytes, in_broker: false }
+    }
+}

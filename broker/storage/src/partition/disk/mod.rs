@@ -1,0 +1,149 @@
+//! The parts that all partitions share: the write-ahead log, the memory for the newest records, the queues of the WAL
+//! profiles, and the tasks of the segment writer.
+
+pub mod admission;
+pub(crate) mod free_space;
+pub mod live_settings;
+pub mod observer;
+pub mod profiles;
+pub(crate) mod tail_cache;
+pub mod trash;
+pub(crate) mod work;
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
+
+use arc_swap::ArcSwap;
+use chronik_core::clock::Now;
+use chronik_protocol::ids::Offset;
+
+use super::disk::admission::Admission;
+use super::disk::free_space::FreeSpace;
+use super::disk::live_settings::LiveSettings;
+use super::disk::observer::DataObserver;
+use super::disk::profiles::ProfileTable;
+use super::disk::tail_cache::TailCache;
+use super::disk::trash::Trash;
+use super::disk::work::Work;
+use super::read::threads::Readers;
+use super::repair::Repairs;
+use super::tier::Tier;
+use crate::clock::SystemClock;
+use crate::partition::Partition;
+use crate::threads::throttle::StopSignal;
+use crate::wal::Wal;
+
+/// See the module's documentation.
+pub struct Disk {
+    pub wal: Wal,
+    pub profiles: Arc<ProfileTable>,
+    /// The queue shared by all profiles.
+    pub queue: Arc<Admission>,
+    pub data_dir: PathBuf,
+    pub wal_dir: PathBuf,
+    pub(crate) work: Arc<Work>,
+    /// The current values of the dynamic settings.
+    pub live: ArcSwap<LiveSettings>,
+    pub(crate) cleaner_stop: StopSignal,
+    pub(crate) scrub_stop: StopSignal,
+    pub(crate) trash: Trash,
+    pub(crate) repairs: Repairs,
+    pub(crate) tails: TailCache,
+    tail_bytes_max: usize,
+    pub(crate) space: FreeSpace,
+    pub(crate) readers: Readers,
+    tier: OnceLock<Weak<dyn Tier>>,
+    pub(crate) system_clock: Arc<SystemClock>,
+    /// Reads `system_clock`, unless a test replaces it.
+    pub(crate) clock: Box<dyn Fn() -> Now + Send + Sync>,
+}
+
+impl Disk {
+    pub fn new(
+        wal: Wal,
+        observer: &DataObserver,
+        data_dir: PathBuf,
+        wal_dir: PathBuf,
+        tail_bytes_max: usize,
+        reserve_bytes: u64,
+        system_clock: Arc<SystemClock>,
+    ) -> Disk {
+        let space = FreeSpace::new(data_dir.clone(), wal_dir.clone(), reserve_bytes);
+        Disk {
+            wal,
+            profiles: observer.profiles.clone(),
+            queue: observer.queue.clone(),
+            trash: Trash::new(&data_dir),
+            data_dir,
+            wal_dir,
+            work: observer.work.clone(),
+            live: ArcSwap::default(),
+            cleaner_stop: StopSignal::default(),
+            scrub_stop: StopSignal::default(),
+            repairs: Repairs::default(),
+            tails: TailCache::default(),
+            tail_bytes_max,
+            space,
+            readers: Readers::default(),
+            tier: OnceLock::new(),
+            system_clock: system_clock.clone(),
+            clock: Box::new(move || system_clock.now()),
+        }
+    }
+
+    /// To be called once, before clients are served.
+    pub fn set_tier(&self, tier: Weak<dyn Tier>) {
+        let _ = self.tier.set(tier);
+    }
+
+    pub(crate) fn tier(&self) -> Option<Arc<dyn Tier>> {
+        self.tier.get()?.upgrade()
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        (self.clock)()
+    }
+
+    /// The system clock: for times to store.
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.now().clock_ms
+    }
+
+    /// As if other files had used up the disk, or had been removed again.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn fill(&self, is_full: bool) {
+        const ALL: u64 = 1 << 60;
+        let (before, after) = if is_full { (0, ALL) } else { (ALL, 0) };
+        self.space.uncopied(before, after);
+    }
+
+    /// Whether the rest of the write-ahead log is kept for deletions and markers. Its files are not reused before there is space for
+    /// segments, and if it were full, no deletion could be logged to make that space.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.space.lacks_space_for_segments() && self.wal.is_in_last_quarter()
+    }
+
+    /// The memory limit for the newest records of all partitions.
+    pub(crate) fn tail_bytes_max(&self) -> usize {
+        self.tail_bytes_max
+    }
+
+    /// Registers newly cached bytes of a partition, up to `last_offset`, and evicts older ones if necessary.
+    pub(crate) fn cached(&self, partition: &Arc<Partition>, last_offset: Offset, bytes: usize) {
+        self.tails.push(partition, last_offset, bytes);
+        self.tails.evict(self.tail_bytes_max, || self.wal.cached_bytes());
+    }
+
+    /// Registers a partition with data that is only in the write-ahead log.
+    pub(crate) fn list(&self, partition: Arc<Partition>) {
+        self.work.lock().listed.push(partition);
+    }
+
+    /// Releases reserved room in the queues for data that was not submitted after all.
+    pub(crate) fn release(&self, profile: usize, in_broker: bool, records: u64, bytes: u64) {
+        self.profiles.with(profile, |p| p.queue.release(records, bytes));
+        if in_broker {
+            self.queue.release(records, bytes);
+        }
+    }
+}

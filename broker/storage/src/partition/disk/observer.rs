@@ -1,0 +1,91 @@
+//! What happens after each commit group, apart from its partitions: queues are released, and metrics updated.
+
+use std::sync::Arc;
+
+use chronik_core::wal::adaptive::Delay;
+use tokio::sync::watch;
+
+use super::admission::Admission;
+use super::profiles::ProfileTable;
+use super::work::Work;
+use crate::metrics::WalMetrics;
+use crate::wal::{GroupFacts, WalObserver};
+
+/// At a high rate, records would leave the cache before the segment writer wakes up by itself.
+const WAKE_WRITER_BYTES: u64 = 16 << 20;
+
+/// Observes the write-ahead log for records: releases room in the queues, and updates metrics.
+pub struct DataObserver {
+    pub profiles: Arc<ProfileTable>,
+    pub queue: Arc<Admission>,
+    pub(crate) work: Arc<Work>,
+    metrics: WalMetrics,
+    failure: watch::Sender<Option<String>>,
+}
+
+impl DataObserver {
+    pub fn new(
+        profiles: Arc<ProfileTable>,
+        queue: Admission,
+        metrics: WalMetrics,
+        failure: watch::Sender<Option<String>>,
+    ) -> DataObserver {
+        DataObserver { profiles, queue: Arc::new(queue), work: Arc::default(), metrics, failure }
+    }
+}
+
+impl WalObserver for DataObserver {
+    fn group(&self, facts: &GroupFacts<'_>) {
+        let mut records = 0;
+        let mut bytes = 0;
+        for tally in facts.tallies {
+            records += tally.records;
+            bytes += tally.bytes;
+            self.profiles.with(tally.profile, |profile| {
+                profile.queue.release(tally.records, tally.bytes);
+                let metrics = &profile.metrics;
+                metrics.appended_records.inc_by(tally.records);
+                metrics.appended_bytes.inc_by(tally.bytes);
+                metrics.group_records.observe(tally.records);
+                metrics.stages.queue.observe(facts.queued_us);
+                metrics.stages.flush.observe(facts.flush_us);
+                let (waiting_records, waiting_bytes) = profile.queue.held();
+                metrics.queue_records.set(waiting_records as i64);
+                metrics.queue_bytes.set(waiting_bytes as i64);
+            });
+        }
+        self.queue.release(records, bytes);
+        if facts.end.0 % WAKE_WRITER_BYTES < facts.bytes as u64 {
+            self.work.request(|tasks| tasks.wal_has_grown = true);
+        }
+        observe_group(&self.metrics, facts, records);
+    }
+
+    fn pool_is_full(&self) {
+        self.work.request(|tasks| tasks.urgent = true);
+    }
+
+    fn failed(&self, why: &str) {
+        self.failure.send_if_modified(|known| {
+            let first = known.is_none();
+            if first {
+                *known = Some(why.to_string());
+            }
+            first
+        });
+    }
+}
+
+/// Updates the metrics of the data or the metadata log for one group.
+pub fn observe_group(metrics: &WalMetrics, facts: &GroupFacts<'_>, records: u64) {
+    metrics.groups.inc();
+    metrics.group_records.observe(records);
+    metrics.group_bytes.observe(facts.bytes as u64);
+    metrics.padding_bytes.inc_by(facts.padding as u64);
+    metrics.flush.observe(facts.flush_us);
+    match facts.delay {
+        Some(Delay::BusyWorkers) => _ = metrics.delayed_for_workers.inc(),
+        Some(Delay::Producers { .. }) => _ = metrics.delayed_for_producers.inc(),
+        None => {}
+    }
+}

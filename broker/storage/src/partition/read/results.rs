@@ -1,0 +1,74 @@
+//! The results of reads.
+
+use bytes::Bytes;
+use chronik_core::log::AbortedTransaction;
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use kafka_protocol::error::ResponseError;
+use thiserror::Error;
+
+/// Complete batches, as stored.
+#[derive(Clone, Debug, Default)]
+pub struct ReadBytes {
+    /// The buffers, to be sent in this order.
+    pub pieces: Vec<Bytes>,
+    /// For `read_committed`: the aborted transactions, whose records the consumer skips.
+    pub aborted: Vec<AbortedTransaction>,
+}
+
+impl ReadBytes {
+    pub fn len(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pieces.iter().all(Bytes::is_empty)
+    }
+}
+
+/// The result of looking up an offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FoundOffset {
+    /// -1 if the lookup was not by timestamp.
+    pub timestamp: i64,
+    pub offset: Offset,
+    pub leader_epoch: LeaderEpoch,
+}
+
+/// Why a partition could not be read.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum ReadError {
+    #[error("offset {offset} is outside of the log, {log_start} to {log_end}")]
+    OutOfRange { offset: Offset, log_start: Offset, log_end: Offset },
+    /// The partition is being deleted or moved to another leader.
+    #[error("this broker does not lead the partition now")]
+    NotLeader,
+    #[error("the partition's data cannot be read: {0}")]
+    Storage(String),
+    /// These records are known to be damaged, which has already been logged.
+    #[error("the partition's data is damaged: {0}")]
+    Damaged(String),
+    /// These records are damaged, and will probably be there again in a moment.
+    #[error("a damaged segment is being repaired")]
+    Repairing,
+    /// The reason has already been logged.
+    #[error("the tier cannot be read at the moment")]
+    TierUnavailable,
+}
+
+impl ReadError {
+    /// Returns Kafka's error for the client, and logs the details.
+    pub fn respond(self, partition: TopicIdPartition, offset: Option<Offset>) -> ResponseError {
+        match self {
+            ReadError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
+            ReadError::NotLeader => ResponseError::NotLeaderOrFollower,
+            ReadError::Damaged(_) | ReadError::Repairing | ReadError::TierUnavailable => {
+                tracing::debug!(%partition, offset, "{self}");
+                ResponseError::KafkaStorageError
+            }
+            ReadError::Storage(_) => {
+                tracing::error!(%partition, offset, "{self}");
+                ResponseError::KafkaStorageError
+            }
+        }
+    }
+}

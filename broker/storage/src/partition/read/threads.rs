@@ -1,0 +1,50 @@
+//! The threads for reading from disk.
+
+use std::io;
+use std::sync::OnceLock;
+
+use tokio::runtime::{Builder, Runtime};
+
+use crate::partition::ReadError;
+use crate::segments::KnownDamage;
+use crate::threads::priority::lower_priority;
+
+const THREADS_MAX: usize = 32;
+
+/// A tokio runtime is used only for its pool of blocking threads, which starts them when they are needed, and ends idle ones.
+#[derive(Default)]
+pub struct Readers(OnceLock<io::Result<Runtime>>);
+
+impl Readers {
+    /// Runs blocking disk I/O on one of the threads.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        io: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let runtime = self.0.get_or_init(|| {
+            Builder::new_current_thread()
+                .max_blocking_threads(THREADS_MAX)
+                .thread_name("reader")
+                .on_thread_start(lower_priority)
+                .build()
+        });
+        match runtime.as_ref().map_err(|e| ReadError::Storage(e.to_string()))?.spawn_blocking(io).await {
+            Ok(Ok(done)) => Ok(done),
+            Ok(Err(e)) if KnownDamage::is(&e) => Err(ReadError::Damaged(e.to_string())),
+            Ok(Err(e)) => {
+                tracing::error!("cannot read records: {e}");
+                Err(ReadError::Storage(e.to_string()))
+            }
+            Err(e) => Err(ReadError::Storage(format!("the read was cancelled: {e}"))),
+        }
+    }
+}
+
+impl Drop for Readers {
+    /// It may be dropped by a task, which must not wait for threads.
+    fn drop(&mut self) {
+        if let Some(Ok(runtime)) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

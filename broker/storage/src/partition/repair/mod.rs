@@ -1,0 +1,48 @@
+//! The partitions that wait for a repair of their segments.
+
+pub mod source;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
+
+use chronik_protocol::ids::TopicIdPartition;
+
+use super::changed::ChangedPartitions;
+use super::repair::source::{Replicas, Source};
+use crate::partition::Partition;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    FailingSince(Instant),
+    /// It has been logged, and consumers get errors.
+    Reported,
+}
+
+/// The repairs of a broker.
+#[derive(Default)]
+pub(crate) struct Repairs {
+    /// Not set on a broker without a peer listener.
+    pub replicas: OnceLock<Box<dyn Replicas>>,
+    pub due: Arc<ChangedPartitions>,
+    troubles: Mutex<HashMap<TopicIdPartition, Trouble>>,
+}
+
+impl Repairs {
+    pub fn troubles(&self) -> MutexGuard<'_, HashMap<TopicIdPartition, Trouble>> {
+        self.troubles.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reports a partition with a suspect or damaged segment. Returns whether a repair can be expected soon.
+    pub fn request(&self, partition: &Partition) -> bool {
+        let id = partition.id;
+        if Source::all(partition).is_empty() {
+            return false;
+        }
+        let trouble = self.troubles().get(&id).copied();
+        if trouble.is_none() {
+            self.due.add(id);
+        }
+        trouble != Some(Trouble::Reported)
+    }
+}

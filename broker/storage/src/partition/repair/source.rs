@@ -1,0 +1,112 @@
+//! What a damaged replica asks of another one or of the tier, and the answer.
+
+use std::ops::Range;
+use std::{fmt, io};
+
+use chronik_protocol::ids::{BrokerId, Offset, TopicIdPartition};
+use chronik_protocol::record_batch::BatchError;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+
+use crate::Blob;
+use crate::partition::{Partition, ReadError};
+
+/// The replicas on other brokers.
+pub trait Replicas: Send + Sync {
+    /// Those that can be asked for a partition's records, the best first.
+    fn others(&self, partition: TopicIdPartition) -> Vec<OtherReplica>;
+
+    /// Asks one of them. Blocks.
+    ///
+    /// # Errors
+    /// The reason why there is no answer.
+    fn read(
+        &self,
+        broker: BrokerId,
+        request: RepairRequest,
+    ) -> Result<RepairAnswer, Box<dyn std::error::Error + Send + Sync>>;
+}
+
+/// A replica on another broker.
+#[derive(Clone, Copy, Debug)]
+pub struct OtherReplica {
+    pub broker: BrokerId,
+    pub is_in_sync: bool,
+}
+
+/// Where intact records may be.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Source {
+    Replica(OtherReplica),
+    Tier,
+}
+
+impl Source {
+    /// The best first.
+    pub fn all(partition: &Partition) -> Vec<Source> {
+        let others = partition
+            .disk
+            .repairs
+            .replicas
+            .get()
+            .into_iter()
+            .flat_map(|replicas| replicas.others(partition.id));
+        others.map(Source::Replica).chain(partition.tier().map(|_| Source::Tier)).collect()
+    }
+
+    pub fn is_in_sync(self) -> bool {
+        matches!(self, Source::Replica(OtherReplica { is_in_sync: true, .. }))
+    }
+
+    /// Blocks, on a thread of the runtime.
+    pub fn read(self, partition: &Partition, request: RepairRequest) -> io::Result<RepairAnswer> {
+        if let (Source::Replica(other), Some(replicas)) = (self, partition.disk.repairs.replicas.get()) {
+            return replicas.read(other.broker, request).map_err(io::Error::other);
+        }
+        // As a task, the read ends with the runtime, whose timers it uses.
+        let read =
+            Handle::current().block_on(tokio::spawn(partition.arc().read_uploaded(request.offsets)))?;
+        Ok(RepairAnswer { batches: Blob(read.map_err(io::Error::other)?), cleaned_to: (0, 0) })
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Source::Replica(other) => write!(f, "broker {}", other.broker),
+            Source::Tier => f.write_str("the tier"),
+        }
+    }
+}
+
+/// Asks a leader or a follower for the first batches in a range of committed offsets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RepairRequest {
+    pub partition: TopicIdPartition,
+    pub offsets: Range<Offset>,
+    /// The whole log is being copied. It must have no damage, and the range no undecided transactions.
+    pub is_whole_copy: bool,
+}
+
+/// The answer to a [`RepairRequest`].
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub struct RepairAnswer {
+    /// Empty if compaction has left nothing in the range. For a whole copy, aborted batches have no records: the other log may
+    /// have forgotten their transactions.
+    pub batches: Blob,
+    /// How far the log was compacted before and after they were read.
+    pub cleaned_to: (Offset, Offset),
+}
+
+/// Why a replica does not send the records for a repair.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    #[error("its replica is damaged or incomplete")]
+    Damaged,
+    #[error("it can only send offsets from {} on and below {}", .0.start, .0.end)]
+    OutOfRange(Range<Offset>),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+}

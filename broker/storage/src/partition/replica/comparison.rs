@@ -1,0 +1,44 @@
+//! A replica's part in an election by the longest log (`controller/partitions/comparison`).
+
+use std::sync::Arc;
+
+use chronik_core::controller::LogReport;
+use chronik_core::metadata::image::NO_LEADER;
+use chronik_protocol::ids::{BrokerEpoch, LeaderEpoch, Offset};
+
+use super::{Assignment, answer, is_flushed};
+use crate::partition::{Partition, State};
+
+/// Whether the log stays as it is until there is a leader, and is complete and flushed.
+fn is_final(assignment: &Assignment, state: &State, epoch: LeaderEpoch) -> bool {
+    let (image, log) = (&assignment.image, &state.log);
+    let is_whole = state.closed().is_none() && !log.is_incomplete() && !log.is_truncating();
+    (image.leader, image.leader_epoch, log.epoch()) == (NO_LEADER, epoch, epoch)
+        && is_whole
+        && is_flushed(state)
+}
+
+impl Partition {
+    pub fn awaits_comparison(&self) -> bool {
+        self.assignment().as_ref().is_some_and(|assignment| assignment.image.awaits_comparison())
+    }
+
+    /// `None` unless this broker knows that the partition has no leader in `epoch`, and its log is complete and flushed.
+    pub fn log_report(&self, broker_epoch: BrokerEpoch, epoch: LeaderEpoch) -> Option<LogReport> {
+        let assignment = self.assignment();
+        let (assignment, state) = (assignment.as_ref()?, self.state());
+        is_final(assignment, &state, epoch)
+            .then(|| LogReport::of((assignment.links.me, broker_epoch), &state.log))
+    }
+
+    /// Deletes what the replicas with which this one was compared in `epoch` have deleted. They knew it to be committed.
+    pub fn catch_up_on_deletion(self: &Arc<Self>, epoch: LeaderEpoch, log_start: Offset) {
+        let assignment = self.assignment();
+        let mut state = self.state();
+        if assignment.as_ref().is_some_and(|assignment| is_final(assignment, &state, epoch)) {
+            state.set_commit_limit(log_start, answer);
+            // Without it, the replica is not elected.
+            let _ = self.begin_deletion(&mut state, log_start);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The leader of a partition that a link copies from another cluster.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_core::link::with_epoch;
+use chronik_core::log::{AppendError, Appended, Until};
+use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Batches, Crc, EndMarker, patch_base};
+
+use crate::clock::now_ms;
+use crate::partition::waiting::Confirmation;
+use crate::partition::{Partition, Refused, State, check_open, check_own};
+use crate::wal::Pacer;
+
+/// Larger answers of a source are divided, so that other producers get their turn in between.
+const ENTRY_BYTES: usize = 1 << 20;
+
+/// The log of a partition that is being copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopiedLog {
+    /// The first offset, which may be in the tier.
+    pub start: Offset,
+    pub high_watermark: Offset,
+    pub end: Offset,
+}
+
+impl Partition {
+    /// `None` unless this broker copies the partition in this epoch.
+    pub fn copied_log(&self, epoch: LeaderEpoch) -> Option<CopiedLog> {
+        let state = self.state();
+        let log = &state.log;
+        (state.closed().is_none() && log.is_copying_in(epoch)).then(|| CopiedLog {
+            start: log.first_offset(),
+            high_watermark: log.high_watermark(),
+            end: log.log_end(),
+        })
+    }
+
+    pub fn pacer(&self) -> &Pacer {
+        self.disk.wal.pacer()
+    }
+
+    /// The markers that would abort all open transactions.
+    pub fn abort_markers(&self) -> Vec<EndMarker> {
+        self.state().log.abort_markers(Offset::MAX)
+    }
+
+    /// Appends checked batches at their own offsets. Waits for room like a producer. The result resolves when they are durable.
+    ///
+    /// # Errors
+    /// As [`Partition::append`]. The first batches may have been appended.
+    pub async fn append_copied(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        mut batches: Bytes,
+    ) -> Result<Option<Confirmation>, Refused> {
+        let limit = ENTRY_BYTES.min(usize::try_from(self.disk.wal.max_entry_bytes()).unwrap_or(usize::MAX));
+        while !batches.is_empty() {
+            let ends = Batches::new(&batches, Crc::Skip).flatten().map(|(_, range)| range);
+            let last = ends.take_while(|range| range.start == 0 || range.end <= limit).last();
+            let piece = batches.split_to(last.map_or(batches.len(), |range| range.end));
+            let (profile, bytes) = (self.settings().profile.clone(), piece.len() as u64);
+            drop(self.find_room(&profile, 1, bytes).await);
+            self.check_space_for(bytes)?;
+            self.append_piece(epoch, with_epoch(&piece, epoch))?;
+            tokio::task::yield_now().await;
+        }
+        let mut state = self.state();
+        let last_offset = state.log.log_end() - 1;
+        Ok((state.log.is_copying_in(epoch) && !state.has_reached(last_offset, Until::Durable)).then(|| {
+            let (waiter, durable) = Confirmation::begin(false);
+            state.wait(last_offset, Until::Durable, waiter);
+            durable
+        }))
+    }
+
+    fn append_piece(self: &Arc<Self>, epoch: LeaderEpoch, batches: Bytes) -> Result<(), Refused> {
+        let mut state = self.state();
+        check_open(&state)?;
+        let (batches, entries) =
+            state.append_copied(epoch, batches, now_ms()).map_err(|_| AppendError::NotLeader)?;
+        self.traffic
+            .produced
+            .add(entries.iter().map(|entry| u64::from(entry.records)).sum(), batches.len() as u64);
+        self.submit_all(&batches, &entries);
+        Ok(())
+    }
+
+    /// To be called under the lock that makes this replica the leader, so that no producer with the same id comes first.
+    pub(crate) fn abort_copied_transactions(&self, state: &mut State) {
+        if state.log.leading().is_some() && state.closed().is_none() {
+            let markers = state.log.markers_after_promotion();
+            if !markers.is_empty() {
+                tracing::warn!(
+                    partition = self.name(),
+                    "aborting {} transactions that were open at the promotion",
+                    markers.len()
+                );
+                self.arc().append_markers(state, markers);
+            }
+        }
+    }
+
+    /// Ends transactions that no coordinator knows.
+    pub(crate) fn append_markers(
+        self: &Arc<Self>,
+        state: &mut State,
+        markers: impl IntoIterator<Item = EndMarker>,
+    ) {
+        let now_ms = now_ms();
+        for marker in markers {
+            let mut batch = marker.batch(now_ms);
+            if let Ok(summary) = check_own(&batch, now_ms)
+                && let Ok(Appended::New { base_offset, leader_epoch, .. }) = state.append(&summary, now_ms)
+            {
+                // It was just checked, so it has a header.
+                let _ = patch_base(&mut batch, base_offset, leader_epoch);
+                self.submit(EntryKind::Append, base_offset..base_offset, leader_epoch, 1, batch.into());
+            }
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! A replica that was elected, but [awaits the tier](chronik_core::log::PartitionLog::awaits_tier): after a restore or an unclean
+//! election. Its log is replaced like a follower's, with the tier as the leader. Each step may be repeated after a crash.
+
+use std::io;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_core::log::StartState;
+use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
+use chronik_protocol::record_batch::EndMarker;
+
+use super::{Assignment, Role, answer};
+use crate::clock::now_ms;
+use crate::partition::disk::free_space;
+use crate::partition::{Partition, State};
+
+const POLL: Duration = Duration::from_millis(5);
+
+fn stale() -> io::Error {
+    io::Error::new(io::ErrorKind::Interrupted, "the partition has changed meanwhile")
+}
+
+impl Partition {
+    /// Whether this replica is elected in `epoch`, and can begin to take the tier's records over.
+    pub fn awaits_tier_in(&self, epoch: LeaderEpoch) -> bool {
+        self.elected(epoch).is_ok_and(|(_, state)| state.log.awaits_tier())
+    }
+
+    /// [`chronik_core::log::PartitionLog::differs_from_tier`]
+    pub fn differs_from_tier(&self) -> bool {
+        self.state().log.differs_from_tier()
+    }
+
+    fn elected(
+        &self,
+        epoch: LeaderEpoch,
+    ) -> io::Result<(MutexGuard<'_, Option<Assignment>>, MutexGuard<'_, State>)> {
+        let (assignment, state) = (self.assignment(), self.state());
+        let is_elected = assignment
+            .as_ref()
+            .is_some_and(|it| (it.image.leader, it.image.leader_epoch) == (it.links.me, epoch));
+        let log = &state.log;
+        let is_idle = state.closed().is_none() && log.leading().is_none() && !log.is_truncating();
+        (is_elected && is_idle).then_some((assignment, state)).ok_or_else(stale)
+    }
+
+    /// Sets all records aside, unless the tier, whose state at its end is `tiered`, has them, too.
+    ///
+    /// # Errors
+    /// If they cannot be saved.
+    pub async fn save_if_divergent(self: &Arc<Self>, tiered: &StartState, end: Offset) -> io::Result<()> {
+        let (label, is_divergent) = {
+            let log = &self.state().log;
+            let theirs = tiered.epochs.iter().rfind(|start| start.start_offset < log.log_end());
+            let is_prefix = log.log_end() <= end && theirs.map(|start| start.epoch) == log.last_epoch();
+            (format!("epoch-{}", log.epoch()), log.log_start() < log.log_end() && !is_prefix)
+        };
+        if is_divergent {
+            let path = self.save_whole(&label).await?;
+            tracing::warn!(
+                partition = self.name(),
+                "this replica has other records than the tier. All are saved in {}",
+                path.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Replaces the log by an empty one that begins at `offset`, and waits until a checkpoint says so.
+    ///
+    /// # Errors
+    /// If this replica is not elected in `epoch` any more, or the state cannot be read.
+    pub async fn restart_at(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        offset: Offset,
+        start: &StartState,
+    ) -> io::Result<()> {
+        {
+            let (_assignment, mut state) = self.elected(epoch)?;
+            state.log.replace_at(offset, start, now_ms()).map_err(io::Error::other)?;
+            self.submit(EntryKind::Truncate, offset..offset, state.log.epoch(), 0, Bytes::new());
+        }
+        self.wait_while(|state| state.log.awaits_replacement() || state.log.is_truncating()).await;
+        Ok(())
+    }
+
+    /// Appends batches of the tier, and waits until they are flushed.
+    ///
+    /// # Errors
+    /// As [`Partition::restart_at`], and if the disk is full.
+    pub async fn append_downloaded(self: &Arc<Self>, epoch: LeaderEpoch, batches: Bytes) -> io::Result<()> {
+        if !self.disk.space.admits(batches.len() as u64) {
+            return Err(io::Error::other(free_space::REFUSED));
+        }
+        {
+            let (_assignment, mut state) = self.elected(epoch)?;
+            let entries = state.replicate(&batches, now_ms()).map_err(io::Error::other)?;
+            self.submit_all(&batches, &entries);
+            let end = state.log.log_end();
+            state.set_commit_limit(end, answer);
+        }
+        self.wait_while(|state| !super::is_flushed(state)).await;
+        Ok(())
+    }
+
+    async fn wait_while(&self, is_busy: impl Fn(&State) -> bool) {
+        while Some(self.state()).is_some_and(|state| state.closed().is_none() && is_busy(&state)) {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Begins to lead, if the log ends no earlier than the tier. Transactions that are decided there and still open here get their markers
+    /// first. `commits` tells the outcome by the producer.
+    pub fn lead_after_tier(self: &Arc<Self>, epoch: LeaderEpoch, commits: impl Fn(ProducerId) -> bool) {
+        let Ok((mut assignment, mut state)) = self.elected(epoch) else { return };
+        let Some(assignment) = assignment.as_mut().filter(|it| it.successor.is_none()) else { return };
+        if state.log.awaits_tier() && !state.log.differs_from_tier() {
+            let Ok(role) = Role::lead(&mut state, &assignment.image, assignment.min_in_sync) else { return };
+            (assignment.role, assignment.matched_in) = (role, Some(epoch));
+            assignment.subscribers = assignment.links.followers_of(&assignment.image);
+            let markers = state.log.abort_markers(state.log.tier().map_or(0, |tier| tier.end()));
+            self.append_markers(
+                &mut state,
+                markers.into_iter().map(|it| EndMarker { commit: commits(it.producer_id), ..it }),
+            );
+            self.abort_copied_transactions(&mut state);
+        }
+        drop(state);
+        self.take_role(assignment);
+    }
+
+    /// The state of a log that leads, or was found to match its leader's. Any other may have records that the tier lacks.
+    pub(crate) fn state_if_matched(&self) -> Option<MutexGuard<'_, State>> {
+        let (assignment, state) = (self.assignment(), self.state());
+        let has_matched = assignment.as_ref().is_some_and(|it| it.matched_in == Some(it.image.leader_epoch));
+        let log = &state.log;
+        let is_steady = !log.is_incomplete() && !log.is_truncating() && !log.awaits_replacement();
+        (is_steady && (log.leading().is_some() || has_matched)).then_some(state)
+    }
+
+    /// From where all replicas have the records, as far as this one knows as their leader.
+    pub fn common_start(&self) -> Offset {
+        let assignment = self.assignment();
+        let of_others = match assignment.as_ref().map(|assignment| &assignment.role) {
+            Some(Role::Leader { leader, .. }) => leader.highest_start(),
+            _ => 0,
+        };
+        self.state().next_start().max(of_others)
+    }
+}

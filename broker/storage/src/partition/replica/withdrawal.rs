@@ -1,0 +1,126 @@
+//! Replicas that must not be elected any more leave the ISR through the controller (`controller/partitions/withdrawal.rs`), and are copied
+//! anew after that.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use chronik_core::controller::Withdrawal;
+use chronik_core::feature_level::INTEGRITY_LEVEL;
+use chronik_core::log::Closed;
+use chronik_core::metadata::PartitionImage;
+use chronik_protocol::ids::{BrokerId, Offset};
+use thiserror::Error;
+
+use super::Assignment;
+use crate::partition::{Partition, State};
+
+/// Why a replica is not copied anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum CopyRefused {
+    #[error("no other replica of the partition is in sync")]
+    NoOtherInSync,
+    #[error("this needs feature level {INTEGRITY_LEVEL}: run `chronik cluster upgrade`")]
+    FeatureLevel,
+}
+
+/// What becomes of records that the leader may lack after an unclean election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnRecords {
+    SetAside,
+    /// By an administrator.
+    GivenUp,
+}
+
+/// Whether the controller has to act before this replica is out of the way.
+pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
+    let is_unfit = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
+    match image.is_candidate(me) {
+        true => is_unfit && image.has_candidate_besides(me),
+        false => state.log.is_withdrawn_in(image.leader_epoch),
+    }
+}
+
+impl Partition {
+    /// Has this replica leave the ISR, drop its log, and copy the leader's.
+    ///
+    /// # Errors
+    /// See [`CopyRefused`]; nothing has changed then.
+    pub fn copy_anew(&self, own_records: OwnRecords) -> Result<(), CopyRefused> {
+        let mut assignment = self.assignment();
+        let assignment = assignment.as_mut().ok_or(CopyRefused::NoOtherInSync)?;
+        let Assignment { links, image, .. } = &*assignment;
+        if links.feature_level.load(Ordering::Relaxed) < INTEGRITY_LEVEL {
+            return Err(CopyRefused::FeatureLevel);
+        }
+        if image.isr.iter().all(|id| *id == links.me) {
+            return Err(CopyRefused::NoOtherInSync);
+        }
+        if own_records == OwnRecords::GivenUp {
+            (assignment.matched_in, assignment.to_set_aside) = (Some(image.leader_epoch), None);
+        }
+        self.state().log.withdraw();
+        self.take_role(assignment);
+        Ok(())
+    }
+
+    /// Stops serving a damaged replica. It is copied anew as soon as another one leads.
+    pub(crate) fn give_up(&self, why: String) {
+        tracing::error!(partition = self.name(), "this replica is fenced until it is copied anew: {why}");
+        self.state().log.withdraw();
+        self.close(Closed::Fenced(why));
+        self.take_role_again();
+    }
+
+    /// As the leader, this replica cannot read the records that `follower` needs next. If they are uncommitted, nobody can repair them, and
+    /// no replica would ever be in sync again. So it sets them aside, and gives way to that follower, which has all that is committed.
+    pub fn yield_to(self: &Arc<Self>, follower: BrokerId, from: Offset) {
+        let is_stuck = self.assignment().as_ref().is_some_and(|Assignment { links, image, .. }| {
+            let can_withdraw = links.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL;
+            can_withdraw && image.isr == [links.me] && image.elr.contains(&follower)
+        });
+        if is_stuck && self.is_open() && from >= self.high_watermark() {
+            let why = format!("its uncommitted records at offset {from} are damaged");
+            self.close(Closed::Fenced(why.clone()));
+            tokio::spawn(self.clone().save_and_give_up(from, why));
+        }
+    }
+
+    /// The intact records after the damage may have been acknowledged, with `acks=1`.
+    async fn save_and_give_up(self: Arc<Self>, from: Offset, why: String) {
+        match self.save_from(from, "uncommitted").await {
+            Ok(path) => {
+                self.give_up(format!("{why}. The intact ones from there on are saved in {}", path.display()))
+            }
+            Err(e) => {
+                tracing::error!(
+                    partition = self.name(),
+                    "this replica is fenced and keeps its records: {why}, and the later ones cannot be set aside: {e}. `chronik cluster recopy` \
+                     replaces them by the leader's"
+                );
+                self.take_role_again();
+            }
+        }
+    }
+
+    /// What to ask of the controller for this replica, if anything.
+    pub fn withdrawal(&self) -> Option<Withdrawal> {
+        let assignment = self.assignment();
+        let Assignment { links, image, successor, .. } = assignment.as_ref()?;
+        let successor = successor.filter(|_| image.leader == links.me);
+        (successor.is_some() || must_withdraw(&self.state(), image, links.me)).then_some(Withdrawal {
+            partition: self.id,
+            leader_epoch: image.leader_epoch,
+            successor,
+        })
+    }
+
+    /// The controller has accepted this withdrawal, and begun a new leader epoch.
+    pub fn withdrawn(&self, withdrawal: &Withdrawal) {
+        if let Some(assignment) = self.assignment().as_mut()
+            && assignment.successor.take_if(|successor| withdrawal.successor == Some(*successor)).is_some()
+            && assignment.image.leader_epoch > withdrawal.leader_epoch
+        {
+            self.take_role(assignment);
+        }
+    }
+}

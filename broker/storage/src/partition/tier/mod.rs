@@ -1,0 +1,136 @@
+//! A partition's side of the tier. This crate knows no network: the server provides the [`Tier`].
+
+mod read;
+mod upload;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use chronik_core::log::retention::{Stretch, deletable};
+use chronik_core::tier::TierState;
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
+
+pub use self::upload::{CopyHold, Uploadable};
+use super::{ReadBytes, ReadError};
+use crate::BoxFuture;
+use crate::partition::{DeleteRefused, Partition};
+
+/// The records of one partition in the tier.
+#[derive(Clone, Debug)]
+pub struct TieredLog {
+    pub topic: Arc<str>,
+    pub partition: i32,
+    pub state: Arc<TierState>,
+}
+
+/// What the records from an offset on have as their latest timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LatestTimestamp {
+    /// The index does not tell it for the offsets below this one, whose chunk has deleted records, too.
+    pub known_from: Offset,
+    pub timestamp: i64,
+}
+
+/// The store, and the active controller, as partitions need them.
+pub trait Tier: Send + Sync {
+    /// Whether the store is known to belong to this cluster's metadata. Until then, no segment gives way to its uploaded copy.
+    fn is_verified(&self) -> bool;
+
+    /// Returns batches from the one that contains `from` on, with their aborted transactions. A download that this starts continues if
+    /// the future is dropped. With `reads_ahead`, those of the next records are started, too.
+    fn read(
+        &self,
+        log: TieredLog,
+        from: Offset,
+        reads_ahead: bool,
+    ) -> BoxFuture<'_, Result<ReadBytes, ReadError>>;
+
+    /// An offset from `from` on, before which no record has this timestamp or a later one. `None` if there is no such record.
+    fn find_time(
+        &self,
+        log: TieredLog,
+        timestamp: i64,
+        from: Offset,
+    ) -> BoxFuture<'_, Result<Option<Offset>, ReadError>>;
+
+    fn latest_timestamp(&self, log: TieredLog) -> BoxFuture<'_, Result<LatestTimestamp, ReadError>>;
+
+    /// Commits a new start of the partition, which this broker leads in `epoch`.
+    fn delete_before(
+        &self,
+        partition: TopicIdPartition,
+        epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> BoxFuture<'_, Result<(), DeleteRefused>>;
+}
+
+impl Partition {
+    /// The partition's state in the tier, if it has one.
+    pub fn tier(&self) -> Option<Arc<TierState>> {
+        self.state().log.tier().cloned()
+    }
+
+    pub(crate) fn set_tier(&self, tier: Option<Arc<TierState>>) {
+        self.uses_tier.store(tier.is_some(), Ordering::Relaxed);
+        self.state().log.set_tier(tier);
+    }
+
+    /// The first step of DeleteRecords. Afterwards, the brokers may delete their own records.
+    pub(crate) async fn delete_in_tier(&self, offset: Offset) -> Result<(), DeleteRefused> {
+        let (epoch, offset) = {
+            let state = self.state();
+            let known_start = match state.log.tier() {
+                Some(tier) if offset <= tier.start => return Ok(()),
+                Some(_) => 0,
+                None if self.settings().topic.tier.is_enabled && offset >= 0 => state.next_start(),
+                None => return Ok(()),
+            };
+            if offset > state.log.high_watermark() {
+                return Err(DeleteRefused::OutOfRange);
+            }
+            (state.log.leading().ok_or(DeleteRefused::NotHere)?, offset.max(known_start))
+        };
+        self.disk.tier().ok_or(DeleteRefused::NotHere)?.delete_before(self.id, epoch, offset).await
+    }
+
+    /// As the leader, deletes the records that the tier has deleted.
+    pub fn follow_tier_start(self: &Arc<Self>) {
+        let mut state = self.state();
+        if let Some(start) = state.log.tier().filter(|_| state.log.leading().is_some()).map(|tier| tier.start)
+        {
+            let start = start.min(state.log.high_watermark());
+            // An error means that the partition was closed.
+            let _ = self.begin_deletion(&mut state, start);
+        }
+    }
+
+    /// Applies retention to this broker's records: all of it, or with the tier its local part. Returns the new start. Blocks.
+    pub(crate) fn apply_retention(self: &Arc<Self>, now_ms: i64) -> Option<Offset> {
+        let config = self.settings().topic.clone();
+        let retention = config.tier.local.filter(|_| !config.cleanup.compact).unwrap_or(config.retention());
+        let stretches = self.stretches();
+        let expired = deletable(&retention, &stretches, now_ms)?;
+        let is_verified = self.disk.tier().is_some_and(|tier| tier.is_verified());
+        // Under the lock of the deletion, so that the tier is not turned on in between.
+        let mut state = self.state();
+        let limit = match state.log.tier() {
+            Some(tier) if !is_verified => tier.start.min(expired),
+            _ => state.log.deletable_end(self.settings().topic.tier.is_enabled).min(expired),
+        };
+        let to = stretches.iter().map(|stretch| stretch.end_offset).take_while(|end| *end <= limit).last()?;
+        (self.begin_deletion(&mut state, to) == Ok(true)).then_some(to)
+    }
+
+    /// The sections of this broker's log that have offsets from `offset` on. One that begins earlier has no bytes, so that none is
+    /// counted twice.
+    pub async fn stretches_from(self: &Arc<Self>, offset: Offset) -> Result<Vec<Stretch>, ReadError> {
+        let this = self.clone();
+        let mut stretches = self.disk.readers.run(move || Ok(this.stretches())).await?;
+        let below = stretches.partition_point(|stretch| stretch.end_offset <= offset);
+        let begins = stretches.drain(..below).next_back().map_or(self.log_start(), |last| last.end_offset);
+        if let Some(first) = stretches.first_mut().filter(|_| begins < offset) {
+            first.bytes = 0;
+        }
+        Ok(stretches)
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads for clients, which get from the tier what this broker has deleted, or cannot read.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_core::log::trim_run;
+use chronik_core::plant;
+use chronik_core::tier::TierState;
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
+
+use super::{Tier, TieredLog};
+use crate::partition::read::{end_of, latest_in, times_of};
+use crate::partition::{FoundOffset, Partition, ReadBytes, ReadError};
+
+/// The records that only the tier has.
+struct Remote {
+    tier: Arc<dyn Tier>,
+    log: TieredLog,
+    /// This broker has those from here on.
+    end: Offset,
+}
+
+impl Partition {
+    fn remote(&self) -> Result<Option<Remote>, ReadError> {
+        let (state, end) = {
+            let log = &self.state().log;
+            let state = log.tier().filter(|_| log.first_offset() < log.log_start());
+            let Some(state) = state.cloned() else { return Ok(None) };
+            (state, log.log_start())
+        };
+        self.remote_up_to(state, end).map(Some)
+    }
+
+    fn remote_up_to(&self, state: Arc<TierState>, end: Offset) -> Result<Remote, ReadError> {
+        let tier = self.disk.tier().ok_or(ReadError::TierUnavailable)?;
+        Ok(Remote {
+            tier,
+            log: TieredLog { topic: self.topic.clone(), partition: self.id.partition, state },
+            end,
+        })
+    }
+
+    /// For a repair: the first of the tier's batches with these offsets.
+    pub(crate) async fn read_uploaded(self: Arc<Self>, offsets: Range<Offset>) -> Result<Bytes, ReadError> {
+        let Some(state) = self.tier().filter(|it| it.head.is_some() && offsets.end <= it.end()) else {
+            return Err(ReadError::Damaged("these records are not uploaded".to_string()));
+        };
+        let Remote { tier, log, .. } = self.remote_up_to(state, offsets.end)?;
+        let chunk = tier.read(log, offsets.start, false).await?.pieces.pop().unwrap_or_default();
+        Ok(trim_run(&chunk, offsets.start, usize::MAX, true, offsets.end))
+    }
+
+    /// See [`crate::handle::PartitionHandle::read`], and `read_committed` for `is_decided`.
+    pub(crate) async fn read_for_client(
+        self: Arc<Self>,
+        mut from: Offset,
+        to: Offset,
+        max_bytes: usize,
+        min_one: bool,
+        is_decided: bool,
+    ) -> Result<ReadBytes, ReadError> {
+        loop {
+            let local = match is_decided {
+                true => self.clone().read_decided(from, to, max_bytes, min_one).await,
+                false => self.clone().read_pieces(from, to, max_bytes, min_one).await,
+            };
+            let is_damaged = matches!(local, Err(ReadError::Damaged(_)));
+            let remote = match &local {
+                Err(ReadError::OutOfRange { .. }) => self.remote()?,
+                _ if is_damaged => {
+                    let state = self.tier().filter(|state| state.readable().is_some());
+                    state.map(|state| self.remote_up_to(state.clone(), state.end())).transpose()?
+                }
+                _ => None,
+            };
+            let Some(remote) = remote.filter(|remote| (remote.log.state.start..remote.end).contains(&from))
+            else {
+                return local;
+            };
+            let mut read = remote.tier.read(remote.log, from, max_bytes > 1 && !is_damaged).await?;
+            let has_offset =
+                |chunk: &Bytes| BatchHeader::parse(chunk).is_ok_and(|first| first.base_offset <= from);
+            if is_damaged && !read.pieces.iter().any(has_offset) {
+                // They were damaged before their upload.
+                return local;
+            }
+            let Some(chunk) = read.pieces.pop() else {
+                // A follower may not know the newest objects yet. At a leader, the records up to its own are lost.
+                self.state().log.leading().ok_or(ReadError::TierUnavailable)?;
+                from = remote.end;
+                continue;
+            };
+            read.pieces = vec![trim_run(&chunk, from, max_bytes, min_one, to)];
+            let end = end_of(&read).filter(|_| is_decided).unwrap_or(Offset::MIN);
+            read.aborted.retain(|transaction| transaction.first_offset < end);
+            plant!(AbortedFromLocalLog if is_decided => read.aborted = self.state().log.aborted_between(from, end));
+            return Ok(read);
+        }
+    }
+
+    /// Finds the first record of `timestamp` or later below the offset `to`.
+    pub(crate) async fn find_time(
+        self: Arc<Self>,
+        timestamp: i64,
+        to: Offset,
+    ) -> Result<Option<FoundOffset>, ReadError> {
+        let first_offset = self.state().log.first_offset();
+        // The tier comes second, so that it covers what is deleted here during the search.
+        let local = self.clone().search_time(timestamp, first_offset, to).await?;
+        let Some(remote) = self.remote()? else { return Ok(local) };
+        let (mut from, end) = (remote.log.state.start, remote.end.min(to));
+        while let Some(offset) = remote.tier.find_time(remote.log.clone(), timestamp, from).await?
+            && offset < end
+        {
+            let read = remote.tier.read(remote.log.clone(), offset, false).await?;
+            let Some(next) = end_of(&read).filter(|next| *next > from) else { break };
+            if let Some(found) = self.disk.readers.run(move || first_at(&read, timestamp, offset)).await? {
+                return Ok(Some(found).filter(|found| found.offset < to));
+            }
+            from = next;
+        }
+        Ok(local)
+    }
+
+    /// Finds the first record with the latest timestamp below the offset `to`.
+    pub(crate) async fn find_latest(self: Arc<Self>, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
+        let local = self.clone().latest_record(to).await?;
+        let Some(Remote { tier, log, .. }) = self.remote()? else { return Ok(local) };
+        let mut latest = local.map_or(-1, |found| found.timestamp);
+        if log.state.readable().is_some_and(|page| page.extent.max_timestamp < latest) {
+            return Ok(local);
+        }
+        let (start, indexed) = (log.state.start, tier.latest_timestamp(log.clone()).await?);
+        latest = latest.max(indexed.timestamp);
+        if start < indexed.known_from {
+            let read = tier.read(log, start, false).await?;
+            latest = self.disk.readers.run(move || latest_in(&read.pieces, start, latest)).await?;
+        }
+        if latest < 0 { Ok(None) } else { self.find_time(latest, to).await }
+    }
+}
+
+/// The first record from `from` on with this timestamp or a later one.
+fn first_at(read: &ReadBytes, timestamp: i64, from: Offset) -> std::io::Result<Option<FoundOffset>> {
+    for piece in &read.pieces {
+        let batches = Batches::new(piece, Crc::Skip).map_while(Result::ok);
+        for (header, range) in batches.filter(|(header, _)| header.max_timestamp >= timestamp) {
+            let mut times = times_of(&piece.slice(range))?.into_iter();
+            if let Some((offset, timestamp)) =
+                times.find(|(offset, time)| *offset >= from && *time >= timestamp)
+            {
+                return Ok(Some(FoundOffset { timestamp, offset, leader_epoch: header.leader_epoch }));
+            }
+        }
+    }
+    Ok(None)
+}

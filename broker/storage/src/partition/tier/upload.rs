@@ -1,0 +1,133 @@
+//! What a leader's uploads take from its log.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use chronik_core::log::{
+    AbortedTransaction, PRODUCERS_MIN, PartitionLog, ProducerStateMap, Removals, StartState,
+};
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+
+use crate::partition::{Partition, ReadError};
+
+/// Each object has a snapshot of the producers. A large one leaves out those that have been silent for far longer than clients retry.
+const PRODUCERS_SILENT_MS: i64 = 3_600_000;
+
+/// A leader's log at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Uploadable {
+    /// Once all deletions are durable.
+    pub start: Offset,
+    /// No later leader starts before this offset.
+    pub committed_start: Offset,
+    /// Records below this offset are committed and decided.
+    pub last_stable: Offset,
+    pub high_watermark: Offset,
+    pub end: Offset,
+    /// [`crate::handle::Offsets::committed_bytes`]
+    pub committed_bytes: u64,
+    pub removals: Removals,
+    /// Changes when aborted transactions are forgotten.
+    pub aborted_removals: u64,
+    pub has_other_replicas: bool,
+}
+
+/// Keeps compaction from removing any tombstone or marker of a partition, until it is dropped.
+pub struct CopyHold(Arc<Partition>);
+
+impl Drop for CopyHold {
+    fn drop(&mut self) {
+        self.0.tier_copies.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Partition {
+    /// `None` unless this broker leads in this epoch.
+    pub fn uploadable(&self, epoch: LeaderEpoch) -> Option<Uploadable> {
+        let state = self.state();
+        let log = &state.log;
+        (log.leading() == Some(epoch)).then(|| Uploadable {
+            start: state.next_start(),
+            committed_start: state.committed_start(),
+            last_stable: log.last_stable_offset(),
+            high_watermark: log.high_watermark(),
+            end: log.log_end(),
+            committed_bytes: state.committed_bytes(),
+            removals: log.removals(),
+            aborted_removals: log.transactions().removals(),
+            has_other_replicas: log.has_other_replicas(),
+        })
+    }
+
+    /// Reads about `max_bytes` of verified batches. Like a follower, the tier gets one at the start of each epoch.
+    ///
+    /// # Errors
+    /// When they cannot be read, or were deleted.
+    pub async fn read_for_upload(
+        self: &Arc<Self>,
+        mut from: Offset,
+        to: Offset,
+        max_bytes: usize,
+    ) -> Result<Vec<Bytes>, ReadError> {
+        let read = self.clone().read_pieces(from, to, max_bytes, true).await?;
+        let epochs = self.state().log.leader_epochs().clone();
+        // Only a read from a segment, which has one piece, can have gaps.
+        let marked =
+            read.pieces.into_iter().map(|piece| epochs.mark_starts(piece, std::mem::replace(&mut from, to)));
+        Ok(marked.collect())
+    }
+
+    /// The offsets that are known to be damaged in this replica.
+    ///
+    /// # Errors
+    /// When no thread is available.
+    pub async fn damaged_offsets(self: &Arc<Self>) -> Result<Vec<Range<Offset>>, ReadError> {
+        let this = self.clone();
+        let damage = self.disk.readers.run(move || Ok(this.on_disk().segments.damage())).await?;
+        Ok(damage.iter().flat_map(|(_, parts)| parts).map(|part| part.from_offset..part.to_offset).collect())
+    }
+
+    /// What the footer of an object with these offsets says of the log.
+    pub fn footer_state(&self, base: Offset, end: Offset) -> (Vec<AbortedTransaction>, StartState) {
+        let (aborted, (state, producers), newest) = {
+            let log = &self.state().log;
+            // A link brings the source's markers, and no others can be written.
+            let is_copy = log.is_copying_in(log.epoch());
+            (log.aborted_between(base, end), log.state_at(end), (!is_copy).then(|| log.producers().clone()))
+        };
+        let mut producers = newest.iter().fold(producers, ProducerStateMap::awaiting_markers);
+        if producers.len() > PRODUCERS_MIN {
+            producers.expire(self.disk.now(), PRODUCERS_SILENT_MS);
+        }
+        (
+            aborted,
+            StartState { producers: producers.encode(self.disk.live.load().feature_level).into(), ..state },
+        )
+    }
+
+    /// For the time in which a new backup of a compacted log is made.
+    pub fn hold_for_copy(self: &Arc<Self>) -> CopyHold {
+        self.tier_copies.fetch_add(1, Ordering::SeqCst);
+        CopyHold(self.clone())
+    }
+
+    /// From where the backup still needs all tombstones and markers.
+    pub(crate) fn needed_by_tier(&self, log: &PartitionLog) -> Offset {
+        let backup = log.tier().filter(|tier| tier.head.is_some() && self.settings().topic.tier.uploads);
+        match self.tier_copies.load(Ordering::SeqCst) {
+            0 => backup.map_or(Offset::MAX, |tier| tier.end()),
+            _ => 0,
+        }
+    }
+
+    /// [`Partition::size_bytes`], which may wait for the disk.
+    ///
+    /// # Errors
+    /// When no thread is available.
+    pub async fn measure(self: &Arc<Self>) -> Result<u64, ReadError> {
+        let this = self.clone();
+        self.disk.readers.run(move || Ok(this.size_bytes())).await
+    }
+}

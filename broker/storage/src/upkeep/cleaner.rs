@@ -1,0 +1,431 @@
+//! The log cleaner: compacts closed segments (`cleanup.policy=compact`), one partition at a time, the dirtiest first. A broker
+//! has one for the topics of clients, and one for internal topics, whose coordinators take longer to load the more is left.
+//!
+//! It writes new files next to the old ones, syncs them and their directory, and only then replaces the old segments by
+//! the new ones. The old files are kept until the next checkpoint, since the current one still refers to them. So after a
+//! crash at any moment, either the old or the new files are complete.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chronik_core::compaction::{
+    Cleaned, ClosedSegment, Hold, KeyOffsets, Pass, Plan, Policy, Transactions, groups, plan,
+};
+use chronik_core::plant;
+use chronik_core::store::checkpoint::SegmentState;
+use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::compression::Codec;
+use chronik_protocol::ids::{Offset, ProducerId, TopicIdPartition, WalPosition};
+use chronik_protocol::record_batch::{BatchHeader, NO_TIMESTAMP};
+
+use crate::metrics::CleanerMetrics;
+use crate::partition::disk::Disk;
+use crate::partition::{Partition, PartitionMap};
+use crate::segments::{Cursor, Limits, files_of, index, records_of, walk_part};
+use crate::threads::priority::lower_priority;
+use crate::threads::throttle::Throttle;
+use crate::wal::files::sync_dir;
+
+/// How long to wait before another attempt to compact a partition after an error.
+const RETRY_AFTER_ERROR: Duration = Duration::from_secs(600);
+/// The same after a segment was deleted during compaction, or has to be repaired first.
+const RETRY_AFTER_DELETION: Duration = Duration::from_secs(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Why a pass ended early.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Ended {
+    #[error("the broker is shutting down")]
+    Stopped,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// See the module's documentation.
+pub struct Cleaner {
+    disk: Arc<Disk>,
+    partitions: Arc<PartitionMap>,
+    metrics: CleanerMetrics,
+    /// Whether it compacts the topic of this name.
+    takes: fn(&str) -> bool,
+    /// Partitions that could not be compacted, and when to try again.
+    failed: HashMap<TopicIdPartition, Instant>,
+    throttle: Throttle,
+    seed: u64,
+}
+
+/// A partition to compact.
+pub(crate) struct Work {
+    pub partition: Arc<Partition>,
+    pub plan: Plan,
+    closed: Vec<SegmentState>,
+    /// Changes when the log is truncated or replaced, after which other segments may have the same names.
+    truncated_at: WalPosition,
+}
+
+impl Cleaner {
+    pub fn start(
+        disk: Arc<Disk>,
+        partitions: Arc<PartitionMap>,
+        metrics: CleanerMetrics,
+        takes: fn(&str) -> bool,
+    ) -> io::Result<std::thread::JoinHandle<()>> {
+        let mut cleaner = Cleaner { takes, ..Cleaner::new(disk, partitions, metrics) };
+        std::thread::Builder::new().name("cleaner".to_string()).spawn(move || cleaner.run())
+    }
+
+    /// For all topics.
+    pub(crate) fn new(disk: Arc<Disk>, partitions: Arc<PartitionMap>, metrics: CleanerMetrics) -> Cleaner {
+        Cleaner {
+            disk,
+            partitions,
+            metrics,
+            takes: |_| true,
+            failed: HashMap::new(),
+            throttle: Throttle::new(),
+            seed: random_id(),
+        }
+    }
+
+    fn run(&mut self) {
+        lower_priority();
+        loop {
+            let backoff = Duration::from_millis(self.disk.live.load().cleaner_backoff_ms).max(MIN_BACKOFF);
+            let Some(work) = self.dirtiest() else {
+                if self.disk.cleaner_stop.wait(backoff) {
+                    return;
+                }
+                continue;
+            };
+            let id = work.partition.id;
+            let claim = work.partition.claim_segments();
+            if claim.is_none() || !work.closed.iter().all(|s| work.partition.on_disk().segments.has(s)) {
+                // A repair is under way, or the plan is out of date.
+                self.failed.insert(id, Instant::now() + MIN_BACKOFF);
+                continue;
+            }
+            match self.clean(&work) {
+                Ok(()) => {}
+                Err(Ended::Stopped) => return,
+                // The segment was deleted meanwhile, by retention or together with its topic. Plan another pass.
+                Err(Ended::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
+                    tracing::debug!(
+                        partition = work.partition.name(),
+                        "a segment was deleted during its compaction: {e}"
+                    );
+                    self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
+                }
+                Err(Ended::Io(_))
+                    if !work.partition.on_disk().segments.is_sound()
+                        && self.disk.repairs.request(&work.partition) =>
+                {
+                    self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
+                }
+                Err(Ended::Io(e)) => {
+                    self.metrics.failures.inc();
+                    tracing::error!(
+                        partition = work.partition.name(),
+                        "compaction failed and will be retried: {e}"
+                    );
+                    self.failed.insert(id, Instant::now() + RETRY_AFTER_ERROR);
+                }
+            }
+            if self.disk.cleaner_stop.wait(Duration::ZERO) {
+                return;
+            }
+        }
+    }
+
+    /// The partition most in need of compaction, if any is due.
+    pub(crate) fn dirtiest(&mut self) -> Option<Work> {
+        self.failed.retain(|_, until| *until > Instant::now());
+        let now_ms = self.disk.now_ms();
+        let partitions = self.partitions.load();
+        let compacted = partitions
+            .values()
+            .filter(|p| (self.takes)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open())
+            // After a change of the default policy: old values in the tier would outlive their tombstones.
+            .filter(|p| p.tier().is_none_or(|tier| tier.readable().is_none()));
+        let due = compacted.filter(|p| !self.failed.contains_key(&p.id)).filter_map(|partition| {
+            let (closed, cleaned_to, truncated_at) = {
+                let on_disk = partition.on_disk();
+                (on_disk.segments.cleanable(), on_disk.cleaned_to, partition.state().log.truncated_at())
+            };
+            let facts: Vec<ClosedSegment> = closed.iter().map(SegmentState::to_closed_segment).collect();
+            // Batches beyond the synced end may be written again, and open transactions are not decided yet.
+            let limit = {
+                let state = partition.state();
+                state.log.last_stable_offset().min(state.log.segment_end())
+            };
+            let plan = plan(&policy_of(partition), &facts, cleaned_to, limit, now_ms)?;
+            Some(Work { partition: partition.clone(), plan, closed, truncated_at })
+        });
+        let compare = |a: &Work, b: &Work| {
+            (a.plan.overdue, a.plan.dirty_ratio).partial_cmp(&(b.plan.overdue, b.plan.dirty_ratio))
+        };
+        due.max_by(|a, b| compare(a, b).unwrap_or(std::cmp::Ordering::Equal))
+    }
+
+    /// One pass: collects the keys of the dirty part, then rewrites all segments up to its end.
+    pub(crate) fn clean(&mut self, work: &Work) -> Result<(), Ended> {
+        let began = Instant::now();
+        let partition = &work.partition;
+        let from = work.closed.first().map_or(0, |s| s.base_offset);
+        let transactions = Transactions::new(partition.state().log.aborted_between(from, work.plan.end));
+        let (keys, keys_end) = self.keys(work, &transactions)?;
+        // Later batches may still be truncated.
+        let last_of: HashMap<ProducerId, Offset> =
+            partition.producers_at(partition.high_watermark()).last_offsets().collect();
+        let delete_retention_ms = partition.settings().topic.compaction.delete_retention_ms;
+        let cleaned_to = partition.on_disk().cleaned_to;
+        let mut pass = Pass {
+            keys: &keys,
+            keys_end,
+            cleaned_to,
+            now: self.disk.now(),
+            delete_retention_ms,
+            transactions,
+            hold: Hold::NOTHING,
+            removed_below: None,
+        };
+        plant!(DropTombstonesEarly => pass.delete_retention_ms = 0);
+        let affected: Vec<SegmentState> =
+            work.closed.iter().filter(|s| s.base_offset < keys_end).cloned().collect();
+        let facts: Vec<ClosedSegment> = affected.iter().map(SegmentState::to_closed_segment).collect();
+        let mut from = 0;
+        let (mut before, mut after) = (0, 0);
+        for group in groups(&facts, policy_of(partition).segment_bytes) {
+            let old = &affected[from..from + group.len()];
+            from += group.len();
+            pass.hold = partition.hold(self.disk.live.load().replica_wait_ms);
+            let written = self.rewrite(partition, old, &mut pass, &last_of)?;
+            before += old.iter().map(|s| s.bytes).sum::<u64>();
+            after += written.as_ref().map_or(0, |s| s.bytes);
+            if !replace(work, old, written.as_slice(), &mut pass) {
+                // The segments were deleted meanwhile, by retention, a truncation, or together with their topic.
+                if let Some(new) = &written {
+                    for path in files_of(partition.on_disk().segments.path_of(new)) {
+                        // Deleting a topic removes its whole directory.
+                        crate::partition::disk::trash::unless_missing(std::fs::remove_file(&path))?;
+                    }
+                }
+                return Ok(());
+            }
+        }
+        let mut on_disk = partition.on_disk();
+        if partition.state().log.truncated_at() == work.truncated_at {
+            on_disk.cleaned_to = on_disk.cleaned_to.max(keys_end);
+        }
+        drop(on_disk);
+        self.disk.work.request(|tasks| tasks.checkpoint_soon = true);
+        self.metrics.passes.inc();
+        self.metrics.bytes_read.inc_by(before);
+        self.metrics.bytes_written.inc_by(after);
+        self.metrics.seconds.observe_since(began);
+        tracing::info!(
+            partition = partition.name(),
+            keys = keys.len(),
+            bytes_before = before,
+            bytes_after = after,
+            "compacted up to offset {keys_end}"
+        );
+        Ok(())
+    }
+
+    /// The newest offset of each key in the dirty part, and the end of the part that was read.
+    fn keys(&mut self, work: &Work, transactions: &Transactions) -> Result<(KeyOffsets, Offset), Ended> {
+        let mut keys = KeyOffsets::new(self.disk.live.load().cleaner_key_bytes, self.seed);
+        for segment in work.closed.iter().filter(|s| s.end_offset > work.plan.dirty_from) {
+            if segment.base_offset >= work.plan.end {
+                break;
+            }
+            let mut full_at = None;
+            self.each_batch(&work.partition, segment, &mut |_, header, batch| {
+                if header.next_offset() <= work.plan.dirty_from {
+                    return Ok(true);
+                }
+                let has_room = records_of(header, batch).and_then(|records| {
+                    Pass::add_keys(&mut keys, transactions, header, &records).map_err(io::Error::other)
+                });
+                // A batch that cannot be decoded is kept unchanged, and its keys are ignored.
+                let has_room = has_room.unwrap_or(true);
+                if !has_room {
+                    full_at = Some(header.base_offset);
+                }
+                Ok(has_room)
+            })?;
+            if let Some(at) = full_at.filter(|at| *at > work.plan.dirty_from) {
+                return Ok((keys, at));
+            }
+            if full_at.is_some() {
+                let why = "log.cleaner.dedupe.buffer.size is too small for the keys of a single batch";
+                return Err(io::Error::other(why).into());
+            }
+        }
+        Ok((keys, work.plan.end))
+    }
+
+    /// Writes the remaining records of some segments into one new file, and syncs it. `None` if no records remain.
+    fn rewrite(
+        &mut self,
+        partition: &Arc<Partition>,
+        old: &[SegmentState],
+        pass: &mut Pass<'_>,
+        last_of: &HashMap<ProducerId, Offset>,
+    ) -> Result<Option<SegmentState>, Ended> {
+        let (Some(first), Some(last)) = (old.first(), old.last()) else { return Ok(None) };
+        let revision = old.iter().map(|s| s.revision).max().unwrap_or(0).saturating_add(1);
+        let mut new = SegmentState {
+            end_offset: last.end_offset,
+            written_ms: last.written_ms,
+            // Everything in it has just been verified.
+            verified_ms: self.disk.now_ms(),
+            revision,
+            in_fallback: last.in_fallback,
+            ..SegmentState::empty(first.base_offset)
+        };
+        let (path, dir) = {
+            let on_disk = partition.on_disk();
+            (on_disk.segments.path_of(&new), on_disk.segments.dir_of(&new).to_path_buf())
+        };
+        let written = self.write(partition, old, pass, last_of, &path, &mut new);
+        if written.is_err() || new.bytes == 0 {
+            // The file is not in use yet. If it cannot be removed now, the next start removes it.
+            let _ = std::fs::remove_file(&path);
+        }
+        written?;
+        if new.bytes == 0 {
+            return Ok(None);
+        }
+        sync_cleaned(&dir)?;
+        // Build the index while the file is still in the page cache, so that the first reader does not have to.
+        index::complete(&path, new.bytes)?;
+        Ok(Some(new))
+    }
+
+    /// Writes the remaining records of some segments to the file at `path`, and syncs it.
+    fn write(
+        &mut self,
+        partition: &Arc<Partition>,
+        old: &[SegmentState],
+        pass: &mut Pass<'_>,
+        last_of: &HashMap<ProducerId, Offset>,
+        path: &Path,
+        new: &mut SegmentState,
+    ) -> Result<(), Ended> {
+        // The last closed batch is always kept, so that a reader can reach the end of the log.
+        let log_end = partition.state().log.compactable_end();
+        let file = File::options().write(true).create(true).truncate(true).open(path)?;
+        let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
+        for segment in old {
+            self.each_batch(partition, segment, &mut |cleaner, header, batch| {
+                let is_last =
+                    header.has_producer() && last_of.get(&header.producer_id) == Some(&header.last_offset());
+                let must_stay = is_last || header.next_offset() >= log_end;
+                let cleaned = records_of(header, batch)
+                    .and_then(|records| pass.clean(header, &records, must_stay).map_err(io::Error::other));
+                let cleaned = cleaned.unwrap_or_else(|e| {
+                    pass.skip(header);
+                    cleaner.metrics.unreadable.inc();
+                    tracing::warn!(
+                        partition = partition.name(),
+                        "the batch at offset {} cannot be decoded and is kept unchanged: {e}",
+                        header.base_offset
+                    );
+                    Cleaned::Kept
+                });
+                let bytes: Bytes = match cleaned {
+                    Cleaned::Removed => return Ok(true),
+                    Cleaned::Kept => batch.clone(),
+                    Cleaned::Rewritten(rewriter) => {
+                        let codec = Codec::of(header.attributes)?;
+                        let records = rewriter.records();
+                        let packed =
+                            if rewriter.count() == 0 { Vec::new() } else { codec.compress(records)? };
+                        rewriter.finish(&packed).into()
+                    }
+                };
+                let written = BatchHeader::parse(&bytes).map_err(io::Error::other)?;
+                writer.write_all(&bytes)?;
+                new.bytes += bytes.len() as u64;
+                new.max_timestamp = new.max_timestamp.max(written.max_timestamp);
+                if new.first_timestamp == NO_TIMESTAMP {
+                    new.first_timestamp = written.max_timestamp;
+                }
+                cleaner.throttle.add(bytes.len() as u64);
+                Ok(true)
+            })?;
+        }
+        Ok(writer.flush()?)
+    }
+
+    /// Reads a segment batch by batch, verifying every checksum, until `each` returns false. Limits the rate to
+    /// `log.cleaner.io.max.bytes.per.second`.
+    fn each_batch(
+        &mut self,
+        partition: &Arc<Partition>,
+        segment: &SegmentState,
+        each: &mut dyn FnMut(&mut Cleaner, &BatchHeader, &Bytes) -> io::Result<bool>,
+    ) -> Result<(), Ended> {
+        let path = partition.on_disk().segments.path_of(segment);
+        let damage = walk_part(&path, Cursor::of(segment), &mut |_, header, batch| {
+            let continues = each(self, header, batch)?;
+            if self.throttle.add(batch.len() as u64) {
+                let rate = self.disk.live.load().cleaner_bytes_per_second;
+                if self.throttle.wait(rate, &self.disk.cleaner_stop) {
+                    return Err(Ended::Stopped);
+                }
+            }
+            Ok::<_, Ended>(continues)
+        })?;
+        match damage {
+            None => Ok(()),
+            Some(damage) => {
+                partition.on_disk().segments.suspect(segment.base_offset);
+                Err(damage.in_file(&path).into())
+            }
+        }
+    }
+}
+
+/// Puts a rewritten segment to use, unless the old ones have changed. Under both locks: no reader may combine the records from
+/// before with what the log says after it, or the other way round.
+fn replace(work: &Work, old: &[SegmentState], new: &[SegmentState], pass: &mut Pass<'_>) -> bool {
+    let mut on_disk = work.partition.on_disk();
+    let log = &mut work.partition.state().log;
+    if log.truncated_at() != work.truncated_at || !on_disk.segments.replace(old, new) {
+        return false;
+    }
+    log.remove_markers(&pass.transactions.take_removed_markers());
+    plant!(RemovalsForgotten => pass.removed_below = None);
+    if let Some(end) = pass.removed_below.take() {
+        log.removed_below(end, random_id());
+    }
+    log.compacted_to(old.last().map_or(0, |s| s.end_offset).min(pass.keys_end));
+    true
+}
+
+/// The name of a cleaned file must be durable before a checkpoint refers to it.
+fn sync_cleaned(dir: &std::path::Path) -> io::Result<()> {
+    plant!(SwapWithoutDirSync => return Ok(()));
+    sync_dir(dir)
+}
+
+pub(crate) fn random_id() -> u64 {
+    uuid::Uuid::new_v4().as_u64_pair().0
+}
+
+fn policy_of(partition: &Partition) -> Policy {
+    let config = &partition.settings().topic;
+    Policy {
+        min_dirty_ratio: f64::from(config.compaction.min_dirty_ratio) / 1e6,
+        min_lag_ms: config.compaction.min_lag_ms,
+        max_lag_ms: config.compaction.max_lag_ms,
+        segment_bytes: Limits::of(config).bytes,
+    }
+}

@@ -1,0 +1,7 @@
+//! Background work on the files of partitions: writing segments and checkpoints, compaction, verification and repair.
+
+pub mod checkpoints;
+pub(crate) mod cleaner;
+pub mod repair;
+pub(crate) mod scrub;
+pub(crate) mod segment_writer;

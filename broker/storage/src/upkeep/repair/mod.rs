@@ -1,0 +1,122 @@
+//! Repairs damaged segments with the records of other replicas or of the tier, while the partition is served and stays in sync.
+//!
+//! A read, the cleaner or the scrub reports a partition. Its suspect segments are verified, and the damaged ones are
+//! [rewritten](rewrite) with [what other replicas send](source). One partition is repaired at a time.
+
+mod rewrite;
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_protocol::ids::Offset;
+use rewrite::Rewrite;
+
+use super::scrub::{log_damage, verify_segment};
+use crate::metrics::ScrubMetrics;
+use crate::partition::disk::Disk;
+use crate::partition::repair::Trouble;
+use crate::partition::repair::source::Source;
+use crate::partition::{Partition, PartitionMap};
+use crate::segments::Change;
+
+/// For this long, a repair that fails is tried every second, and consumers wait for it.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// How often all remaining damage is tried: another replica may be there by then.
+const RETRY_ALL_EVERY: Duration = Duration::from_secs(30);
+
+/// Repairs the partitions of a broker, until it is dropped.
+pub async fn run(disk: Arc<Disk>, partitions: Arc<PartitionMap>) {
+    let repairs = &disk.repairs;
+    let mut retries = tokio::time::interval(RETRY_ALL_EVERY);
+    retries.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let mut due: Vec<Arc<Partition>> = tokio::select! {
+            () = repairs.due.any() => repairs.due.take().into_iter().filter_map(|id| partitions.load().get(&id).cloned()).collect(),
+            _ = retries.tick() => partitions.load().values().cloned().collect(),
+        };
+        let (disk, partitions) = (disk.clone(), partitions.clone());
+        let work = tokio::task::spawn_blocking(move || {
+            let metrics = &disk.profiles.metrics.scrub;
+            due.retain(|partition| !partition.on_disk().segments.is_sound());
+            due.iter().for_each(|partition| attempt(partition, metrics));
+            let all = partitions.load_full();
+            // Retention may have removed the damage.
+            let is_unsound = |id| all.get(&id).is_some_and(|p| !p.on_disk().segments.is_sound());
+            let troubled: Vec<_> = disk.repairs.troubles().keys().copied().collect();
+            for id in troubled.into_iter().filter(|id| !is_unsound(*id)) {
+                disk.repairs.troubles().remove(&id);
+            }
+            let damaged: usize = all.values().map(|p| p.on_disk().segments.damaged()).sum();
+            metrics.damaged_segments.set(i64::try_from(damaged).unwrap_or(i64::MAX));
+        });
+        // An error means that the broker is stopping.
+        let _ = work.await;
+    }
+}
+
+/// Tries to repair a partition, and decides when to try again.
+fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
+    let (id, repairs) = (partition.id, &partition.disk.repairs);
+    if Source::all(partition).is_empty() || !partition.is_open() {
+        return;
+    }
+    let Err(why) = repair(partition, metrics) else {
+        repairs.troubles().remove(&id);
+        if !partition.on_disk().segments.is_sound() {
+            repairs.due.add_later(id);
+        }
+        return;
+    };
+    metrics.repair_failures.inc();
+    let trouble = *repairs.troubles().entry(id).or_insert(Trouble::FailingSince(Instant::now()));
+    match trouble {
+        Trouble::FailingSince(since) if since.elapsed() < PATIENCE => repairs.due.add_later(id),
+        Trouble::FailingSince(_) => {
+            repairs.troubles().insert(id, Trouble::Reported);
+            tracing::warn!(
+                partition = partition.name(),
+                "the repair of a segment failed and will be retried: {why}"
+            );
+            let segments = &partition.on_disk().segments;
+            for (state, damaged) in segments.damage() {
+                log_damage(partition, &segments.path_of(&state), &damaged);
+            }
+        }
+        Trouble::Reported => {}
+    }
+}
+
+/// Verifies the suspect segments, and repairs the damaged ones. Leaves out those that another thread is writing.
+fn repair(partition: &Partition, metrics: &ScrubMetrics) -> io::Result<()> {
+    let mut result = Ok(());
+    let suspects = partition.on_disk().segments.close_suspects();
+    for base in suspects {
+        result = result.and(verify_suspect(partition, base, metrics));
+    }
+    let Some(_claim) = partition.claim_segments() else { return result };
+    let damage = partition.on_disk().segments.damage();
+    for (state, damaged) in damage {
+        // The repair of another segment may have replaced this one, too.
+        if partition.on_disk().segments.has(&state) {
+            result = result.and(Rewrite::new(partition, metrics).repair(&state, &damaged));
+        }
+    }
+    result
+}
+
+fn verify_suspect(partition: &Partition, base: Offset, metrics: &ScrubMetrics) -> io::Result<()> {
+    let change = verify_segment(partition, base, metrics, &mut |_| check_running(partition))?;
+    if change == Change::None && !partition.on_disk().segments.is_damaged(base) {
+        let partition = partition.name();
+        tracing::warn!(partition, "a read of the segment at offset {base} failed, but its file is intact");
+    }
+    Ok(())
+}
+
+fn check_running(partition: &Partition) -> io::Result<()> {
+    match partition.disk.scrub_stop.wait(Duration::ZERO) {
+        true => Err(io::Error::other("the broker is shutting down")),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,308 @@
+//! Writes new revisions of damaged segments. As with the cleaner, they are synced before they replace the old files, which are
+//! kept until the next checkpoint. After a crash before that, the damage is found and repaired again.
+//!
+//! Mostly only the damaged parts are fetched. But each replica compacts on its own, and a mix of two logs could have a
+//! record without the tombstone or marker that follows it. So if no replica has a part [as it was here](Patch::fits), all
+//! segments are replaced by the log of one replica.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use chronik_core::scrub::Patch;
+use chronik_core::store::checkpoint::SegmentState;
+use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::ids::{Offset, WalPosition};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
+
+use super::{Source, check_running};
+use crate::metrics::ScrubMetrics;
+use crate::partition::Partition;
+use crate::partition::disk::free_space;
+use crate::partition::repair::source::RepairRequest;
+use crate::segments::{Cursor, Damaged, Reading, files_of, index, walk_from};
+use crate::upkeep::cleaner::random_id;
+use crate::wal::files::sync_dir;
+
+/// How often a repair checks whether it is still needed.
+const CHECK_EVERY_BYTES: u64 = 4 << 20;
+
+type EachBatch<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
+
+/// One attempt to repair a segment. The caller has the [claim](super::Claim).
+pub struct Rewrite<'a> {
+    partition: &'a Partition,
+    metrics: &'a ScrubMetrics,
+    /// Changes when the log is truncated or discarded.
+    truncated_at: WalPosition,
+    /// New files that are not in use.
+    created: Vec<PathBuf>,
+}
+
+impl Drop for Rewrite<'_> {
+    fn drop(&mut self) {
+        for path in self.created.drain(..).flat_map(files_of) {
+            // If it cannot be removed now, the next start removes it.
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+impl<'a> Rewrite<'a> {
+    pub fn new(partition: &'a Partition, metrics: &'a ScrubMetrics) -> Self {
+        let truncated_at = partition.state().log.truncated_at();
+        Rewrite { partition, metrics, truncated_at, created: Vec::new() }
+    }
+
+    pub fn repair(mut self, old: &SegmentState, damaged: &[Damaged]) -> io::Result<()> {
+        if damaged.iter().any(|part| part.to_offset > self.partition.high_watermark()) {
+            return Err(io::Error::other("the damaged records are not known to be committed"));
+        }
+        // Nothing is written before each part is known to be available.
+        let find = |part| self.ask(false, |source| self.fetch_part(source, part, &mut |_, _| Ok(())));
+        let sources = match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
+            Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
+            Err(e) if self.cleaned_to().is_none() => return Err(e),
+            Err(_) => {
+                let attempt = || Rewrite::new(self.partition, self.metrics);
+                vec![self.ask(true, |source| attempt().copy_all(source, old.end_offset))?]
+            }
+        };
+        let sources: BTreeSet<String> = sources.iter().map(Source::to_string).collect();
+        let damage: Vec<String> =
+            damaged.iter().map(|d| format!("bytes {} to {}: {}", d.at, d.to, d.why)).collect();
+        let file = self.path_of(old);
+        tracing::warn!(
+            partition = self.partition.name(),
+            file = %file.display(),
+            "a damaged segment was repaired from {} ({}). If this happens again, replace the disk",
+            Vec::from_iter(sources).join(", "),
+            damage.join("; ")
+        );
+        Ok(())
+    }
+
+    fn path_of(&self, state: &SegmentState) -> PathBuf {
+        self.partition.on_disk().segments.path_of(state)
+    }
+
+    /// How far this log is compacted; `None` if its topic is not, and never was.
+    fn cleaned_to(&self) -> Option<Offset> {
+        let cleaned_to = self.partition.on_disk().cleaned_to;
+        (cleaned_to > 0 || self.partition.settings().topic.cleanup.compact).then_some(cleaned_to)
+    }
+
+    /// Returns the first source with which `act` succeeds.
+    fn ask(&self, only_in_sync: bool, act: impl Fn(Source) -> io::Result<()>) -> io::Result<Source> {
+        let mut reasons = Vec::new();
+        for source in Source::all(self.partition) {
+            let result = match only_in_sync && !source.is_in_sync() {
+                true => Err(io::Error::other("it is not in sync")),
+                false => act(source),
+            };
+            match result {
+                Ok(()) => return Ok(source),
+                Err(why) => reasons.push(format!("{source}: {why}")),
+            }
+        }
+        Err(io::Error::other(reasons.join("; ")))
+    }
+
+    /// Fetches and verifies the batches in a range. Returns all offsets up to which the other log was compacted meanwhile.
+    fn fetch(
+        &self,
+        source: Source,
+        offsets: Range<Offset>,
+        is_whole_copy: bool,
+        each: EachBatch<'_>,
+    ) -> io::Result<BTreeSet<Offset>> {
+        let (mut next, mut cleaned_to) = (offsets.start, BTreeSet::new());
+        loop {
+            check_running(self.partition)?;
+            let rest = next.max(self.partition.log_start())..offsets.end;
+            if rest.is_empty() {
+                return Ok(cleaned_to);
+            }
+            let request = RepairRequest { partition: self.partition.id, offsets: rest, is_whole_copy };
+            let answer = source.read(self.partition, request)?;
+            cleaned_to.extend([answer.cleaned_to.0, answer.cleaned_to.1]);
+            let bytes = answer.batches.0;
+            if bytes.is_empty() {
+                return Ok(cleaned_to);
+            }
+            self.metrics.repair_bytes.inc_by(bytes.len() as u64);
+            for batch in Batches::new(&bytes, Crc::Check) {
+                let (header, range) = batch.map_err(io::Error::other)?;
+                if header.base_offset < next || header.next_offset() > offsets.end {
+                    return Err(io::Error::other(format!("unexpected offset {}", header.base_offset)));
+                }
+                next = header.next_offset();
+                each(&header, &bytes.slice(range))?;
+            }
+        }
+    }
+
+    /// Fetches a damaged part. Fails at the end unless the other replica has it as it was here.
+    fn fetch_part(&self, source: Source, part: &Damaged, each: EachBatch<'_>) -> io::Result<()> {
+        let kept = part.from_offset.max(self.partition.log_start())..part.to_offset;
+        let mut patch = Patch::new(kept, part.to - part.at);
+        self.fetch(source, part.from_offset..part.to_offset, false, &mut |header, batch| {
+            // Logs may differ after an unclean election, and no checksum covers the epoch.
+            let epoch = self.partition.state().log.leader_epochs().epoch_for(header.last_offset());
+            if epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
+                return Err(io::Error::other(format!(
+                    "offset {} has another epoch there",
+                    header.base_offset
+                )));
+            }
+            patch.add(header.base_offset..header.next_offset(), header.record_count, batch.len());
+            each(header, batch)
+        })?;
+        match patch.fits(self.cleaned_to()) {
+            true => Ok(()),
+            false => Err(io::Error::other("it has other batches in the damaged range")),
+        }
+    }
+
+    /// Replaces a segment by its intact parts, and the others from their `sources`.
+    fn patch(&mut self, old: &SegmentState, damaged: &[Damaged], sources: &[Source]) -> io::Result<()> {
+        let new = self.write(old, |this, each| {
+            let mut rest = Cursor::of(old);
+            for (part, source) in damaged.iter().zip(sources) {
+                this.read_intact(old, Cursor { end: part.at, ..rest }, each)?;
+                this.fetch_part(*source, part, each)?;
+                (rest.at, rest.next) = (part.to, part.to_offset);
+            }
+            this.read_intact(old, rest, each)
+        })?;
+        self.replace(std::slice::from_ref(old), &[new], None)
+    }
+
+    fn read_intact(&self, old: &SegmentState, range: Cursor, each: EachBatch<'_>) -> io::Result<()> {
+        if range.at >= range.end {
+            // The file may be missing.
+            return Ok(());
+        }
+        let path = self.path_of(old);
+        let suspect = || self.partition.on_disk().segments.suspect(old.base_offset);
+        let file = Reading::open(&path).inspect_err(|_| suspect())?;
+        let read = &mut |at, len| file.read(at, len);
+        let damage = walk_from(read, range, &mut |_, header, batch| each(header, batch).map(|()| true))?;
+        damage.inspect(|_| suspect()).map_or(Ok(()), |damage| Err(damage.in_file(&path)))
+    }
+
+    /// Replaces all segments without undecided records by the log of another replica, at least those below `needed`.
+    fn copy_all(&mut self, source: Source, needed: Offset) -> io::Result<()> {
+        let decided = self.partition.state().log.last_stable_offset();
+        let mut old = {
+            // If it was copied from a leader, even the newest segment may lack tombstones.
+            let segments = &mut self.partition.on_disk().segments;
+            segments.seal();
+            segments.closed()
+        };
+        old.retain(|segment| segment.end_offset <= decided);
+        let end = old.last().map_or(0, |segment| segment.end_offset);
+        if end < needed || Some(end) < self.cleaned_to() {
+            return Err(io::Error::other("the segment has records that are not decided yet"));
+        }
+        let (began, mut cleaned_to) = (Instant::now(), BTreeSet::new());
+        let revision = old.iter().map(|s| s.revision).max().unwrap_or(0);
+        let (mut new, mut from) = (Vec::new(), 0);
+        for segment in &old {
+            // Where compaction has removed a segment here, the other log may still have a tombstone or marker that it needs.
+            let base_offset = if new.is_empty() { segment.base_offset } else { from };
+            from = segment.end_offset;
+            new.push(self.write(
+                &SegmentState { base_offset, revision, ..segment.clone() },
+                |this, each| {
+                    cleaned_to.extend(this.fetch(source, base_offset..segment.end_offset, true, each)?);
+                    Ok(())
+                },
+            )?);
+        }
+        let tombstones_stay_ms = self.partition.settings().topic.compaction.delete_retention_ms;
+        if cleaned_to.len() > 1
+            && began.elapsed().as_millis() >= u128::from(tombstones_stay_ms.unsigned_abs())
+        {
+            return Err(io::Error::other(
+                "it was compacted during a copy that took over delete.retention.ms",
+            ));
+        }
+        self.replace(&old, &new, Some(end))
+    }
+
+    /// Writes and syncs the next revision of a segment, with the batches from `fill`.
+    fn write(
+        &mut self,
+        old: &SegmentState,
+        fill: impl FnOnce(&Self, EachBatch<'_>) -> io::Result<()>,
+    ) -> io::Result<SegmentState> {
+        let disk = &self.partition.disk;
+        let mut new = SegmentState { bytes: 0, verified_ms: disk.now_ms(), ..old.clone() };
+        // A file with the next name may be waiting for its removal.
+        let (path, file) = loop {
+            new.revision =
+                new.revision.checked_add(1).ok_or_else(|| io::Error::other("no revisions are left"))?;
+            let path = self.path_of(&new);
+            match File::create_new(&path) {
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
+                created => break (path, created?),
+            }
+        };
+        self.created.push(path.clone());
+        let mut next = old.base_offset;
+        let (mut out, mut checked) = (disk.wal.pacer().writer(&file, &|| Pressure::NONE), 0);
+        fill(self, &mut |header, batch| {
+            if !disk.space.admits(batch.len() as u64) {
+                return Err(io::Error::other(free_space::REFUSED));
+            }
+            out.write_all(batch)?;
+            new.is_dense &= std::mem::replace(&mut next, header.next_offset()) == header.base_offset;
+            new.bytes += batch.len() as u64;
+            new.max_timestamp = new.max_timestamp.max(header.max_timestamp);
+            if new.bytes >= checked + CHECK_EVERY_BYTES {
+                checked = new.bytes;
+                check_running(self.partition)?;
+            }
+            Ok(())
+        })?;
+        out.flush()?;
+        path.parent().map_or(Ok(()), sync_dir)?;
+        index::rebuild(&path, new.bytes)?;
+        Ok(new)
+    }
+
+    /// Puts the new files to use. With `copied_to`, the log below that offset is another replica's.
+    fn replace(
+        &mut self,
+        old: &[SegmentState],
+        new: &[SegmentState],
+        copied_to: Option<Offset>,
+    ) -> io::Result<()> {
+        // Both locks: no reader may combine the records of one log with the aborted transactions of the other.
+        let mut on_disk = self.partition.on_disk();
+        let mut state = self.partition.state();
+        let repaired = old.iter().filter(|s| on_disk.segments.is_damaged(s.base_offset)).count();
+        let is_cut = state.log.is_truncating() || state.log.truncated_at() != self.truncated_at;
+        if is_cut || !on_disk.segments.replace(old, new) {
+            return Err(io::Error::other("the log was truncated or deleted meanwhile"));
+        }
+        self.created.clear();
+        if let Some(end) = copied_to {
+            let aborted = state.log.transactions().aborted_below(end);
+            let markers: Vec<Offset> = aborted.map(|transaction| transaction.last_offset).collect();
+            state.log.remove_markers(&markers);
+            state.log.compacted_to(end);
+            // It is not known which tombstones and markers the other log lacks.
+            state.log.removed_below(end, random_id());
+            on_disk.cleaned_to = 0;
+        }
+        drop((state, on_disk));
+        self.metrics.repaired_segments.inc_by(repaired as u64);
+        self.partition.disk.work.request(|tasks| tasks.checkpoint_soon = true);
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! A disk that runs short deletes its oldest segments that can be read from the tier, whatever `local.retention.*` says.
+
+use std::sync::Arc;
+
+use chronik_protocol::ids::Offset;
+
+use crate::partition::disk::Disk;
+use crate::partition::{Partition, PartitionMap, State};
+
+/// A segment that the tier has, too.
+struct Uploaded<'a> {
+    partition: &'a Arc<Partition>,
+    /// Not earlier than that of the segments before it.
+    written_ms: i64,
+    end: Offset,
+    bytes: u64,
+}
+
+/// Begins to free the [missing headroom](crate::partition::disk::free_space::FreeSpace::missing_headroom). Blocks.
+pub(crate) fn evict(disk: &Disk, partitions: &PartitionMap) {
+    if disk.space.missing_headroom() == 0
+        || !disk.tier().is_some_and(|tier| tier.is_verified())
+        || disk.trash.is_busy() && !disk.space.is_short()
+    {
+        return;
+    }
+    disk.space.check_now();
+    let (all, mut missing, mut evicted) = (partitions.load(), disk.space.missing_headroom(), 0);
+    let mut segments = Vec::from_iter(all.values().flat_map(Partition::uploaded_segments));
+    segments.sort_by_key(|it| (it.written_ms, it.partition.id, it.end));
+    // Those of an earlier call count until a checkpoint has released them.
+    for Uploaded { partition, end, bytes, .. } in segments {
+        if missing == 0 {
+            break;
+        }
+        missing = missing.saturating_sub(bytes);
+        let Some(mut state) = partition.state_if_matched() else { continue };
+        if Some(end) <= partition.evictable_end(&state)
+            && partition.begin_deletion(&mut state, end) == Ok(true)
+        {
+            evicted += bytes;
+        }
+    }
+    if evicted > 0 {
+        tracing::info!(bytes = evicted, "disk space is low: deleting local segments that are in the tier");
+    }
+}
+
+impl Partition {
+    fn evictable_end(&self, state: &State) -> Option<Offset> {
+        let page = state.log.tier()?.readable().filter(|_| !self.settings().topic.tier.is_turned_off)?;
+        state.closed().is_none().then(|| page.extent.end.min(state.log.high_watermark()))
+    }
+
+    /// Also closes the only segment if a part of it is uploaded, so that all of it will be.
+    fn uploaded_segments(self: &Arc<Self>) -> Vec<Uploaded<'_>> {
+        let Some(limit) = self.state_if_matched().and_then(|state| self.evictable_end(&state)) else {
+            return Vec::new();
+        };
+        let segments = &mut self.on_disk().segments;
+        if segments.active_base().is_some_and(|base| base < limit) && segments.closed().is_empty() {
+            segments.seal();
+        }
+        let mut written_ms = i64::MIN;
+        let uploaded = segments.states().into_iter().take_while(|it| it.end_offset <= limit).map(|it| {
+            written_ms = written_ms.max(it.written_ms);
+            Uploaded { partition: self, written_ms, end: it.end_offset, bytes: it.bytes }
+        });
+        uploaded.collect()
+    }
+}

@@ -1,0 +1,187 @@
+//! Copies partitions in turns of a few megabytes, always those with the oldest records first. The age of these records says
+//! how far the writer is behind, and so how much it yields to the write-ahead log (`core/wal/pacing`).
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_core::feature_level::INTEGRITY_LEVEL;
+use chronik_core::plant;
+use chronik_core::wal::pacing::Pressure;
+use chronik_protocol::ids::WalPosition;
+
+use super::copying::{Copying, UnreadableWal};
+use super::{SegmentWriter, is_full};
+use crate::partition::Partition;
+use crate::partition::replica::OwnRecords;
+
+/// What the partitions copy together in one turn, unless a large cache makes their pieces larger. Until its end, their records count twice as used space.
+const TURN_BYTES: usize = 8 << 20;
+/// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
+const THREADS: usize = 16;
+/// For this long, a partition's records may fail to reach its segments before something else is tried.
+pub(super) const COPY_PATIENCE: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy)]
+struct Turn {
+    bytes: usize,
+    piece_bytes: usize,
+    pressure: Pressure,
+}
+
+#[derive(Default)]
+struct Copied {
+    bytes: usize,
+    /// Without the pauses.
+    worked: Duration,
+}
+
+impl SegmentWriter {
+    /// Gives each partition turns until its records before `end` are in segments. Returns the first error. An error of one partition must not hold up the
+    /// others, but a full disk concerns them all.
+    ///
+    /// A truncation that waits for its checkpoint ends the work once `yield_after_bytes` are copied. Then the result is false.
+    pub(super) fn copy(
+        &mut self,
+        partitions: &[Arc<Partition>],
+        end: WalPosition,
+        yield_after_bytes: usize,
+    ) -> io::Result<bool> {
+        let waiting = |index: usize| Some(Reverse((partitions[index].oldest_needed()?, index)));
+        let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
+        let (mut first_error, mut copied_bytes) = (None, 0);
+        while let Some(&Reverse((oldest, _))) = queue.peek() {
+            if copied_bytes >= yield_after_bytes
+                && (self.truncating || !self.disk.work.lock().truncations.is_empty())
+            {
+                break;
+            }
+            let lag = Pressure::of_lag(
+                self.disk.wal.delivered().0.saturating_sub(oldest.0),
+                self.copy_range_bytes(),
+            );
+            let pressure = lag.max(self.urgency());
+            let count = if pressure.is_high() { THREADS } else { 1 };
+            let next: Vec<usize> =
+                (0..count).map_while(|_| queue.pop()).map(|Reverse((_, index))| index).collect();
+            let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
+            self.disk.wal.pacer().slow_log(lag.time_per_mib(&self.copy_rate));
+            copied_bytes += results.iter().flatten().map(|copied| copied.bytes).sum::<usize>();
+            for (index, result) in next.into_iter().zip(results) {
+                match result {
+                    Ok(Copied { bytes: 0, .. }) => {}
+                    Ok(_) => queue.extend(waiting(index).filter(|Reverse((oldest, _))| *oldest < end)),
+                    Err(e) if is_full(&e) => return Err(first_error.unwrap_or(e)),
+                    Err(e) => _ = first_error.get_or_insert(e),
+                }
+            }
+        }
+        first_error.map_or(Ok(queue.is_empty()), Err)
+    }
+
+    /// Copies a part of each of these partitions at the same time.
+    fn take_turns(
+        &mut self,
+        partitions: Vec<&Arc<Partition>>,
+        pressure: Pressure,
+    ) -> Vec<io::Result<Copied>> {
+        let least = pressure.piece_bytes_min(self.copy_range_bytes());
+        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.copy_rate, pressure).max(least);
+        // A turn without pressure has pauses, in which the pressure may rise.
+        let bytes = if pressure.is_high() {
+            least.max(TURN_BYTES / partitions.len())
+        } else {
+            TURN_BYTES.min(8 * piece_bytes)
+        };
+        let turn = Turn { bytes, piece_bytes: piece_bytes.min(bytes), pressure };
+        let job = |partition: &Arc<Partition>| {
+            let partition = partition.clone();
+            move || turn.take(&partition)
+        };
+        let results = self.helpers.run(partitions.into_iter().map(job).collect());
+        let copied = || results.iter().flatten();
+        let worked = copied().map(|copied| copied.worked).max().unwrap_or_default();
+        self.copy_rate.add(copied().map(|copied| copied.bytes as u64).sum(), worked);
+        results
+    }
+}
+
+impl Turn {
+    /// Takes a partition's turn. Records that cannot be copied keep the write-ahead log of all partitions from being reused. So
+    /// after a while it gets a new file, and more is done if the log runs short.
+    fn take(self, partition: &Arc<Partition>) -> io::Result<Copied> {
+        let copied = self.copy_pieces(partition);
+        let mut on_disk = partition.on_disk();
+        let Err(e) = copied else {
+            on_disk.failing_since = None;
+            return copied;
+        };
+        on_disk.segments.abandon();
+        if is_full(&e) {
+            drop(on_disk);
+            // Otherwise producers would be admitted by the last estimate until after the retry.
+            partition.disk.space.check_now();
+        } else if on_disk.failing_since.is_some()
+            && e.get_ref().is_some_and(|cause| cause.is::<UnreadableWal>())
+        {
+            drop(on_disk);
+            // After the second attempt, before the followers that wait for these records leave the ISR.
+            copy_anew(partition, &e);
+        } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
+            on_disk.segments.seal();
+            drop(on_disk);
+            if partition.disk.wal.is_short() {
+                free_wal_of(partition, &e);
+            }
+        }
+        Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
+    }
+
+    fn copy_pieces(self, partition: &Arc<Partition>) -> io::Result<Copied> {
+        let (mut copied, mut started) = (Copied::default(), Instant::now());
+        let mut copying = (!partition.is_deleted()).then(|| Copying::begin(partition));
+        while let Some(mut unfinished) = copying.take() {
+            partition.disk.space.check_regularly();
+            copied.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
+            if copied.bytes < self.bytes && unfinished.has_more() {
+                partition.on_disk().segments.flush()?;
+                copying = Some(unfinished);
+            } else {
+                unfinished.finish()?;
+            }
+            copied.worked += started.elapsed();
+            partition.disk.wal.pacer().rest(started, self.pressure);
+            started = Instant::now();
+        }
+        Ok(copied)
+    }
+}
+
+/// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
+/// if that does not help either, by copying the replica anew.
+fn free_wal_of(partition: &Partition, cause: &io::Error) {
+    plant!(CheckpointBlocked => return);
+    if partition.disk.live.load().feature_level >= INTEGRITY_LEVEL
+        && let Some(dir) = partition.on_disk().segments.use_fallback()
+    {
+        return tracing::error!(
+            partition = partition.name(),
+            "new segments are written to {}, since the partition cannot write to its directory: {cause}",
+            dir.display()
+        );
+    }
+    copy_anew(partition, cause);
+}
+
+/// The replica is served until the controller has another leader for it.
+fn copy_anew(partition: &Partition, cause: &io::Error) {
+    let is_pending = partition.state().log.is_incomplete();
+    if !is_pending && partition.copy_anew(OwnRecords::SetAside).is_ok() {
+        tracing::error!(
+            partition = partition.name(),
+            "this replica is copied anew, since it cannot write its segments: {cause}"
+        );
+    }
+}

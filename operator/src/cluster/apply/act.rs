@@ -1,0 +1,220 @@
+//! Carries out the planner's decision, reports it as an Event, and keeps the disruption lease for as long as it is needed.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::runtime::events::EventType;
+use kube::{Api, Resource, ResourceExt};
+use serde_json::{Value, json};
+
+use crate::broker::admin::{Admin, LeaseHolder};
+use crate::cluster::apply;
+use crate::cluster::names::{LOST_WITH, NEEDS_SHARE, RETIRED};
+use crate::cluster::observe::Observed;
+use crate::cluster::observed::fetch;
+use crate::cluster::plan::{Action, Claim, Decision, Delete, Lease};
+use crate::context::{Context, REPORTER};
+use crate::crd::cluster::{LeaseStatus, Operation, Step};
+
+/// A step is only taken if the state that it was decided on is not older than this.
+const FACTS_AGE_MAX: Duration = Duration::from_secs(15);
+/// Long enough for another replica of the operator to take over.
+const LEASE_SECONDS: u32 = 90;
+/// Each renewal is a record in the metadata log, so an operation that waits does not renew every time.
+const RENEW_AFTER: SignedDuration = SignedDuration::from_secs(20);
+
+pub struct Actor<'a> {
+    ctx: &'a Context,
+    observed: Observed<'a>,
+    lease: Lease,
+    renewed_at: Option<Time>,
+}
+
+impl<'a> Actor<'a> {
+    pub fn new(ctx: &'a Context, observed: Observed<'a>, lease: Lease) -> Actor<'a> {
+        let renewed_at = observed.cluster.status.as_ref().and_then(|status| status.lease.clone()?.renewed_at);
+        Actor { ctx, observed, lease, renewed_at }
+    }
+
+    pub fn lease_status(&self) -> Option<LeaseStatus> {
+        match &self.lease {
+            Lease::Ours(_) => {
+                Some(LeaseStatus { holder: REPORTER.to_string(), renewed_at: self.renewed_at.clone() })
+            }
+            Lease::Taken(holder) => Some(LeaseStatus { holder: holder.clone(), renewed_at: None }),
+            Lease::Unknown(_) => self.observed.cluster.status.as_ref()?.lease.clone(),
+            Lease::NotNeeded | Lease::Free => None,
+        }
+    }
+
+    /// Returns what has happened: a step that fails is a reason to wait, and is decided on again.
+    pub async fn carry_out(&mut self, mut decision: Decision, read_at: Instant) -> Decision {
+        if let Some(operation) = decision.operation().filter(|_| decision.is_step()) {
+            let Err(e) = self.step(&decision, read_at).await else { return decision };
+            let why = e.downcast_ref().map_or_else(|| e.to_string(), apply::error_message);
+            decision =
+                Decision::Wait(Operation { step: Step::Pending, blocked_by: vec![why], ..operation.clone() });
+        } else if let Err(e) = self.update_lease(decision.keeps_lease()).await {
+            // The next reconciliation tries again, and no step is taken without the lease.
+            tracing::info!(cluster = self.observed.names.cluster, "cannot update the disruption lease: {e}");
+        }
+        self.report(decision.operation()).await;
+        decision
+    }
+
+    async fn step(&mut self, decision: &Decision, read_at: Instant) -> Result<()> {
+        if decision.needs_lease() && self.lease != Lease::NotNeeded {
+            let before = self.lease.clone();
+            self.acquire_lease().await?;
+            ensure!(self.lease == before, "the disruption lease had expired: reading the state again");
+        }
+        ensure!(read_at.elapsed() <= FACTS_AGE_MAX, "the observed state is too old: reading it again");
+        match decision {
+            Decision::Delete(delete) => self.delete(delete).await?,
+            Decision::Act(action, operation) => {
+                self.act(action, operation.broker_id).await?;
+                let (reason, note) = action.describe(operation.broker_id);
+                let is_loss = matches!(action, Action::ReplaceDisk { .. });
+                let kind = if is_loss { EventType::Warning } else { EventType::Normal };
+                self.event(kind, reason, format!("{}: {note}", operation.kind)).await;
+            }
+            Decision::Nothing | Decision::Wait(_) => (),
+        }
+        Ok(())
+    }
+
+    async fn act(&mut self, action: &Action, broker: i32) -> Result<()> {
+        match action {
+            Action::AcquireLease => self.acquire_lease().await?,
+            Action::Begin(what) | Action::Undo(what) => {
+                let Lease::Ours(lease) = self.lease else {
+                    bail!("the feature level is too low; it is raised when all brokers are ready")
+                };
+                self.admin()?.maintain(broker, *what, matches!(action, Action::Begin(_)), lease).await?;
+            }
+            Action::Retire(claim) => {
+                self.annotate(std::slice::from_ref(claim), json!({RETIRED: "true"})).await?
+            }
+            Action::FinishJoining(claims) => self.annotate(claims, json!({NEEDS_SHARE: null})).await?,
+            Action::DeleteClaims(claims) => self.delete_claims(claims).await?,
+            Action::ReplaceDisk { claims, pod } => {
+                if claims.len() > 1 {
+                    let uids: Vec<&str> = claims.iter().map(|claim| claim.uid.as_str()).collect();
+                    self.annotate(claims, json!({LOST_WITH: uids.join(",")})).await?;
+                }
+                self.delete_claims(claims).await?;
+                if let Some((name, uid)) = pod {
+                    apply::delete(&self.pods(), name, uid).await?;
+                }
+            }
+            Action::Unregister => self.observed.kafka().await?.unregister(broker).await?,
+            Action::RaiseFeatureLevel(level) => {
+                self.observed.kafka().await?.raise_feature_level(*level).await?
+            }
+            Action::Rebalance(moves) => self.observed.kafka().await?.reassign(moves).await?,
+            Action::SetVoter(votes) => self.observed.kafka().await?.set_voter(broker, *votes).await?,
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, delete: &Delete) -> Result<()> {
+        if !apply::delete(&self.pods(), &delete.pod, &delete.uid).await? {
+            return Ok(());
+        }
+        self.ctx.metrics.pod_deleted(delete.cause.label());
+        let forced = if delete.forced { " (forced)" } else { "" };
+        let kind = if delete.forced { EventType::Warning } else { EventType::Normal };
+        self.event(kind, "PodDeleted", format!("deleted pod {}{forced}: {}", delete.pod, delete.why)).await;
+        if !delete.unavoidable.is_empty() {
+            let note = format!(
+                "partitions that are unavailable while broker {} restarts: {}",
+                delete.operation.broker_id,
+                delete.unavoidable.join("; ")
+            );
+            self.event(EventType::Normal, "Unavoidable", note).await;
+        }
+        Ok(())
+    }
+
+    async fn annotate(&self, claims: &[Claim], annotations: Value) -> Result<()> {
+        for claim in claims {
+            apply::annotate(&self.claims(), &claim.name, &claim.uid, annotations.clone()).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_claims(&self, claims: &[Claim]) -> Result<()> {
+        for claim in claims {
+            apply::delete(&self.claims(), &claim.name, &claim.uid).await?;
+        }
+        Ok(())
+    }
+
+    /// The holder is always the same, so an operator that is restarted gets the lease of its predecessor.
+    async fn acquire_lease(&mut self) -> Result<()> {
+        let cluster_uid = self.observed.cluster.uid().unwrap_or_default();
+        let holder = LeaseHolder { cluster_uid, operation_id: REPORTER.to_string(), ttl: LEASE_SECONDS };
+        let number = self.admin()?.acquire_lease(&holder).await?.number.context("the lease has no number")?;
+        // A renewal that changed the status every time would make a failing step trigger its own repetition.
+        if self.is_renewal_due() {
+            self.renewed_at = Some(Time(Timestamp::now()));
+        }
+        self.lease = Lease::Ours(number);
+        Ok(())
+    }
+
+    fn is_renewal_due(&self) -> bool {
+        self.renewed_at.as_ref().is_none_or(|at| Timestamp::now().duration_since(at.0).abs() > RENEW_AFTER)
+    }
+
+    async fn update_lease(&mut self, keep: bool) -> Result<()> {
+        match self.lease {
+            Lease::Ours(number) if !keep => {
+                self.admin()?.release_lease(number).await?;
+                self.lease = Lease::Free;
+            }
+            Lease::Ours(_) if self.is_renewal_due() => self.acquire_lease().await?,
+            _ => (),
+        }
+        Ok(())
+    }
+
+    /// Reports that an operation begins to wait, or has ended.
+    async fn report(&self, now: Option<&Operation>) {
+        let before = self.observed.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
+        match (before, now) {
+            (Some(before), Some(now)) if (before.broker_id, before.step) == (now.broker_id, now.step) => (),
+            (_, Some(Operation { kind, broker_id, step, blocked_by, .. })) => {
+                let note = format!(
+                    "{kind} of broker {broker_id} is waiting, step {step}: {}",
+                    blocked_by.join("; ")
+                );
+                self.event(EventType::Normal, "Waiting", note).await;
+            }
+            (Some(done), None) => {
+                let how = if done.has_begun() { "complete" } else { "no longer needed" };
+                self.event(EventType::Normal, "Finished", format!("{} is {how}", done.kind)).await;
+            }
+            (None, None) => (),
+        }
+    }
+
+    async fn event(&self, kind: EventType, reason: &str, note: String) {
+        self.ctx.event(&self.observed.cluster.object_ref(&()), kind, reason, note).await;
+    }
+
+    fn admin(&self) -> Result<Admin> {
+        self.observed.admin().context("no broker responds to the operator")
+    }
+
+    fn pods(&self) -> Api<Pod> {
+        fetch::api(&self.ctx.client, self.observed.names)
+    }
+
+    fn claims(&self) -> Api<PersistentVolumeClaim> {
+        fetch::api(&self.ctx.client, self.observed.names)
+    }
+}

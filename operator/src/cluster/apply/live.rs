@@ -1,0 +1,341 @@
+//! Applies live settings and WAL profiles to the running brokers, as Kafka's cluster-wide broker defaults. The spec
+//! owns all of these defaults: what it does not name is removed, except for the retention of a restored cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_client::{ConfigEntry, ConfigSource, Resource};
+use chronik_core::metadata::config::MIN_IN_SYNC;
+
+use crate::broker::kafka::{Kafka, KafkaError, OPERATOR_PORT};
+use crate::broker::tls::OperatorTls;
+use crate::cluster::desired::address::host_port;
+use crate::cluster::desired::settings::{Live, PROFILE_SETTING, built_in, profile_field};
+use crate::cluster::names::Names;
+use crate::cluster::observed::facts::{Facts, PodFacts};
+use crate::cluster::observed::peer_tls::uses_operator_listener;
+use crate::context::Context;
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::ListenerType;
+
+/// The changes of one request to the brokers, which applies all of them or none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// Whether it only removes settings.
+    pub removes: bool,
+    pub changes: Vec<(String, Option<String>)>,
+}
+
+/// Whether the brokers' live settings match the spec.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Outcome {
+    /// No broker is ready.
+    #[default]
+    NotAsked,
+    Applied {
+        /// The settings that have just been changed.
+        altered: Vec<String>,
+    },
+    /// The errors for what the brokers rejected; the rest is applied.
+    Refused {
+        settings: Vec<String>,
+        removals: Vec<String>,
+        altered: Vec<String>,
+    },
+    Unreachable(String),
+}
+
+impl Outcome {
+    pub fn altered(&self) -> &[String] {
+        match self {
+            Outcome::Applied { altered } | Outcome::Refused { altered, .. } => altered,
+            Outcome::NotAsked | Outcome::Unreachable(_) => &[],
+        }
+    }
+}
+
+/// The steps from the current to the wanted settings. Profiles are created before a setting refers to them, and removed
+/// only after nothing refers to them.
+pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> Vec<Step> {
+    let set = found.iter().filter(|entry| entry.source == ConfigSource::ClusterDefault);
+    let set: BTreeMap<&str, &str> =
+        set.map(|entry| (entry.name.as_str(), entry.value.as_deref().unwrap_or_default())).collect();
+    let mut steps = Vec::new();
+    let mut step = |removes, changes: Vec<(String, Option<String>)>| {
+        if !changes.is_empty() {
+            steps.push(Step { removes, changes });
+        }
+    };
+    for (name, fields) in &wanted.profiles {
+        let setting = |field: &str| format!("{PROFILE_SETTING}.{name}.{field}");
+        let mut changes: Vec<(String, Option<String>)> = Vec::new();
+        for (field, value) in fields {
+            if set.get(setting(field).as_str()).is_none_or(|is| !same_value(is, value)) {
+                changes.push((setting(field), Some(value.clone())));
+            }
+        }
+        // Fields of this profile that are set, but no longer in the spec.
+        let known = set.keys().filter_map(|key| Some((profile_field(key)?, *key)));
+        let removed = known.filter(|((of, field), _)| of == name && !fields.contains_key(field));
+        changes.extend(removed.map(|(_, key)| (key.to_string(), None)));
+        step(false, changes);
+    }
+    let differs = |name: &str, value: &str| set.get(name).is_none_or(|is| !same_value(is, value));
+    let mut settings: Vec<_> = wanted.settings.iter().filter(|(name, value)| differs(name, value)).collect();
+    settings.sort_by_key(|(name, _)| name.as_str() != PROFILE_SETTING);
+    for (name, value) in settings {
+        step(false, vec![(name.clone(), Some(value.clone()))]);
+    }
+    let plain = set.keys().filter(|key| profile_field(key).is_none());
+    for name in plain.filter(|key| !wanted.keeps(key)) {
+        match *name {
+            MIN_IN_SYNC if has_safe_defaults => step(true, vec![(name.to_string(), None)]),
+            // An older cluster always has this one, as in Kafka. It goes back to its default instead.
+            MIN_IN_SYNC if differs(name, "1") => step(false, vec![(name.to_string(), Some("1".to_string()))]),
+            MIN_IN_SYNC => (),
+            _ => step(true, vec![(name.to_string(), None)]),
+        }
+    }
+    let profiles: BTreeSet<&str> = set.keys().filter_map(|key| Some(profile_field(key)?.0)).collect();
+    for name in profiles.into_iter().filter(|name| !wanted.profiles.contains_key(*name)) {
+        match built_in(name) {
+            // Removing the changed fields restores the built-in definition.
+            Some(_) => {
+                let fields = set.keys().filter(|key| profile_field(key).is_some_and(|(of, _)| of == name));
+                step(true, fields.map(|key| (key.to_string(), None)).collect());
+            }
+            None => step(true, vec![(format!("{PROFILE_SETTING}.{name}"), None)]),
+        }
+    }
+    steps
+}
+
+/// Whether two values are equal once the brokers have normalized them.
+fn same_value(one: &str, other: &str) -> bool {
+    let (one, other) = (one.trim(), other.trim());
+    let numbers = one.parse::<i64>().ok().zip(other.parse::<i64>().ok());
+    one == other || numbers.is_some_and(|(one, other)| one == other)
+}
+
+/// Applies the wanted settings. If the brokers reject some of them, the others are still applied.
+pub async fn apply(
+    ctx: &Context,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    cluster_id: &str,
+    wanted: &Live,
+) -> Outcome {
+    let Some((address, tls)) = bootstrap_servers(cluster, names, facts) else { return Outcome::NotAsked };
+    let result = async {
+        let mut kafka = Kafka::connect(&ctx.metrics, &address, Some(cluster_id), tls).await?;
+        let found = kafka.settings(&Resource::ClusterDefault).await?;
+        let (mut settings, mut removals, mut altered) = (Vec::new(), Vec::new(), Vec::new());
+        for step in steps(wanted, &found, facts.view().is_some_and(|view| view.safe_defaults)) {
+            match kafka.alter(&Resource::ClusterDefault, &step.changes).await {
+                Ok(()) => altered.extend(step.changes.iter().map(describe)),
+                Err(KafkaError::Refused(refusal)) if step.removes => removals.push(refusal.to_string()),
+                Err(KafkaError::Refused(refusal)) => settings.push(refusal.to_string()),
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(if settings.is_empty() && removals.is_empty() {
+            Outcome::Applied { altered }
+        } else {
+            Outcome::Refused { settings, removals, altered }
+        })
+    };
+    result.await.unwrap_or_else(|e: KafkaError| Outcome::Unreachable(e.to_string()))
+}
+
+fn describe((name, value): &(String, Option<String>)) -> String {
+    match value {
+        Some(value) => format!("{name}={value}"),
+        None => format!("{name} removed"),
+    }
+}
+
+/// The addresses of the ready brokers on the operator's or the first internal listener, and its TLS. Brokers that have not just
+/// responded are left out: connecting to them would only take time.
+pub fn bootstrap_servers(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+) -> Option<(String, Option<Arc<OperatorTls>>)> {
+    let tls = if uses_operator_listener(cluster, facts) { Some(facts.tls.clone()?) } else { None };
+    let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
+    let brokers = crate::cluster::names::brokers(cluster);
+    let responds = |id: &i32| facts.answers.get(id).is_some_and(|answers| answers.identity.is_some());
+    let brokers = brokers.into_iter().filter(|(id, _)| responds(id));
+    let pods = brokers.filter_map(|(id, pool)| facts.pods.get(&names.pod(&pool.name, id)));
+    let ready = pods.filter(|pod| PodFacts::of(pod).ready);
+    let addresses = ready.filter_map(|pod| {
+        // A pod that waits for its restart may still have another port.
+        let own = PodFacts::of(pod).listeners.into_iter().find(|(name, _)| *name == listener.name);
+        let port = match tls {
+            Some(_) => PodFacts::of(pod).peer_tls.is_on().then_some(OPERATOR_PORT)?,
+            None => own.map_or(listener.port, |(_, port)| port),
+        };
+        Some(host_port(pod.status.as_ref()?.pod_ip.as_ref()?, port))
+    });
+    let addresses: Vec<String> = addresses.collect();
+    (!addresses.is_empty()).then(|| (addresses.join(","), tls))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::build::tests::small;
+    use crate::cluster::desired::settings;
+    use crate::crd::cluster::{Policy, WalProfile};
+
+    fn set(pairs: &[(&str, &str)]) -> Vec<ConfigEntry> {
+        let entry = |(name, value): &(&str, &str)| ConfigEntry {
+            name: name.to_string(),
+            value: Some(value.to_string()),
+            source: ConfigSource::ClusterDefault,
+            read_only: false,
+        };
+        pairs.iter().map(entry).collect()
+    }
+
+    fn wanted(profiles: &[(&str, WalProfile)], config: &[(&str, &str)], default: Option<&str>) -> Live {
+        let mut spec = small().spec;
+        spec.wal_profiles = profiles.iter().map(|(n, p)| (n.to_string(), p.clone())).collect();
+        spec.config = config.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect();
+        spec.default_wal_profile = default.map(str::to_string);
+        settings::live(&spec, None)
+    }
+
+    /// The settings that the brokers have after these steps.
+    fn after(found: &[ConfigEntry], steps: &[Step]) -> Vec<ConfigEntry> {
+        let mut set: BTreeMap<String, String> =
+            found.iter().map(|e| (e.name.clone(), e.value.clone().unwrap())).collect();
+        for (name, value) in steps.iter().flat_map(|step| &step.changes) {
+            match value {
+                Some(value) => drop(set.insert(name.clone(), value.clone())),
+                None if name == PROFILE_SETTING => drop(set.remove(name)),
+                None => set.retain(|key, _| key != name && !key.starts_with(&format!("{name}."))),
+            }
+        }
+        let pairs: Vec<(&str, &str)> = set.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
+        super::tests::set(&pairs)
+    }
+
+    fn steps(wanted: &Live, found: &[ConfigEntry]) -> Vec<Step> {
+        super::steps(wanted, found, false)
+    }
+
+    fn bulk() -> WalProfile {
+        WalProfile { policy: Some(Policy::Hybrid), max_delay_us: Some(5000), ..WalProfile::default() }
+    }
+
+    #[test]
+    fn min_in_sync_replicas_is_removed_only_where_it_has_a_safe_default() {
+        let changes = |value: &str| {
+            let entry = ConfigEntry {
+                name: MIN_IN_SYNC.into(),
+                value: Some(value.into()),
+                source: ConfigSource::ClusterDefault,
+                read_only: false,
+            };
+            Vec::from_iter(steps(&Live::default(), &[entry]).iter().map(|step| describe(&step.changes[0])))
+        };
+        assert_eq!(changes("2"), ["min.insync.replicas=1"]);
+        assert!(changes("1").is_empty());
+        let removal = super::steps(&Live::default(), &set(&[(MIN_IN_SYNC, "1")]), true);
+        assert_eq!(describe(&removal[0].changes[0]), "min.insync.replicas removed");
+    }
+
+    #[test]
+    fn a_restored_cluster_keeps_its_retention_unless_the_spec_has_another() {
+        let found = set(&[
+            ("log.retention.ms", "-1"),
+            ("log.retention.bytes", "9"),
+            ("log.cleanup.policy", "compact"),
+            ("message.max.bytes", "9"),
+        ]);
+        let mut spec = small().spec;
+        (spec.restore_from, spec.config) =
+            (Some("old".into()), [("log.retention.bytes".into(), "7".into())].into());
+        let changes = Vec::from_iter(
+            steps(&settings::live(&spec, None), &found).iter().map(|it| describe(&it.changes[0])),
+        );
+        assert_eq!(changes, ["log.retention.bytes=7", "message.max.bytes removed"]);
+    }
+
+    #[test]
+    fn profiles_are_created_before_and_removed_after_the_default_that_refers_to_them() {
+        let found = set(&[
+            ("chronik.wal.profile", "old"),
+            ("chronik.wal.profile.old.policy", "fixed"),
+            ("chronik.wal.profile.old.max.delay.us", "1"),
+            ("chronik.wal.profile.low.max.delay.us", "9"),
+            ("log.segment.bytes", "2000000"),
+            ("message.max.bytes", "1000000"),
+        ]);
+        let wanted = wanted(&[("bulk", bulk())], &[("message.max.bytes", "01000000")], Some("bulk"));
+        let steps = steps(&wanted, &found);
+        let first: Vec<(&str, bool)> = steps.iter().map(|s| (s.changes[0].0.as_str(), s.removes)).collect();
+        assert_eq!(
+            first,
+            [
+                ("chronik.wal.profile.bulk.ack", false),
+                ("chronik.wal.profile", false),
+                ("log.segment.bytes", true),
+                ("chronik.wal.profile.low.max.delay.us", true),
+                ("chronik.wal.profile.old", true),
+            ]
+        );
+        assert_eq!(steps[0].changes.len(), 7, "all fields of a new profile are written");
+        assert_eq!(self::steps(&wanted, &after(&found, &steps)), []);
+    }
+
+    #[test]
+    fn fields_of_a_built_in_profile_are_changed_and_reset_one_by_one() {
+        let low =
+            WalProfile { max_delay_us: Some(2000), max_group_records: Some(7), ..WalProfile::default() };
+        let wanted_low = wanted(&[("low", low)], &[], None);
+        // 2,000 us is the built-in value, which the brokers do not distinguish from an unset field.
+        let one = steps(&wanted_low, &[]);
+        let field = "chronik.wal.profile.low.max.group.records".to_string();
+        assert_eq!(one, [Step { removes: false, changes: vec![(field.clone(), Some("7".into()))] }]);
+        let found = after(&[], &one);
+        assert_eq!(steps(&wanted_low, &found), []);
+        let unset = wanted(&[("low", WalProfile::default())], &[], None);
+        assert_eq!(steps(&unset, &found), [Step { removes: false, changes: vec![(field, None)] }]);
+    }
+
+    #[test]
+    fn only_the_cluster_wide_default_is_owned() {
+        let mut found = set(&[("log.segment.bytes", "2000000")]);
+        found[0].source = ConfigSource::Static;
+        assert_eq!(steps(&Live::default(), &found), []);
+    }
+
+    proptest::proptest! {
+        /// Whatever was set, one pass leads to the wanted settings, and a second one finds nothing to do.
+        #[test]
+        fn one_pass_is_enough(
+            found in proptest::collection::btree_map(
+                proptest::sample::select(vec!["log.segment.bytes", "message.max.bytes", "chronik.wal.profile",
+                    "chronik.wal.profile.x.policy", "chronik.wal.profile.low.policy", "chronik.wal.profile.y.ack"]),
+                proptest::sample::select(vec!["1", "02", "fixed", "x"]), 0..6),
+            config in proptest::collection::btree_map(
+                proptest::sample::select(vec!["log.segment.bytes", "message.max.bytes"]),
+                proptest::sample::select(vec!["1", "2", " 3"]), 0..3),
+            own in proptest::bool::ANY,
+            low in proptest::option::of(1i64..5),
+        ) {
+            let found: Vec<(&str, &str)> = found.into_iter().collect();
+            let config: Vec<(&str, &str)> = config.into_iter().collect();
+            let mut profiles = Vec::new();
+            if own { profiles.push(("x", bulk())); }
+            if low.is_some() { profiles.push(("low", WalProfile { max_delay_us: low, ..WalProfile::default() })); }
+            let wanted = wanted(&profiles, &config, own.then_some("x"));
+            let found = set(&found);
+            let once = steps(&wanted, &found);
+            proptest::prop_assert_eq!(steps(&wanted, &after(&found, &once)), vec![]);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Keeps brokers reachable that still have the listeners of an earlier spec, until it is their turn to restart.
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+
+use crate::cluster::build::Objects;
+use crate::cluster::desired::placement::listeners_match;
+use crate::cluster::observed::facts::{Facts, PodFacts};
+use crate::crd::ChronikCluster;
+
+/// Leaves the Services as they are that lead only to such brokers, and keeps their ports open.
+pub fn keep_reachable(objects: &mut Objects, cluster: &ChronikCluster, facts: &Facts) {
+    let serving = facts
+        .pods
+        .values()
+        .map(|pod| (pod.labels(), PodFacts::of(pod)))
+        .filter(|(_, pod)| pod.ready && !pod.terminating);
+    let (new, old): (Vec<_>, Vec<_>) = serving.partition(|(_, pod)| listeners_match(cluster, pod));
+    let kind = |service: &Service| service.spec.as_ref()?.type_.clone().filter(|kind| kind != "ClusterIP");
+    for (name, live) in &facts.services {
+        let selector = || live.spec.iter().flat_map(|spec| spec.selector.iter().flatten());
+        let [leads_to_old, leads_to_new] = [&old, &new].map(|pods| {
+            pods.iter().any(|(labels, _)| selector().all(|(key, value)| labels.get(key) == Some(value)))
+        });
+        let is_kept = match objects.services.iter().find(|wanted| wanted.name_any() == *name) {
+            // With another type, the restart waits for the new address.
+            Some(wanted) => {
+                !leads_to_new
+                    && kind(wanted) == kind(live)
+                    && ports(live).any(|port| ports(wanted).all(|other| other != port))
+            }
+            None => true,
+        };
+        if leads_to_old && is_kept {
+            objects.kept_services.push(name.clone());
+        }
+    }
+    let is_old = |port: &IntOrString| {
+        old.iter().flat_map(|(_, pod)| &pod.listeners).any(|(_, old)| *port == IntOrString::Int(*old))
+            && cluster.spec.listeners.iter().all(|listener| *port != IntOrString::Int(listener.port))
+    };
+    let live = facts.network_policy.iter().filter_map(|policy| policy.spec.clone()?.ingress).flatten();
+    if let Some(rules) =
+        objects.network_policy.as_mut().and_then(|policy| policy.spec.as_mut()?.ingress.as_mut())
+    {
+        rules.extend(live.filter(|rule| rule.ports.iter().flatten().flat_map(|port| &port.port).any(is_old)));
+    }
+}
+
+fn ports(service: &Service) -> impl Iterator<Item = i32> {
+    service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()).map(|port| port.port)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::cluster::build::tests::{objects_of, outside, small};
+
+    /// The kept Services, and whether the old port is open, while the two brokers listen on these ports.
+    fn kept(ports: [i32; 2]) -> (String, bool) {
+        let with_port = |port| {
+            let mut cluster = small();
+            cluster.spec.pools[0].replicas = 2;
+            cluster.spec.listeners.push(outside(port));
+            cluster
+        };
+        let before = objects_of(&with_port(9094));
+        let services = before.services.into_iter().map(|service| (service.name_any(), service)).collect();
+        let mut facts = Facts { services, network_policy: before.network_policy, ..Facts::default() };
+        for (name, port) in ["demo-main-0", "demo-main-1"].into_iter().zip(ports) {
+            let mut pod = json!(objects_of(&with_port(port)).stateful_sets[0])["spec"]["template"].take();
+            pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"] = json!(name);
+            pod["status"] = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            facts.pods.insert(name.into(), from_value(pod).unwrap());
+        }
+        let mut objects = objects_of(&with_port(9095));
+        keep_reachable(&mut objects, &with_port(9095), &facts);
+        (objects.kept_services.join(" "), json!(objects.network_policy).to_string().contains("9094"))
+    }
+
+    #[test]
+    fn services_and_open_ports_follow_the_brokers_one_by_one() {
+        assert_eq!(
+            kept([9094, 9094]),
+            ("demo-brokers demo-outside-0 demo-outside-1 demo-outside-bootstrap".into(), true)
+        );
+        assert_eq!(kept([9095, 9094]), ("demo-outside-1".into(), true));
+        assert_eq!(kept([9095, 9095]), (String::new(), false));
+    }
+}

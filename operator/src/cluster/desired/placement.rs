@@ -1,0 +1,345 @@
+//! The part of a broker's configuration that is known only once its pod has a node: the addresses it advertises to
+//! clients, its rack, and whether it may start with an empty disk. It is written as annotations on the pod, which the
+//! broker reads as files.
+//!
+//! This continues while a cluster is paused, because a rescheduled broker could not serve without it. A pod with a
+//! listener that the spec lacks keeps its annotations until it is replaced: it still listens on the old ports.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+
+use super::address;
+use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
+use crate::cluster::names;
+use crate::cluster::names::{
+    ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, DISK_UUID, EXPECTED_BROKERS, Names, PEER_PORT, RACK,
+};
+use crate::cluster::observed::facts::{Facts, PodFacts};
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::{Listener, Pool};
+
+/// How many brokers a new one may ask to join. One that runs is enough.
+const SEEDS_MAX: usize = 7;
+
+/// A disk whose id has not been recorded on its PersistentVolumeClaim yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewDisk {
+    pub claim: String,
+    pub claim_uid: String,
+    pub uuid: String,
+    /// Whether its broker is new in a cluster of several. One that has lost its disk gets its old replicas back instead.
+    pub needs_share: bool,
+}
+
+/// Disks that brokers report and that have not been recorded yet.
+pub fn new_disks(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<NewDisk> {
+    let brokers = names::brokers(cluster).into_iter();
+    let found = brokers.filter_map(|(broker, pool)| {
+        let uuid = facts.answers.get(&broker)?.identity.as_ref()?.disk_uuid.clone();
+        let claim = facts.claims.get(&names.data_claim(&pool.name, broker))?;
+        let unknown = !claim.annotations().contains_key(DISK_UUID) && !uuid.is_empty();
+        let mut known = cluster.status.iter().flat_map(|status| &status.brokers);
+        let had_replicas = known.any(|known| known.id == broker && known.partitions > Some(0));
+        let needs_share = !had_replicas && names::brokers(cluster).len() > 1;
+        unknown.then(|| NewDisk {
+            claim: claim.name_any(),
+            claim_uid: claim.uid().unwrap_or_default(),
+            uuid,
+            needs_share,
+        })
+    });
+    found.collect()
+}
+
+/// The id of the disk that is recorded for a broker.
+pub fn recorded_disk<'a>(names: &Names, facts: &'a Facts, pool: &Pool, broker: i32) -> Option<&'a String> {
+    facts.claims.get(&names.data_claim(&pool.name, broker))?.annotations().get(DISK_UUID)
+}
+
+/// The annotations that are missing or outdated on a pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub pod: String,
+    pub uid: String,
+    pub annotations: BTreeMap<&'static str, String>,
+}
+
+/// The changes to all pods and, by broker id, why a broker cannot get its address yet.
+pub fn changes(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+) -> (Vec<Change>, BTreeMap<i32, String>) {
+    let mut changes = Vec::new();
+    let mut blocked = BTreeMap::new();
+    for (broker, pool) in names::brokers(cluster) {
+        let Some(pod) = facts.pods.get(&names.pod(&pool.name, broker)) else { continue };
+        let found = PodFacts::of(pod);
+        let Some(node) = found.node.as_ref().filter(|_| !found.terminating) else { continue };
+        // It may lack a new listener for long, for example while the Secret of that is missing.
+        if own_listeners(cluster, &found).count() < found.listeners.len() {
+            if !found.placed {
+                blocked.insert(broker, "its listeners no longer match those of the cluster".to_string());
+            }
+            continue;
+        }
+        let wanted = match facts.nodes.get(node) {
+            Some(node) => annotations(cluster, names, facts, broker, pool, node, &found),
+            None => Err(format!("node {node} does not exist")),
+        };
+        let wanted = match wanted {
+            Ok(wanted) => wanted,
+            Err(why) => {
+                blocked.insert(broker, why);
+                continue;
+            }
+        };
+        let differs = |name: &str, value: &String| pod.annotations().get(name) != Some(value);
+        let annotations: BTreeMap<_, _> =
+            wanted.into_iter().filter(|(name, value)| differs(name, value)).collect();
+        if !annotations.is_empty() {
+            changes.push(Change { pod: found.name, uid: found.uid, annotations });
+        }
+    }
+    (changes, blocked)
+}
+
+/// Whether a pod's container has the ports of the cluster's listeners.
+pub fn listeners_match(cluster: &ChronikCluster, pod: &PodFacts) -> bool {
+    let own = own_listeners(cluster, pod).count();
+    own == pod.listeners.len() && own == cluster.spec.listeners.len()
+}
+
+/// The listeners of the spec that a pod has.
+fn own_listeners<'a>(cluster: &'a ChronikCluster, pod: &PodFacts) -> impl Iterator<Item = &'a Listener> {
+    cluster
+        .spec
+        .listeners
+        .iter()
+        .filter(|listener| pod.listeners.contains(&(listener.name.clone(), listener.port)))
+}
+
+fn annotations(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    broker: i32,
+    pool: &Pool,
+    node: &Node,
+    pod: &PodFacts,
+) -> Result<BTreeMap<&'static str, String>, String> {
+    let mut addresses = Vec::new();
+    for listener in own_listeners(cluster, pod) {
+        let address = address::advertised(names, facts, listener, pool, broker, node)?;
+        addresses.push(format!("{}://{address}", listener.name.to_uppercase()));
+    }
+    if pod.peer_tls.is_on() {
+        let host = names.pod_host(&pool.name, broker);
+        addresses.push(format!("{}://{host}:{OPERATOR_PORT}", OPERATOR_LISTENER.to_uppercase()));
+    }
+    let label = cluster.spec.rack_label.as_deref().unwrap_or("topology.kubernetes.io/zone");
+    let rack = node.labels().get(label).cloned().unwrap_or_default();
+    let bootstrap = bootstrap(cluster, names, facts, pool, broker)?;
+    // Only the founder needs it: topics that are created before the others have joined get their replicas afterwards.
+    let brokers = names::brokers(cluster).len();
+    let expected = (bootstrap == "allowed" && brokers > 1).then(|| (EXPECTED_BROKERS, brokers.to_string()));
+    let always = [(ADVERTISED, addresses.join(",")), (RACK, rack), (BOOTSTRAP, bootstrap)];
+    Ok(always.into_iter().chain(expected).collect())
+}
+
+/// What a broker does with an empty disk. One may found the cluster. The others wait until its disk is recorded, so that it
+/// never gets this permission again once they have joined.
+fn bootstrap(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    pool: &Pool,
+    broker: i32,
+) -> Result<String, String> {
+    if recorded_disk(names, facts, pool, broker).is_some() {
+        return Ok("forbidden".to_string());
+    }
+    let brokers = names::brokers(cluster);
+    let first = brokers.get_key_value(&names::first_broker(cluster)).or(brokers.first_key_value());
+    let founder = first.map_or(broker, |(id, _)| *id);
+    // Claims that a user has made for old volumes have no recorded disk.
+    let is_restored = |pool: &Pool, id: i32| {
+        let claim = facts.claims.get(&names.data_claim(&pool.name, id));
+        claim.is_some_and(|claim| !claim.labels().contains_key(CLUSTER_LABEL))
+    };
+    let others = brokers.iter().filter(|(id, _)| **id != broker);
+    let seeds = others
+        .filter(|(id, pool)| recorded_disk(names, facts, pool, **id).is_some() || is_restored(pool, **id));
+    let seeds: Vec<String> = seeds
+        .take(SEEDS_MAX)
+        .map(|(id, pool)| format!("{}:{PEER_PORT}", names.pod_host(&pool.name, id)))
+        .collect();
+    match (seeds.is_empty(), broker == founder) {
+        (false, _) => Ok(format!("join {}", seeds.join(","))),
+        (true, true) => Ok("allowed".to_string()),
+        (true, false) if is_restored(pool, broker) => Ok("forbidden".to_string()),
+        (true, false) => Err(format!("broker {founder} has to found the cluster first")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::broker::admin::Identity;
+    use crate::cluster::build::tests::{outside, small};
+    use crate::cluster::observed::facts::Answers;
+    use crate::cluster::observed::facts::testing::{container, pod};
+
+    fn node(addresses: serde_json::Value) -> Node {
+        serde_json::from_value(json!({
+            "metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": "z1"}},
+            "status": {"addresses": addresses},
+        }))
+        .unwrap()
+    }
+
+    /// A pod with the cluster's listeners.
+    fn facts(cluster: &ChronikCluster) -> Facts {
+        let mut pod = pod(container(json!({"running": {}})));
+        let ports = cluster.spec.listeners.iter().map(|l| json!({"name": l.name, "containerPort": l.port}));
+        let ports: Vec<_> = ports.chain([json!({"name": "admin", "containerPort": 9644})]).collect();
+        let container = &mut pod.spec.as_mut().unwrap().containers[0];
+        container.ports = serde_json::from_value(json!(ports)).unwrap();
+        let node = node(json!([{"type": "InternalIP", "address": "10.89.0.11"}]));
+        Facts {
+            pods: BTreeMap::from([("demo-main-0".to_string(), pod)]),
+            nodes: BTreeMap::from([("n1".to_string(), node)]),
+            ..Facts::default()
+        }
+    }
+
+    fn service(port: Option<i32>) -> k8s_openapi::api::core::v1::Service {
+        serde_json::from_value(
+            json!({"spec": {"ports": [{"name": "outside", "port": 9094, "nodePort": port}]}}),
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn a_pod_gets_addresses_rack_and_bootstrap_permission() {
+        let mut cluster = small();
+        cluster.spec.listeners.push(outside(9094));
+        let names = Names::of(&cluster, "cluster.local");
+        let mut facts = facts(&cluster);
+        facts.services.insert("demo-outside-0".into(), service(Some(31234)));
+        let (found, blocked) = changes(&cluster, &names, &facts);
+        assert_eq!(blocked, BTreeMap::new());
+        let expected = BTreeMap::from([
+            (
+                ADVERTISED,
+                "INTERNAL://demo-main-0.demo-brokers.shop.svc.cluster.local:9092,OUTSIDE://10.89.0.11:31234"
+                    .to_string(),
+            ),
+            (RACK, "z1".to_string()),
+            (BOOTSTRAP, "allowed".to_string()),
+        ]);
+        assert_eq!(
+            found,
+            [Change { pod: "demo-main-0".into(), uid: "pod-1".into(), annotations: expected.clone() }]
+        );
+
+        // Annotations that are up to date are not written again. Once a disk is recorded, an empty one is not accepted.
+        let annotations = facts.pods.get_mut("demo-main-0").unwrap().annotations_mut();
+        annotations.extend(expected.into_iter().map(|(k, v)| (k.to_string(), v)));
+        assert_eq!(changes(&cluster, &names, &facts).0, []);
+        let known = json!({"metadata": {"name": "data-demo-main-0", "annotations": {DISK_UUID: "d"}}});
+        facts.claims.insert("data-demo-main-0".into(), serde_json::from_value(known).unwrap());
+        let (found, _) = changes(&cluster, &names, &facts);
+        assert_eq!(found[0].annotations, BTreeMap::from([(BOOTSTRAP, "forbidden".to_string())]));
+    }
+
+    #[test]
+    fn nothing_is_written_before_everything_is_known() {
+        let mut cluster = small();
+        cluster.spec.listeners.push(outside(9094));
+        let names = Names::of(&cluster, "cluster.local");
+        let mut facts = facts(&cluster);
+        facts.services.insert("demo-outside-0".into(), service(None));
+        let (found, blocked) = changes(&cluster, &names, &facts);
+        assert_eq!(found, []);
+        assert!(blocked[&0].contains("no node port"), "{blocked:?}");
+        facts.nodes.clear();
+        assert!(changes(&cluster, &names, &facts).1[&0].contains("node n1"));
+        facts.pods.get_mut("demo-main-0").unwrap().spec.as_mut().unwrap().node_name = None;
+        assert_eq!(changes(&cluster, &names, &facts), (vec![], BTreeMap::new()));
+    }
+
+    #[test]
+    fn a_pod_with_other_listeners_is_left_alone_until_it_is_replaced() {
+        let mut cluster = small();
+        let names = Names::of(&cluster, "cluster.local");
+        let mut facts = facts(&cluster);
+        cluster.spec.listeners[0].port = 9192;
+        let (found, blocked) = changes(&cluster, &names, &facts);
+        assert_eq!(found, []);
+        assert!(blocked[&0].contains("no longer"), "{blocked:?}");
+        // With an address, the pod keeps serving there until it is replaced.
+        let annotations = facts.pods.get_mut("demo-main-0").unwrap().annotations_mut();
+        annotations.insert(ADVERTISED.to_string(), "INTERNAL://a:9092".to_string());
+        assert_eq!(changes(&cluster, &names, &facts), (vec![], BTreeMap::new()));
+    }
+
+    #[test]
+    fn a_disk_is_recorded_once() {
+        let cluster = small();
+        let names = Names::of(&cluster, "cluster.local");
+        let mut facts = facts(&cluster);
+        let claim = json!({"metadata": {"name": "data-demo-main-0", "uid": "c1"}});
+        facts.claims.insert("data-demo-main-0".into(), serde_json::from_value(claim).unwrap());
+        assert_eq!(new_disks(&cluster, &names, &facts), []);
+        let identity = Identity { disk_uuid: "d1".into(), ..Identity::default() };
+        facts.answers.insert(0, Answers { identity: Some(identity), ..Answers::default() });
+        let disk = NewDisk {
+            claim: "data-demo-main-0".into(),
+            claim_uid: "c1".into(),
+            uuid: "d1".into(),
+            needs_share: false,
+        };
+        assert_eq!(new_disks(&cluster, &names, &facts), [disk]);
+        let claim = facts.claims.get_mut("data-demo-main-0").unwrap();
+        claim.annotations_mut().insert(DISK_UUID.to_string(), "d0".to_string());
+        assert_eq!(
+            new_disks(&cluster, &names, &facts),
+            [],
+            "a different disk does not overwrite the recorded one"
+        );
+    }
+
+    fn bootstrap_values(cluster: &ChronikCluster, claims: &[(i32, serde_json::Value)]) -> [String; 3] {
+        let mut facts = Facts::default();
+        for (id, metadata) in claims {
+            facts.claims.insert(
+                format!("data-demo-main-{id}"),
+                serde_json::from_value(json!({"metadata": metadata})).unwrap(),
+            );
+        }
+        let names = Names::of(cluster, "local");
+        [0, 1, 2].map(|id| {
+            bootstrap(cluster, &names, &facts, &cluster.spec.pools[0], id).unwrap_or("waits".into())
+        })
+    }
+
+    #[test]
+    fn exactly_one_broker_founds_the_cluster_once() {
+        let mut cluster = small();
+        cluster.spec.pools[0].replicas = 3;
+        let used = json!({"annotations": {DISK_UUID: "d"}});
+        let join = |id| format!("join demo-main-{id}.demo-brokers.shop.svc.local:9645");
+        assert_eq!(bootstrap_values(&cluster, &[]), ["allowed", "waits", "waits"]);
+        assert_eq!(bootstrap_values(&cluster, &[(0, used.clone())]), ["forbidden", &join(0), &join(0)]);
+        // The founder has lost its disk.
+        assert_eq!(bootstrap_values(&cluster, &[(1, used)])[0], join(1));
+        let (new, restored) = (json!({"labels": {CLUSTER_LABEL: "demo"}}), json!({}));
+        assert_eq!(bootstrap_values(&cluster, &[(0, new.clone()), (1, new)]), ["allowed", "waits", "waits"]);
+        assert_eq!(bootstrap_values(&cluster, &[(0, restored.clone()), (2, restored)])[0], join(2));
+    }
+}

@@ -1,0 +1,318 @@
+//! Divides broker settings into static ones, which need a restart, and live ones, which are changed while brokers run.
+
+use std::collections::BTreeMap;
+
+use chronik_core::feature_level::ADAPTIVE_HIGH_LEVEL;
+use chronik_core::metadata::config::tier::{ALL_TOPICS, decides_retention};
+
+use crate::crd::ChronikClusterSpec;
+use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
+
+/// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
+pub const LIVE_SETTINGS: [&str; 60] = [
+    "chronik.compaction.replica.wait.ms",
+    "chronik.metrics.lag.series.max",
+    "chronik.partitions.per.broker.max",
+    "chronik.reassignment.bytes.per.second",
+    "chronik.scrub.bytes.per.second",
+    "chronik.scrub.interval.ms",
+    "chronik.tier.adopted.clusters",
+    "chronik.tier.all.topics",
+    "chronik.tier.grace.period.ms",
+    "chronik.tier.upload.interval.ms",
+    "chronik.wal.profile",
+    "compression.gzip.level",
+    "compression.lz4.level",
+    "compression.type",
+    "compression.zstd.level",
+    "cordoned.log.dirs",
+    "errors.deadletterqueue.auto.create.topics.enable",
+    "errors.deadletterqueue.topic.name.prefix",
+    "follower.replication.throttled.rate",
+    "group.consumer.assignment.interval.ms",
+    "group.share.assignment.interval.ms",
+    "leader.replication.throttled.rate",
+    "log.cleaner.backoff.ms",
+    "log.cleaner.dedupe.buffer.size",
+    "log.cleaner.delete.retention.ms",
+    "log.cleaner.io.max.bytes.per.second",
+    "log.cleaner.max.compaction.lag.ms",
+    "log.cleaner.min.cleanable.ratio",
+    "log.cleaner.min.compaction.lag.ms",
+    "log.cleanup.policy",
+    "log.flush.interval.messages",
+    "log.flush.interval.ms",
+    "log.index.interval.bytes",
+    "log.index.size.max.bytes",
+    "log.local.retention.bytes",
+    "log.local.retention.ms",
+    "log.message.timestamp.after.max.ms",
+    "log.message.timestamp.before.max.ms",
+    "log.message.timestamp.type",
+    "log.preallocate",
+    "log.remote.copy.lag.bytes",
+    "log.remote.copy.lag.ms",
+    "log.retention.bytes",
+    "log.retention.check.interval.ms",
+    "log.retention.ms",
+    "log.roll.jitter.ms",
+    "log.roll.ms",
+    "log.segment.bytes",
+    "log.segment.delete.delay.ms",
+    "max.connection.creation.rate",
+    "max.connections",
+    "max.connections.per.ip",
+    "max.decompressed.message.bytes",
+    "message.max.bytes",
+    "min.insync.replicas",
+    "producer.id.expiration.ms",
+    "remote.log.manager.copy.max.bytes.per.second",
+    "remote.log.manager.fetch.max.bytes.per.second",
+    "replica.alter.log.dirs.io.max.bytes.per.second",
+    "unclean.leader.election.enable",
+];
+
+pub const PROFILE_SETTING: &str = "chronik.wal.profile";
+const PROFILE_PREFIX: &str = "chronik.wal.profile.";
+
+/// The fields of a WAL profile, in the order of the values in [`BUILT_IN_PROFILES`].
+pub const PROFILE_FIELDS: [&str; 7] = [
+    "policy",
+    "max.delay.us",
+    "max.group.records",
+    "max.group.bytes",
+    "max.queue.records",
+    "max.queue.bytes",
+    "ack",
+];
+
+/// The built-in WAL profiles. Brokers do not distinguish a field that was set to its built-in value from an unset one,
+/// so the operator has to know these values. A test compares them with the broker's own definitions.
+pub const BUILT_IN_PROFILES: [(&str, [&str; 7]); 4] = [
+    ("high", ["adaptive", "100000", "10000", "50000000", "50000", "67108864", "durable"]),
+    ("low", ["pipelined", "2000", "1000", "1048576", "5000", "8388608", "durable"]),
+    ("medium", ["adaptive", "10000", "5000", "10000000", "20000", "33554432", "durable"]),
+    ("ultra", ["hybrid", "5000", "50000", "50000000", "100000", "134217728", "durable"]),
+];
+
+pub const DATA_DIR: &str = "/var/lib/chronik/data";
+const WAL_DIR: &str = "/var/lib/chronik-wal/wal";
+const SHUTDOWN: &str = "chronik.shutdown.timeout.ms";
+
+fn is_live(name: &str) -> bool {
+    LIVE_SETTINGS.contains(&name) || name.starts_with(PROFILE_PREFIX)
+}
+
+/// The settings in `broker.yaml`: those that the operator derives, and those of `spec.config` that need a restart.
+pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<String, String> {
+    let join_listeners = |write: &dyn Fn(&str, &Listener) -> String| {
+        let listeners = spec.listeners.iter().map(|l| write(&l.name.to_uppercase(), l));
+        listeners.collect::<Vec<_>>().join(",")
+    };
+    let mut settings: BTreeMap<String, String> =
+        spec.config.iter().filter(|(name, _)| !is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();
+    // Half of the grace period is for moving the write-ahead log into segments, the rest for everything else.
+    let grace = spec.pools.iter().map(|p| p.termination_grace_period_seconds).min().unwrap_or(120);
+    settings.entry(SHUTDOWN.into()).or_insert_with(|| grace.saturating_mul(500).to_string());
+    let mut derive = |name: &str, value: String| settings.insert(name.to_string(), value);
+    derive("chronik.cluster.id", cluster_id.to_string());
+    derive("listeners", join_listeners(&|name, l| format!("{name}://0.0.0.0:{}", l.port)));
+    derive("listener.security.protocol.map", join_listeners(&|name, l| format!("{name}:{}", l.protocol())));
+    if let Some(internal) = spec.listeners.iter().find(|l| l.kind == ListenerType::Internal) {
+        derive("inter.broker.listener.name", internal.name.to_uppercase());
+    }
+    derive("chronik.data.dir", DATA_DIR.into());
+    // The environment of each pod overrides this. Pods of older operators lack that variable.
+    if spec.pools.first().is_some_and(|pool| pool.storage.wal_volume.is_some()) {
+        derive("chronik.wal.dir", WAL_DIR.into());
+    }
+    derive("chronik.wal.engine", engine(spec.io.engine).into());
+    derive("chronik.admin.listen", format!("0.0.0.0:{}", crate::broker::admin::ADMIN_PORT));
+    derive("chronik.admin.token.file", "/etc/chronik/admin/token".into());
+    derive("chronik.placement.dir", "/etc/chronik/placement".into());
+    super::tier::static_settings(spec).into_iter().for_each(|(name, value)| _ = derive(name, value));
+    settings
+}
+
+/// The directory of the write-ahead log in the pods of a pool.
+pub fn wal_dir(pool: &Pool) -> String {
+    if pool.storage.wal_volume.is_some() { WAL_DIR.to_string() } else { format!("{DATA_DIR}/wal") }
+}
+
+fn engine(engine: Engine) -> &'static str {
+    match engine {
+        Engine::Auto => "auto",
+        Engine::Required => "required",
+        Engine::Disabled => "disabled",
+    }
+}
+
+/// The live settings that the spec asks for: Kafka's cluster-wide broker defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Live {
+    /// WAL profiles by name. For a built-in profile only the fields that differ from its definition, for others all
+    /// fields.
+    pub profiles: BTreeMap<String, BTreeMap<&'static str, String>>,
+    /// Other settings, including the default profile.
+    pub settings: BTreeMap<String, String>,
+    /// The brokers may have settings of the cluster from which they were restored.
+    pub is_restored: bool,
+}
+
+impl Live {
+    /// Whether a setting that the brokers have stays. Without the old cluster's retention, restored records could be deleted.
+    pub fn keeps(&self, name: &str) -> bool {
+        self.settings.contains_key(name) || self.is_restored && decides_retention(name)
+    }
+}
+
+/// For brokers with this feature level, if it is known.
+pub fn live(spec: &ChronikClusterSpec, feature_level: Option<u16>) -> Live {
+    let mut settings: BTreeMap<String, String> =
+        spec.config.iter().filter(|(name, _)| is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();
+    if let Some(profile) = &spec.default_wal_profile {
+        settings.insert(PROFILE_SETTING.into(), profile.clone());
+    }
+    if spec.tier.as_ref().is_some_and(|tier| tier.all_topics) {
+        settings.insert(ALL_TOPICS.into(), true.to_string());
+    }
+    let profiles = spec
+        .wal_profiles
+        .iter()
+        .map(|(name, profile)| (name.clone(), profile_fields(name, profile, feature_level)));
+    Live { profiles: profiles.collect(), settings, is_restored: spec.restore_from.is_some() }
+}
+
+fn profile_fields(
+    name: &str,
+    profile: &WalProfile,
+    feature_level: Option<u16>,
+) -> BTreeMap<&'static str, String> {
+    let built_in = built_in(name);
+    let mut base = built_in.or_else(|| self::built_in("high")).copied();
+    if let Some([policy, ..]) = &mut base
+        && (name == "high" || built_in.is_none())
+        && feature_level.is_some_and(|level| level < ADAPTIVE_HIGH_LEVEL)
+    {
+        *policy = "pipelined";
+    }
+    let mut fields = BTreeMap::new();
+    for (n, field) in PROFILE_FIELDS.into_iter().enumerate() {
+        let default = base.and_then(|values| values.get(n).copied());
+        let value = value_of(profile, field).or_else(|| default.map(str::to_string));
+        if let Some(value) = value
+            && (built_in.is_none() || Some(value.as_str()) != default)
+        {
+            fields.insert(field, value);
+        }
+    }
+    fields
+}
+
+/// The values of a built-in profile.
+pub fn built_in(name: &str) -> Option<&'static [&'static str; 7]> {
+    BUILT_IN_PROFILES.iter().find(|(known, _)| *known == name).map(|(_, values)| values)
+}
+
+fn value_of(profile: &WalProfile, field: &str) -> Option<String> {
+    let number = |n: Option<i64>| n.map(|n| n.to_string());
+    match field {
+        "policy" => profile.policy.map(|policy| {
+            match policy {
+                Policy::Pipelined => "pipelined",
+                Policy::Adaptive => "adaptive",
+                Policy::AdaptiveThresholds => "adaptive-thresholds",
+                Policy::Hybrid => "hybrid",
+                Policy::Fixed => "fixed",
+            }
+            .to_string()
+        }),
+        "max.delay.us" => number(profile.max_delay_us),
+        "max.group.records" => number(profile.max_group_records),
+        "max.group.bytes" => number(profile.max_group_bytes),
+        "max.queue.records" => number(profile.max_queue_records),
+        "max.queue.bytes" => number(profile.max_queue_bytes),
+        "ack" => profile.ack.map(|ack| match ack {
+            Ack::Durable => "durable".to_string(),
+            Ack::Buffered => "buffered".to_string(),
+            Ack::Quorum => "quorum".to_string(),
+            Ack::Replicated => "replicated".to_string(),
+        }),
+        _ => None,
+    }
+}
+
+/// Splits `chronik.wal.profile.NAME.FIELD`.
+pub fn profile_field(setting: &str) -> Option<(&str, &str)> {
+    setting.strip_prefix(PROFILE_PREFIX)?.split_once('.')
+}
+
+pub fn config_hash(config: &str) -> String {
+    format!("{:016x}", crate::context::fnv(config.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::metadata::config::{BROKER_SETTINGS, Update};
+    use chronik_core::wal::profile::{self, WalProfile as Core};
+
+    use super::*;
+    use crate::cluster::build::tests::small;
+
+    #[test]
+    fn the_live_settings_match_the_brokers_table() {
+        let dynamic = BROKER_SETTINGS.iter().filter(|s| s.update == Update::Dynamic).map(|s| s.name);
+        assert_eq!(LIVE_SETTINGS.to_vec(), dynamic.collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn the_built_in_profiles_match_the_brokers() {
+        let brokers: BTreeMap<&str, Vec<String>> = profile::built_in()
+            .into_iter()
+            .map(|(name, (profile, _))| (name, Core::FIELDS.map(|f| profile.get(f).unwrap()).to_vec()))
+            .collect();
+        let ours: BTreeMap<&str, Vec<String>> = BUILT_IN_PROFILES
+            .into_iter()
+            .map(|(name, values)| (name, values.map(str::to_string).to_vec()))
+            .collect();
+        assert_eq!(ours, brokers);
+        assert_eq!(PROFILE_FIELDS, Core::FIELDS);
+        assert_eq!(profile::DEFAULT_PROFILE, "high");
+    }
+
+    #[test]
+    fn profiles_keep_their_policy_until_all_brokers_are_upgraded() {
+        let mut spec = small().spec;
+        let profiles = serde_json::json!({"high": {"policy": "adaptive"}, "own": {}, "medium": {}});
+        spec.wal_profiles = serde_json::from_value(profiles).unwrap();
+        let policies = |level| {
+            let profiles = live(&spec, Some(level)).profiles;
+            ["high", "own", "medium"].map(|name| profiles[name].get("policy").cloned().unwrap_or_default())
+        };
+        assert_eq!(policies(10), ["adaptive", "pipelined", ""]);
+        assert_eq!(policies(11), ["", "adaptive", ""]);
+    }
+
+    #[test]
+    fn every_setting_is_either_static_or_live() {
+        let mut spec = small().spec;
+        for setting in &BROKER_SETTINGS {
+            spec.config.insert(setting.name.to_string(), "x".to_string());
+        }
+        let (fixed, live) = (static_settings(&spec, "id"), live(&spec, None).settings);
+        for setting in &BROKER_SETTINGS {
+            assert!(fixed.contains_key(setting.name) != live.contains_key(setting.name), "{}", setting.name);
+            assert_eq!(live.contains_key(setting.name), setting.update == Update::Dynamic);
+        }
+    }
+
+    #[test]
+    fn derived_settings_override_the_spec() {
+        let mut spec = small().spec;
+        spec.config.insert("chronik.cluster.id".into(), "another".into());
+        spec.config.insert("chronik.shutdown.timeout.ms".into(), "7".into());
+        let fixed = static_settings(&spec, "id");
+        assert_eq!(fixed["chronik.cluster.id"], "id");
+        assert_eq!(fixed["chronik.shutdown.timeout.ms"], "7");
+    }
+}

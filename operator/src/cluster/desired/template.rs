@@ -1,0 +1,157 @@
+//! Tells the user's changes of a pod template from those of a newer operator. The latter restart no broker: they take effect with
+//! its next pod.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+use super::placement::Change;
+use crate::cluster::names;
+use crate::cluster::names::{Names, PEER_PORT, PEER_TLS, SPEC_HASH, TEMPLATE_VERSION};
+use crate::cluster::observed::facts::{Facts, PodFacts, update_revision};
+use crate::cluster::quantity::same_quantities;
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::Pool;
+
+/// To be raised whenever the same spec leads to another pod template.
+pub const VERSION: &str = "3";
+/// Set by `kubectl rollout restart`.
+const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+
+/// The hash of everything that a user has chosen for the pods of a pool. Unset fields do not count, so that new ones can be added.
+pub fn spec_hash(cluster: &ChronikCluster, pool: &Pool, image: &str, config_hash: &str) -> String {
+    let spec = &cluster.spec;
+    let mut chosen = json!({
+        "pool": Pool { replicas: 0, storage: Default::default(), ..pool.clone() },
+        "image": [image, spec.image_pull_policy, spec.image_pull_secrets],
+        "config": config_hash,
+        "seccomp": spec.io.seccomp_profile,
+        "logLevel": spec.log_level,
+        "tier": spec.tier.as_ref().map(|tier| [&tier.secret_name, &tier.ca_secret_name]),
+    });
+    chosen.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
+    chosen.sort_all_objects();
+    format!("{:016x}", crate::context::fnv(chosen.to_string().as_bytes()))
+}
+
+fn annotation<'a>(set: &'a StatefulSet, name: &str) -> Option<&'a String> {
+    set.spec.as_ref()?.template.metadata.as_ref()?.annotations.as_ref()?.get(name)
+}
+
+/// Whether a running pod differs from its StatefulSet only by the version of the operator, and can do its job as it is.
+pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
+    let is_same = |name: &str| pod.annotations().get(name) == annotation(set, name);
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let accepts_peers =
+        containers.flat_map(|c| c.ports.iter().flatten()).any(|port| port.container_port == PEER_PORT);
+    !is_same(TEMPLATE_VERSION)
+        && is_same(SPEC_HASH)
+        && is_same(RESTARTED_AT)
+        && is_same(PEER_TLS)
+        && PodFacts::of(pod).not_running.is_none()
+        && (accepts_peers || names::brokers(cluster).len() == 1)
+}
+
+/// Pods of an operator that wrote no hash get one if they match the spec. This has to be done before their StatefulSet changes.
+pub fn missing_hashes(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    sets: &[StatefulSet],
+) -> Vec<Change> {
+    let changes = cluster.spec.pools.iter().zip(sets).filter_map(|(pool, wanted)| {
+        let live = facts
+            .stateful_sets
+            .get(&wanted.name_any())
+            .filter(|live| annotation(live, SPEC_HASH).is_none())?;
+        // Those operators ran one broker.
+        let pod = facts
+            .pods
+            .get(&names.pod(&pool.name, pool.first_broker_id))
+            .filter(|pod| !pod.annotations().contains_key(SPEC_HASH))?;
+        let pod = PodFacts::of(pod);
+        let is_current = pod.revision.as_deref() == update_revision(live)
+            && pool.pod_template.is_none()
+            && cluster.spec.log_level.is_none()
+            && has_same_choices(live, wanted);
+        let annotations = BTreeMap::from([(SPEC_HASH, annotation(wanted, SPEC_HASH)?.clone())]);
+        is_current.then_some(Change { pod: pod.name, uid: pod.uid, annotations })
+    });
+    changes.collect()
+}
+
+/// Compares the fields of two templates that come from the spec.
+fn has_same_choices(live: &StatefulSet, wanted: &StatefulSet) -> bool {
+    const OF_POD: [&str; 8] = [
+        "affinity",
+        "imagePullSecrets",
+        "nodeSelector",
+        "priorityClassName",
+        "securityContext",
+        "terminationGracePeriodSeconds",
+        "tolerations",
+        "topologySpreadConstraints",
+    ];
+    let [live, wanted]: [Value; 2] = [live, wanted].map(|set| {
+        let mut template = set.spec.clone().unwrap_or_default().template;
+        let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
+        annotations.retain(|name, _| ![SPEC_HASH, TEMPLATE_VERSION, RESTARTED_AT].contains(&name.as_str()));
+        json!(template)
+    });
+    let (has, wants) = (&live["spec"]["containers"][0], &wanted["spec"]["containers"][0]);
+    let same_resources = |kind: &str| {
+        let (has, wants) = (&has["resources"][kind], &wants["resources"][kind]);
+        same_quantities(has, wants) && same_quantities(wants, has)
+    };
+    live["metadata"] == wanted["metadata"]
+        && OF_POD.iter().all(|field| live["spec"][field] == wanted["spec"][field])
+        && has["image"] == wants["image"]
+        && (wants["imagePullPolicy"].is_null() || has["imagePullPolicy"] == wants["imagePullPolicy"])
+        && same_resources("requests")
+        && same_resources("limits")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::build::tests::{large, objects_of};
+    use crate::cluster::observed::facts::testing::{container, pod};
+
+    /// Whether the pod that the first release made for `large` is kept with this spec.
+    fn is_kept_with(change: impl Fn(&mut ChronikCluster)) -> bool {
+        let released = include_str!("../../../tests/released/large-stateful-sets.yaml");
+        let mut live = serde_yaml::from_str::<Vec<StatefulSet>>(released).unwrap().remove(0);
+        live.status.get_or_insert_default().update_revision = Some("r1".into());
+        let mut pod = pod(container(json!({"running": {}})));
+        let facts = Facts {
+            pods: [("demo-nvme-10".into(), pod.clone())].into(),
+            stateful_sets: [("demo-nvme".into(), live)].into(),
+            ..Facts::default()
+        };
+        let mut cluster = large();
+        change(&mut cluster);
+        let sets = objects_of(&cluster).stateful_sets;
+        for change in missing_hashes(&cluster, &Names::of(&cluster, "cluster.local"), &facts, &sets) {
+            pod.annotations_mut().insert(SPEC_HASH.into(), change.annotations[SPEC_HASH].clone());
+        }
+        is_kept(&cluster, &sets[0], &pod)
+    }
+
+    #[test]
+    fn a_new_operator_restarts_only_for_changes_of_the_user() {
+        assert!(is_kept_with(|_| ()));
+        assert!(is_kept_with(|cluster| cluster.spec.default_wal_profile = None));
+        assert!(!is_kept_with(|cluster| cluster.spec.image = None));
+        assert!(!is_kept_with(|cluster| cluster.spec.config.clear()));
+        assert!(!is_kept_with(|cluster| cluster.spec.log_level = Some("debug".into())));
+        assert!(!is_kept_with(|cluster| cluster.spec.pools[0].resources = None));
+        assert!(!is_kept_with(|cluster| cluster.spec.pools[0].pod_labels.clear()));
+        assert!(
+            !is_kept_with(|cluster| cluster.spec.pools[0].replicas = 3),
+            "it has no port for other brokers"
+        );
+    }
+}

@@ -1,0 +1,94 @@
+//! What follows from `spec.tier`: settings, the Secrets to mount, and a condition.
+
+use crate::cluster::observed::facts::Facts;
+use crate::crd::ChronikClusterSpec;
+use crate::crd::cluster::TierIdentity;
+
+pub const CONDITION: &str = "TierHealthy";
+const KEYS_DIR: &str = "/etc/chronik/tier";
+const CA_DIR: &str = "/etc/chronik/tier-ca";
+
+/// A Secret in the brokers' pods.
+pub struct Mount<'a> {
+    pub volume: &'static str,
+    pub dir: &'static str,
+    pub secret: &'a str,
+}
+
+pub fn mounts(spec: &ChronikClusterSpec) -> impl Iterator<Item = Mount<'_>> {
+    let secrets = spec.tier.iter().flat_map(|tier| {
+        [("chronik-tier", KEYS_DIR, &tier.secret_name), ("chronik-tier-ca", CA_DIR, &tier.ca_secret_name)]
+    });
+    secrets.filter_map(|(volume, dir, secret)| Some(Mount { volume, dir, secret: secret.as_deref()? }))
+}
+
+/// Those that need a restart.
+pub fn static_settings(spec: &ChronikClusterSpec) -> Vec<(&'static str, String)> {
+    let Some(tier) = &spec.tier else { return Vec::new() };
+    let credentials = match tier.identity {
+        Some(TierIdentity::ServiceAccount) => "workload-identity",
+        Some(TierIdentity::Node) => "instance",
+        None => KEYS_DIR,
+    };
+    let settings = [
+        ("chronik.tier.url", Some(tier.url.clone())),
+        ("chronik.tier.credentials", Some(credentials.to_string())),
+        ("chronik.tier.endpoint", tier.endpoint.clone()),
+        ("chronik.tier.region", tier.region.clone()),
+        ("chronik.tier.path.style", tier.path_style.map(|is| is.to_string())),
+        ("chronik.tier.azure.account", tier.azure_account.clone()),
+        ("chronik.tier.ca.file", tier.ca_secret_name.as_ref().map(|_| format!("{CA_DIR}/ca.crt"))),
+        ("chronik.restore.from", spec.restore_from.clone()),
+        ("chronik.restore.at", spec.restore_at.clone()),
+        ("chronik.restore.choice", spec.restore_choice.map(|it| format!("{it:?}").to_lowercase())),
+    ];
+    settings.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+/// Whether the tier works, with a reason and a message. `None` if no broker reports on it.
+pub fn health(facts: &Facts) -> Option<(bool, (&'static str, String))> {
+    let reports =
+        || facts.answers.iter().filter_map(|(id, it)| Some((id, it.identity.as_ref()?.tier.as_ref()?)));
+    reports().next()?;
+    let failing =
+        reports().find_map(|(id, tier)| Some(("Failing", format!("broker {id} {}", tier.error.as_ref()?))));
+    let behind = reports().find(|(_, tier)| tier.is_behind).map(|(id, _)| {
+        (
+            "UploadsBehind",
+            format!("broker {id} reports that records have waited far longer than the upload interval"),
+        )
+    });
+    Some(match failing.or(behind) {
+        Some(why) => (false, why),
+        None => (true, ("Working", "no broker reports an error, and uploads keep up".to_string())),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::admin::{Identity, TierReport};
+    use crate::cluster::observed::facts::Answers;
+
+    #[test]
+    fn the_condition_names_the_first_broker_with_the_worst_problem() {
+        let health_of = |reports: &[Option<(Option<&str>, bool)>]| {
+            let answers = reports.iter().map(|report| {
+                let tier =
+                    report.map(|(error, is_behind)| TierReport { error: error.map(String::from), is_behind });
+                Answers { identity: Some(Identity { tier, ..Identity::default() }), ..Answers::default() }
+            });
+            health(&Facts { answers: (0..).zip(answers).collect(), ..Facts::default() })
+        };
+        assert_eq!(health_of(&[None, None]), None);
+        assert!(matches!(health_of(&[None, Some((None, false))]), Some((true, ("Working", _)))));
+        assert!(matches!(
+            health_of(&[Some((None, false)), Some((None, true))]),
+            Some((false, ("UploadsBehind", _)))
+        ));
+        assert_eq!(
+            health_of(&[Some((None, true)), Some((Some("cannot use the store"), false))]),
+            Some((false, ("Failing", "broker 1 cannot use the store".to_string())))
+        );
+    }
+}

@@ -1,0 +1,303 @@
+//! Whether the node of a local volume is lost, and whether another one can take its broker. This judges objects, never the
+//! scheduler's messages.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    Node, NodeSelector, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Pod, Taint,
+    Toleration,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
+
+use super::facts::{Facts, NotRunning, PodFacts};
+use crate::cluster::names;
+use crate::cluster::names::Names;
+use crate::cluster::quantity::millis;
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::{AntiAffinity, Pool};
+
+/// With this taint, a person says that a node is shut down permanently.
+pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+/// The next step for a node that is not ready.
+pub fn how_to_give_up(node: &str) -> String {
+    format!(
+        "start the node again or, if it is shut down permanently, delete its Node object or run: kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute"
+    )
+}
+
+pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&String> {
+    claim.spec.as_ref()?.volume_name.as_ref()
+}
+
+/// The name of the lost node that a volume of this broker was on. A node that is only not ready may come back.
+pub fn lost(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
+    names.claims(pool, broker).iter().find_map(|claim| {
+        let (selector, name) = pinned(facts, claim)?;
+        let mut nodes =
+            facts.nodes.values().filter(|node| selects(selector, node) || node.name_any() == *name);
+        nodes.all(is_shut_down).then(|| name.clone())
+    })
+}
+
+pub fn is_shut_down(node: &Node) -> bool {
+    !is_ready(node) && taints(node).any(|taint| taint.key == OUT_OF_SERVICE)
+}
+
+/// When the operator first found the node of this broker lost. A deleted Node object cannot tell.
+pub fn lost_since(cluster: &ChronikCluster, broker: i32) -> Option<Time> {
+    cluster.status.as_ref()?.brokers.iter().find(|known| known.id == broker)?.node_lost_at.clone()
+}
+
+/// The node that the volume of a claim is part of. A volume that is tied to a zone survives all nodes there, and has none.
+fn pinned<'a>(facts: &'a Facts, claim: &str) -> Option<(&'a NodeSelector, &'a String)> {
+    let selector = affinity(facts.volumes.get(volume_name(facts.claims.get(claim)?)?)?)?;
+    let [term] = &selector.node_selector_terms[..] else { return None };
+    term.match_expressions.iter().chain(&term.match_fields).flatten().find_map(|rule| {
+        // Provisioners have labels of their own, such as `topology.topolvm.io/node` and `openebs.io/nodename`.
+        let is_node = matches!(
+            rule.key.rsplit('/').next()?,
+            "hostname" | "node" | "nodename" | "nodeid" | "metadata.name"
+        );
+        let [name] = rule.values.as_deref()? else { return None };
+        (is_node && rule.operator == "In").then_some((selector, name))
+    })
+}
+
+fn affinity(volume: &PersistentVolume) -> Option<&NodeSelector> {
+    volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()
+}
+
+/// If the pod of a broker cannot be scheduled because other brokers are on all nodes that have its volumes and fit its pool: those.
+pub fn displaced_by(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    pool: &Pool,
+    broker: i32,
+) -> Vec<i32> {
+    let pod = |pool: &Pool, id: i32| facts.pods.get(&names.pod(&pool.name, id)).map(PodFacts::of);
+    if !matches!(pod(pool, broker).and_then(|pod| pod.not_running), Some(NotRunning::Unschedulable(_))) {
+        return Vec::new();
+    }
+    let reaches = |node: &Node, claim: &String| {
+        let volume = facts.claims.get(claim).and_then(|claim| facts.volumes.get(volume_name(claim)?));
+        volume.is_some_and(|volume| affinity(volume).is_none_or(|selector| selects(selector, node)))
+    };
+    let fits =
+        |node: &Node| accepts(node, pool) && names.claims(pool, broker).iter().all(|c| reaches(node, c));
+    let brokers = names::brokers(cluster);
+    let node_of = |pool: &Pool, id: i32| Some((pod(pool, id)?.node?, id));
+    let occupants: BTreeMap<String, i32> =
+        brokers.iter().filter_map(|(id, pool)| node_of(pool, *id)).collect();
+    let fitting = facts.nodes.iter().filter(|(_, node)| fits(node));
+    let others: Option<Vec<i32>> = fitting.map(|(name, _)| occupants.get(name).copied()).collect();
+    // Brokers that share nodes compete for processors and memory, but so does every other pod.
+    let is_certain =
+        |others: &Vec<i32>| others.len() == 1 || pool.anti_affinity != Some(AntiAffinity::Preferred);
+    others.filter(is_certain).unwrap_or_default()
+}
+
+/// Whether a pod keeps other brokers from its node, although its pool now lets them share nodes.
+pub fn blocks_needlessly(names: &Names, pool: &Pool, pod: &Pod) -> bool {
+    let apart = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.pod_anti_affinity.as_ref());
+    let mut rules = apart
+        .into_iter()
+        .flat_map(|apart| apart.required_during_scheduling_ignored_during_execution.iter().flatten());
+    pool.anti_affinity == Some(AntiAffinity::Preferred)
+        && rules.any(|rule| {
+            rule.label_selector.as_ref().is_some_and(|of| of.match_labels == Some(names.selector()))
+        })
+}
+
+/// Why no node can take a broker with new volumes. Free processors and memory are not checked.
+pub fn no_room(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
+    let occupied: Vec<String> = facts.pods.values().filter_map(|pod| PodFacts::of(pod).node).collect();
+    let is_free = |node: &Node| {
+        pool.anti_affinity == Some(AntiAffinity::Preferred) || !occupied.contains(&node.name_any())
+    };
+    let nodes: Vec<&Node> =
+        facts.nodes.values().filter(|node| is_free(node) && accepts(node, pool)).collect();
+    if nodes.is_empty() {
+        return Some(format!("no other node can run a broker of pool {}: add one", pool.name));
+    }
+    let claims: Vec<&PersistentVolumeClaim> =
+        names.claims(pool, broker).iter().filter_map(|name| facts.claims.get(name)).collect();
+    let why = "no node that can run the broker has a free PersistentVolume of its class and size: add one";
+    (!nodes.iter().any(|node| has_volumes(facts, node, &claims))).then(|| why.to_string())
+}
+
+/// Whether the node has a free volume for each claim, unless its class creates them on demand.
+fn has_volumes(facts: &Facts, node: &Node, claims: &[&PersistentVolumeClaim]) -> bool {
+    let free = facts
+        .volumes
+        .values()
+        .filter(|volume| affinity(volume).is_none_or(|selector| selects(selector, node)));
+    let free = free.filter_map(|volume| {
+        let spec = volume
+            .spec
+            .as_ref()
+            .filter(|spec| spec.claim_ref.as_ref().is_none_or(|claim| claim.uid.is_none()))?;
+        Some((millis(spec.capacity.as_ref()?.get("storage")?)?, spec.storage_class_name.as_ref()?))
+    });
+    let mut free: Vec<(i128, &String)> = free.collect();
+    free.sort();
+    let mut needed = claims.iter().filter_map(|claim| {
+        let spec = claim.spec.as_ref()?;
+        let class = spec.storage_class_name.as_ref()?;
+        let is_static = facts
+            .storage_classes
+            .as_ref()?
+            .get(class)
+            .is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner");
+        is_static.then_some((millis(spec.resources.as_ref()?.requests.as_ref()?.get("storage")?)?, class))
+    });
+    needed.all(|(size, class)| {
+        let smallest = free.iter().position(|(capacity, of)| *capacity >= size && *of == class);
+        smallest.map(|index| free.remove(index)).is_some()
+    })
+}
+
+fn accepts(node: &Node, pool: &Pool) -> bool {
+    let affinity = pool.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+    let required =
+        affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
+    is_ready(node)
+        && pool.node_selector.iter().all(|(key, value)| node.labels().get(key) == Some(value))
+        && required.is_none_or(|selector| selects(selector, node))
+        && taints(node).all(|taint| {
+            taint.effect == "PreferNoSchedule" || pool.tolerations.iter().any(|one| tolerates(one, taint))
+        })
+}
+
+pub fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
+    node.spec.iter().flat_map(|spec| spec.taints.iter().flatten())
+}
+
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    let covers = |named: &Option<String>, actual: &str| {
+        named.as_deref().is_none_or(|named| named.is_empty() || named == actual)
+    };
+    let same_value =
+        toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
+    covers(&toleration.key, &taint.key)
+        && covers(&toleration.effect, &taint.effect)
+        && (same_value || toleration.operator.as_deref() == Some("Exists"))
+}
+
+fn selects(selector: &NodeSelector, node: &Node) -> bool {
+    selector.node_selector_terms.iter().any(|term| {
+        term.match_expressions.iter().flatten().all(|rule| holds(rule, node.labels().get(&rule.key)))
+            && term.match_fields.iter().flatten().all(|rule| holds(rule, node.metadata.name.as_ref()))
+    })
+}
+
+fn holds(rule: &NodeSelectorRequirement, value: Option<&String>) -> bool {
+    let values = rule.values.as_deref().unwrap_or_default();
+    let number = |text: Option<&String>| text?.parse::<i64>().ok();
+    let numbers = number(value).zip(number(values.first()));
+    match rule.operator.as_str() {
+        "In" => value.is_some_and(|value| values.contains(value)),
+        "NotIn" => value.is_none_or(|value| !values.contains(value)),
+        "Exists" => value.is_some(),
+        "DoesNotExist" => value.is_none(),
+        "Gt" => numbers.is_some_and(|(value, limit)| value > limit),
+        "Lt" => numbers.is_some_and(|(value, limit)| value < limit),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::cluster::build::tests::small;
+    use crate::cluster::observed::facts::testing::{container, pod};
+
+    const HOST: &str = "kubernetes.io/hostname";
+
+    fn volume(key: &str, value: &str, size: &str) -> PersistentVolume {
+        let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]});
+        from_value(json!({"spec": {"storageClassName": "local", "capacity": {"storage": size},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}}))
+        .unwrap()
+    }
+
+    fn node(ready: &str, taint: Option<&str>) -> Node {
+        let taints = Vec::from_iter(taint.map(|key| json!({"key": key, "effect": "NoExecute"})));
+        from_value(json!({"metadata": {"name": "n1", "labels": {HOST: "n1"}}, "spec": {"taints": taints},
+            "status": {"conditions": [{"type": "Ready", "status": ready}]}}))
+        .unwrap()
+    }
+
+    fn facts(volume: PersistentVolume, node: Option<Node>) -> Facts {
+        let claim = json!({"spec": {"volumeName": "v", "storageClassName": "local",
+            "resources": {"requests": {"storage": "10Gi"}}}});
+        let class = from_value(json!({"provisioner": "kubernetes.io/no-provisioner"})).unwrap();
+        Facts {
+            claims: [("data-demo-main-0".into(), from_value(claim).unwrap())].into(),
+            volumes: [("v".into(), volume)].into(),
+            nodes: node.map(|node| ("n1".into(), node)).into_iter().collect(),
+            storage_classes: Some([("local".into(), class)].into()),
+            ..Facts::default()
+        }
+    }
+
+    #[test]
+    fn only_a_local_volume_of_a_deleted_or_shut_down_node_is_lost() {
+        let cluster = small();
+        let names = Names::of(&cluster, "cluster.local");
+        let is_lost = |key, node| {
+            lost(&names, &facts(volume(key, "n1", "10Gi"), node), &cluster.spec.pools[0], 0).is_some()
+        };
+        for key in [HOST, "topology.topolvm.io/node", "openebs.io/nodename"] {
+            assert!(is_lost(key, None));
+            assert!(is_lost(key, Some(node("Unknown", Some(OUT_OF_SERVICE)))));
+            assert!(!is_lost(key, Some(node("Unknown", Some("node.kubernetes.io/unreachable")))));
+            assert!(!is_lost(key, Some(node("True", Some(OUT_OF_SERVICE)))));
+        }
+        assert!(!is_lost("topology.kubernetes.io/zone", None));
+    }
+
+    #[test]
+    fn a_broker_is_displaced_only_by_one_on_a_node_that_it_could_use() {
+        let mut cluster = small();
+        cluster.spec.pools[0].replicas = 2;
+        let names = Names::of(&cluster, "cluster.local");
+        let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False"}]}});
+        let found = |host: &str, taint| {
+            let mut facts = facts(volume(HOST, host, "10Gi"), Some(node("True", taint)));
+            facts.pods.insert("demo-main-0".into(), from_value(pending.clone()).unwrap());
+            facts.pods.insert("demo-main-1".into(), pod(container(json!({"running": {}}))));
+            displaced_by(&cluster, &names, &facts, &cluster.spec.pools[0], 0)
+        };
+        assert_eq!(found("n1", None), [1]);
+        assert!(found("n2", None).is_empty());
+        assert!(found("n1", Some("node.kubernetes.io/unschedulable")).is_empty());
+    }
+
+    #[test]
+    fn room_is_a_node_that_fits_and_has_a_volume() {
+        let cluster = small();
+        let (names, mut pool) = (Names::of(&cluster, "cluster.local"), cluster.spec.pools[0].clone());
+        let why = |facts: &Facts, pool: &Pool| no_room(&names, facts, pool, 0).unwrap_or_default();
+        let mut facts = facts(volume(HOST, "gone", "10Gi"), Some(node("True", Some("dedicated"))));
+        assert!(why(&facts, &pool).contains("no other node"));
+        pool.tolerations = from_value(json!([{"key": "dedicated", "operator": "Exists"}])).unwrap();
+        facts.volumes.insert("small".into(), volume(HOST, "n1", "9Gi"));
+        assert!(why(&facts, &pool).contains("PersistentVolume"));
+        facts.volumes.insert("large".into(), volume(HOST, "n1", "1Ti"));
+        assert_eq!(why(&facts, &pool), "");
+        facts.pods.insert("demo-main-1".into(), pod(container(json!({"running": {}}))));
+        assert!(why(&facts, &pool).contains("no other node"));
+        pool.anti_affinity = Some(AntiAffinity::Preferred);
+        assert_eq!(why(&facts, &pool), "");
+    }
+}

@@ -1,0 +1,285 @@
+//! Whether Kubernetes would create the next pod of a broker.
+//!
+//! A StatefulSet replaces a pod that is gone, but the API server may reject the new one: its PriorityClass does not
+//! exist, a quota is used up, a policy forbids it. So the operator asks by a dry run: before it deletes a pod, before it
+//! changes the template of a running one, and to find out why a pod is missing.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::{Api, ObjectMeta, PostParams};
+use kube::core::NamespaceResourceScope;
+use kube::{Client, Error, Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::facts::Facts;
+use crate::cluster::names;
+use crate::cluster::names::Names;
+use crate::cluster::quantity::millis;
+use crate::crd::{ChronikCluster, FIELD_MANAGER};
+
+/// Asks whether Kubernetes would create the pods of these StatefulSets, one for each pool. Returns the reasons for the
+/// brokers for which it would not.
+pub async fn refusals(
+    client: &Client,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    sets: &[StatefulSet],
+) -> Result<BTreeMap<i32, String>, Error> {
+    let mut refused = BTreeMap::new();
+    for (pool, set) in cluster.spec.pools.iter().zip(sets) {
+        // Before the first StatefulSet exists, there is no pod to lose.
+        let Some(live) = facts.stateful_sets.get(&set.name_any()) else { continue };
+        for broker in names::broker_ids(pool) {
+            let name = names.pod(&pool.name, broker);
+            let mut why = ask(client, names, &pod(set, live, &name), facts.pods.get(&name)).await?;
+            for claim in missing_claims(set, &name, facts) {
+                if why.is_none() {
+                    why = ask(client, names, &claim, None).await?;
+                }
+            }
+            refused.extend(why.map(|why| (broker, why)));
+        }
+    }
+    Ok(refused)
+}
+
+/// The pod that the StatefulSet controller would create.
+fn pod(set: &StatefulSet, live: &StatefulSet, name: &str) -> Pod {
+    let spec = set.spec.clone().unwrap_or_default();
+    let template = spec.template.metadata.unwrap_or_default();
+    let owner = OwnerReference {
+        api_version: StatefulSet::api_version(&()).into_owned(),
+        kind: StatefulSet::kind(&()).into_owned(),
+        name: live.name_any(),
+        uid: live.uid().unwrap_or_default(),
+        controller: Some(true),
+        block_owner_deletion: None,
+    };
+    let volume = |template: &PersistentVolumeClaim| {
+        let claim_name = claim_name(template, name);
+        Volume {
+            name: template.name_any(),
+            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource { claim_name, read_only: None }),
+            ..Volume::default()
+        }
+    };
+    let pod = spec.template.spec.unwrap_or_default();
+    let claims = spec.volume_claim_templates.iter().flatten().map(volume);
+    let volumes: Vec<Volume> = pod.volumes.iter().flatten().cloned().chain(claims).collect();
+    Pod {
+        metadata: ObjectMeta {
+            name: Some(name.to_string()),
+            labels: template.labels,
+            annotations: template.annotations,
+            owner_references: Some(vec![owner]),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PodSpec {
+            hostname: Some(name.to_string()),
+            subdomain: spec.service_name,
+            volumes: Some(volumes),
+            ..pod
+        }),
+        status: None,
+    }
+}
+
+fn claim_name(template: &PersistentVolumeClaim, pod: &str) -> String {
+    format!("{}-{pod}", template.name_any())
+}
+
+/// The claims that the StatefulSet controller would create with a pod, because they do not exist.
+fn missing_claims(set: &StatefulSet, pod: &str, facts: &Facts) -> Vec<PersistentVolumeClaim> {
+    let templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
+    let missing = templates.filter(|template| !facts.claims.contains_key(&claim_name(template, pod)));
+    let claim = |template: &PersistentVolumeClaim| {
+        let mut claim = template.clone();
+        claim.metadata.name = Some(claim_name(template, pod));
+        claim
+    };
+    missing.map(claim).collect()
+}
+
+/// Creates an object by a dry run. Returns why that is refused, if it is. `replaced` is the pod that it would replace.
+async fn ask<K>(
+    client: &Client,
+    names: &Names,
+    object: &K,
+    replaced: Option<&Pod>,
+) -> Result<Option<String>, Error>
+where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+        + Clone
+        + std::fmt::Debug
+        + Serialize
+        + DeserializeOwned,
+{
+    let api: Api<K> = Api::namespaced(client.clone(), &names.namespace);
+    let dry_run = PostParams { dry_run: true, field_manager: Some(FIELD_MANAGER.to_string()) };
+    match api.create(&dry_run, object).await {
+        Ok(_) => Ok(None),
+        Err(Error::Api(status)) => match refusal(status.code, &status.message, replaced) {
+            Answer::Accepted => Ok(None),
+            Answer::Refused => Ok(Some(status.message.clone())),
+            Answer::None => Err(Error::Api(status)),
+        },
+        Err(e) => Err(e),
+    }
+}
+
+/// What an error in response to a dry run says about the object.
+#[derive(Debug, PartialEq, Eq)]
+enum Answer {
+    /// Nothing speaks against it that the API server can check in advance.
+    Accepted,
+    Refused,
+    /// The API server could not answer.
+    None,
+}
+
+fn refusal(code: u16, message: &str, replaced: Option<&Pod>) -> Answer {
+    // An installation with its own RBAC rules may not allow dry runs, and some admission webhooks do not support them.
+    let cannot_ask =
+        message.contains("cannot create resource") || message.contains("does not support dry run");
+    match code {
+        // The object that is to be replaced still exists. This is checked last.
+        409 => Answer::Accepted,
+        400 | 403 | 422 if cannot_ask => Answer::Accepted,
+        403 if replaced.is_some_and(|pod| fits_without(message, pod)) => Answer::Accepted,
+        // 500 is the response if an admission webhook fails.
+        400 | 403 | 422 | 500 => Answer::Refused,
+        _ => Answer::None,
+    }
+}
+
+/// Whether a new pod fits into an exceeded ResourceQuota once `gone` is deleted, by the numbers in Kubernetes' message:
+/// `exceeded quota: NAME, requested: pods=1, used: pods=1, limited: pods=1`.
+fn fits_without(message: &str, gone: &Pod) -> bool {
+    let numbers = || {
+        let (requested, rest) = message.split_once(", requested: ")?.1.split_once(", used: ")?;
+        let (used, limited) = rest.split_once(", limited: ")?;
+        Some([requested, used, limited].map(amounts))
+    };
+    let Some([requested, used, limited]) = numbers() else { return false };
+    let fits = |(resource, asked): (&&str, &i128)| {
+        let used = used.get(resource).copied().unwrap_or(0) - counted(gone, resource);
+        limited.get(resource).is_some_and(|limit| used + asked <= *limit)
+    };
+    !requested.is_empty() && requested.iter().all(fits)
+}
+
+/// Parses `NAME=QUANTITY,…`, into thousandths.
+fn amounts(text: &str) -> BTreeMap<&str, i128> {
+    let pairs = text.split(',').filter_map(|pair| pair.trim().split_once('='));
+    pairs.filter_map(|(name, amount)| Some((name, millis(&Quantity(amount.to_string()))?))).collect()
+}
+
+/// How much of a resource a ResourceQuota counts for a pod, in thousandths.
+fn counted(pod: &Pod, resource: &str) -> i128 {
+    if matches!(resource, "pods" | "count/pods") {
+        return 1000;
+    }
+    let of_container = |container: &k8s_openapi::api::core::v1::Container| {
+        let resources = container.resources.as_ref()?;
+        let (amounts, name) = match resource.strip_prefix("limits.") {
+            Some(name) => (&resources.limits, name),
+            None => (&resources.requests, resource.strip_prefix("requests.").unwrap_or(resource)),
+        };
+        millis(amounts.as_ref()?.get(name)?)
+    };
+    pod.spec.iter().flat_map(|spec| &spec.containers).filter_map(of_container).sum()
+}
+
+/// What a user can do so that Kubernetes creates the pod.
+pub fn next_step(why: &str) -> &'static str {
+    if why.contains("quota") {
+        "; set resources of the pool so that it fits, or change the ResourceQuota"
+    } else if why.contains("PriorityClass") {
+        "; create the PriorityClass, or correct priorityClassName"
+    } else {
+        ""
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::cluster::build::tests::{large, objects_of};
+
+    /// A running pod with these requests of processors and memory.
+    fn running(cpu: &str, memory: &str) -> Pod {
+        let resources = json!({"requests": {"cpu": cpu, "memory": memory}, "limits": {"memory": memory}});
+        serde_json::from_value(json!({"spec": {"containers": [{"name": "broker", "resources": resources}]}}))
+            .unwrap()
+    }
+
+    #[test]
+    fn the_pod_is_that_of_the_statefulset_controller() {
+        let set = &objects_of(&large()).stateful_sets[0];
+        let pod = pod(set, set, "demo-nvme-10");
+        assert_eq!(pod.name_any(), "demo-nvme-10");
+        assert_eq!(pod.labels()["chronik.io/cluster"], "demo");
+        assert_eq!(pod.owner_references()[0].controller, Some(true));
+        let spec = pod.spec.unwrap();
+        assert_eq!(spec.subdomain.as_deref(), Some("demo-brokers"));
+        // Every mounted volume exists.
+        let volumes = spec.volumes.unwrap();
+        for mount in spec.containers[0].volume_mounts.as_ref().unwrap() {
+            assert!(volumes.iter().any(|volume| volume.name == mount.name), "{}", mount.name);
+        }
+        let claim = |name: &str| {
+            let volume = volumes.iter().find(|volume| volume.name == name).unwrap();
+            volume.persistent_volume_claim.as_ref().unwrap().claim_name.clone()
+        };
+        assert_eq!([claim("data"), claim("wal")], ["data-demo-nvme-10", "wal-demo-nvme-10"]);
+    }
+
+    #[test]
+    fn only_an_answer_about_the_pod_counts() {
+        let forbidden = |why: &str| refusal(403, &format!("pods \"demo-main-0\" is forbidden: {why}"), None);
+        for why in [
+            "no PriorityClass with name high was found",
+            "failed quota: team: must specify limits.memory for: broker",
+            "exceeded quota: team, requested: pods=1, used: pods=4, limited: pods=4",
+            "violates PodSecurity \"restricted:latest\"",
+        ] {
+            assert_eq!(forbidden(why), Answer::Refused, "{why}");
+        }
+        assert_eq!(refusal(500, "failed calling webhook \"policy\"", None), Answer::Refused);
+        // The pod itself exists, or the operator may not ask.
+        assert_eq!(refusal(409, "pods \"demo-main-0\" already exists", None), Answer::Accepted);
+        assert_eq!(forbidden("User \"op\" cannot create resource \"pods\""), Answer::Accepted);
+        let webhook = "admission webhook \"old\" does not support dry run";
+        assert_eq!(refusal(400, webhook, None), Answer::Accepted);
+        assert_eq!(refusal(503, "try again", None), Answer::None);
+    }
+
+    /// A quota still counts the pod that is to be replaced.
+    #[test]
+    fn a_full_quota_does_not_matter_if_the_old_pod_makes_room() {
+        let exceeded = |requested: &str, used: &str, limited: &str| {
+            format!("exceeded quota: team, requested: {requested}, used: {used}, limited: {limited}")
+        };
+        let old = running("500m", "6Gi");
+        let same =
+            exceeded("limits.memory=6Gi,pods=1", "limits.memory=6Gi,pods=1", "limits.memory=8Gi,pods=1");
+        assert!(fits_without(&same, &old));
+        assert_eq!(refusal(403, &same, Some(&old)), Answer::Accepted);
+        assert_eq!(refusal(403, &same, None), Answer::Refused);
+        assert!(fits_without(&exceeded("requests.cpu=1", "requests.cpu=3500m", "requests.cpu=4"), &old));
+        assert!(!fits_without(&exceeded("requests.cpu=2", "requests.cpu=3500m", "requests.cpu=4"), &old));
+        let more = exceeded("requests.memory=9Gi", "requests.memory=6Gi", "requests.memory=8Gi");
+        assert!(!fits_without(&more, &old));
+        assert!(!fits_without("exceeded quota: team", &old));
+    }
+}
