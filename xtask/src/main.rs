@@ -7,6 +7,8 @@ mod failover;
 mod fuzz;
 mod images;
 mod lifecycle;
+#[cfg(test)]
+mod module_tests;
 mod programs;
 mod release;
 mod seeds;
