@@ -5,6 +5,9 @@
 //! returned by the server are reported with Kafka's error names. The server is not trusted: lengths are checked
 //! before memory is allocated, and record batches are decoded by this crate's own reader, which keeps duplicate
 //! header keys.
+//!
+//! All that this crate exports is stable, also the types that are defined in `chronik-core` and `chronik-protocol`. Programs need
+//! neither of those crates.
 
 mod acls;
 mod admin;
@@ -35,7 +38,15 @@ pub use admin::{
 pub use batch::{
     Batch, BatchBuilder, BatchError, NewRecord, Producer, Record, batches, header as batch_header,
 };
+pub use chronik_core::controller::{Host, Layout};
+pub use chronik_core::security::acl::{
+    Acl, Filter as AclFilter, Operation, PatternFilter, PatternType, Permission, Resource as AclResource,
+    ResourceType,
+};
+pub use chronik_core::security::quota::{Entity as QuotaEntity, Kind as QuotaKind, Name as QuotaName};
+pub use chronik_core::security::users::ScramMechanism;
 pub use chronik_protocol::compression;
+pub use chronik_protocol::ids::BrokerId;
 pub use cluster::{Broker, Client, Cluster, Partition, Topic, address};
 pub use configs::{ConfigDetails, ConfigSynonym};
 pub use connection::{Connection, RequestVersion};
@@ -53,3 +64,17 @@ pub use sizes::{Sizes, readable};
 pub use transactions::{ListedTransaction, Transaction};
 pub use transport::{Beginning, Login, Opening, Plaintext, Stream, Transport};
 pub use users::SaltedPassword;
+
+/// Programs that were written before these types were exported here name them by these paths.
+#[cfg(test)]
+#[allow(unused_imports)]
+mod released_paths {
+    use chronik_core::compression;
+    use chronik_core::controller::{Host, Layout};
+    use chronik_core::ids::BrokerId;
+    use chronik_core::security::acl::{
+        Acl, Filter, Operation, PatternFilter, PatternType, Permission, Resource, ResourceType,
+    };
+    use chronik_core::security::quota::{Entity, Kind, Name};
+    use chronik_core::security::users::ScramMechanism;
+}
