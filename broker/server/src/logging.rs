@@ -44,6 +44,16 @@ const MODULES: [&str; 14] = [
     "openraft",
 ];
 
+/// The folders of the modules that filters name directly below `chronik_broker::storage`.
+const STORAGE_FOLDERS: [(&str, &str); 6] = [
+    ("::directory", "durable identity starts"),
+    ("::partition", "disk read replica tier"),
+    ("::partition::disk", "admission free_space profiles trash"),
+    ("::threads", "priority"),
+    ("::upkeep", "checkpoints cleaner repair scrub segment_writer"),
+    ("::upkeep::segment_writer", "copying"),
+];
+
 /// Kafka's log levels, and the corresponding ones here.
 const LEVELS: [(&str, LevelFilter); 6] = [
     ("DEBUG", LevelFilter::DEBUG),
@@ -168,9 +178,12 @@ fn targets_of(name: &str) -> Vec<String> {
     let in_storage = rest.strip_prefix("::storage").or(rest.starts_with("::clock").then_some(rest));
     match (in_storage, rest.strip_prefix("::api::")) {
         _ if rest.is_empty() => vec!["chronik_server".to_string(), "chronik_storage".to_string()],
-        (Some(module), _) => ["", "::directory", "::partition", "::partition::disk", "::threads", "::upkeep"]
-            .map(|folder| format!("chronik_storage{folder}{module}"))
-            .into(),
+        (Some(module), _) => {
+            let first = module.split("::").nth(1);
+            let folder =
+                STORAGE_FOLDERS.iter().find(|(_, modules)| modules.split(' ').any(|it| Some(it) == first));
+            vec![format!("chronik_storage{}{module}", folder.map_or("", |(folder, _)| folder))]
+        }
         (None, Some(handler)) => ["", "admin::", "data::", "groups::", "security::", "transactions::"]
             .map(|folder| format!("chronik_server::api::{folder}{handler}"))
             .into(),
