@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use chronik_core::feature_level::{LINK_DETAILS_LEVEL, LINKS_LEVEL};
 use chronik_core::link::status::{Selection, State, some_of};
 use chronik_core::link::{LinkSpec, check_name, topic_filter};
-use chronik_core::metadata::link::{COPY_ANEW, Link, LinkedTopic};
+use chronik_core::metadata::link::{DIVERGED_ADVICE, Link, LinkedTopic};
 use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use kafka_protocol::error::ResponseError::{InvalidRequest, PolicyViolation, ResourceNotFound};
@@ -138,7 +138,7 @@ pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> De
         LinkChange::Delete { with_topics } => link().and_then(|_| delete(image, name, *with_topics)),
         LinkChange::Report { partition, leader_epoch, report } => {
             let (topic, ..) = locate_in_epoch(image, *partition, *leader_epoch)?;
-            Ok(match (topic.mirror(), report) {
+            Ok(match (topic.active_link(), report) {
                 (Some(linked), LinkReport::Failure(why)) => fail(image, (topic, linked), why),
                 (Some(linked), LinkReport::Warning(why)) => Vec::from_iter(warn((topic, linked), why)),
                 (Some(linked), LinkReport::Aborts(starts)) => Vec::from_iter(update(
@@ -165,13 +165,13 @@ fn raise_source_epochs(
     of_topic: &[(TopicIdPartition, LeaderEpoch, i32)],
 ) -> Option<MetadataRecord> {
     let topic = image.topic_by_id(of_topic.first()?.0.topic_id)?;
-    let mut next = topic.mirror()?.clone();
+    let mut next = topic.active_link()?.clone();
     next.source_epochs.resize(topic.partitions.len(), -1);
     for (id, _, epoch) in of_topic.iter().filter(|(id, own, _)| locate_in_epoch(image, *id, *own).is_ok()) {
         let stored = next.source_epochs.get_mut(usize::try_from(id.partition).ok()?)?;
         *stored = (*stored).max(*epoch);
     }
-    update((topic, topic.mirror()?), next)
+    update((topic, topic.active_link()?), next)
 }
 
 fn put(image: &MetadataImage, name: &str, spec: &LinkSpec, source_cluster_id: &str) -> Decided {
@@ -294,7 +294,10 @@ fn retry(topics: Vec<Topic<'_>>) -> Decided {
         failed.partition(|(_, linked)| linked.has_diverged());
     if others.is_empty() && !diverged.is_empty() {
         let names = some_of(diverged.iter().map(|(topic, _)| &*topic.name));
-        return reject(PolicyViolation, format!("The copy of {names} differs from the source. {COPY_ANEW}"));
+        return reject(
+            PolicyViolation,
+            format!("The copy of {names} differs from the source. {DIVERGED_ADVICE}"),
+        );
     }
     Ok(others.into_iter().filter_map(|topic| with_state(topic, State::Mirroring, None)).collect())
 }
@@ -332,7 +335,7 @@ fn delete(image: &MetadataImage, name: &str, with_topics: bool) -> Decided {
         deleted.result.or_else(|e| reject(PolicyViolation, format!("Topic {topic}: {e}")))?;
     }
     // A later link of this name has nothing to do with them.
-    for (topic, linked) in image.topics_of_link(name).filter(|(topic, _)| topic.mirror().is_none()) {
+    for (topic, linked) in image.topics_of_link(name).filter(|(topic, _)| topic.active_link().is_none()) {
         records.push(
             LinkedTopic { link: String::new(), source_ends: Vec::new(), warning: None, ..linked.clone() }
                 .record(topic.id),

@@ -62,7 +62,7 @@ pub fn finish_promotion(image: &MetadataImage, name: &str, complete: &Complete, 
     let is_whole = link.state == State::Promoting;
     if BTreeMap::from_iter(partitions).into_iter().ne(complete.iter().map(|(id, (epoch, _))| (*id, *epoch)))
         || topics.iter().any(|(_, linked)| is_expired(linked, now_ms))
-        || is_whole && others.iter().any(|(topic, _)| topic.mirror().is_some())
+        || is_whole && others.iter().any(|(topic, _)| topic.active_link().is_some())
     {
         return Ok(Vec::new());
     }

@@ -8,7 +8,7 @@ use chronik_core::link::{
     Filters, Findings, Source, SourceSetting, SourceTopic, TombstoneRetention, is_cluster_specific,
 };
 use chronik_core::metadata::config::{table, topic_fallbacks};
-use chronik_core::metadata::link::{COPY_ANEW, Copied, Link, LinkedTopic};
+use chronik_core::metadata::link::{Copied, DIVERGED_ADVICE, Link, LinkedTopic};
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::TopicId;
 
@@ -63,7 +63,7 @@ pub fn follow_source(
     for (topic, linked) in image.topics_of_link(name).filter(|(_, linked)| linked.state.is_active()) {
         match source.topics.get(&*topic.name) {
             Some(found) if found.id.zip(linked.source_id).is_some_and(|(now, then)| now != then) => {
-                let why = format!("It was deleted and created again on the source. {COPY_ANEW}");
+                let why = format!("It was deleted and created again on the source. {DIVERGED_ADVICE}");
                 return (fail(image, (topic, linked), &why), plan.findings);
             }
             Some(found) => {
@@ -331,7 +331,7 @@ impl Plan<'_> {
         }
         let dropped = image
             .topics_of_link(self.name)
-            .filter(|(topic, _)| topic.mirror().is_some() && !filters.has_topic(&topic.name));
+            .filter(|(topic, _)| topic.active_link().is_some() && !filters.has_topic(&topic.name));
         let dropped = some_of(dropped.map(|(topic, _)| &*topic.name));
         if !dropped.is_empty() {
             notes.push(format!(

@@ -221,11 +221,11 @@ fn a_promotion_is_not_completed_after_its_deadline() {
 fn neither_a_pause_nor_a_retry_forgets_a_divergence() {
     let failed = |image: &MetadataImage, name: &str, why: &str| {
         let topic = image.topic(name).unwrap();
-        apply(image, &fail(image, (topic, topic.mirror().unwrap()), why))
+        apply(image, &fail(image, (topic, topic.active_link().unwrap()), why))
     };
     let image =
         changed(&failed(&linked(), "a", "Records were deleted."), LinkChange::Pause(some("b", false)));
-    let image = failed(&image, "b", COPY_ANEW);
+    let image = failed(&image, "b", DIVERGED_ADVICE);
     for change in [LinkChange::Retry, LinkChange::Resume] {
         assert_eq!(
             states(&changed(&image, change(Selection::default()))),

@@ -335,7 +335,7 @@ fn each_resource<T>(
 fn check_not_followed(image: &MetadataImage, records: &[MetadataRecord]) -> Result<(), Refusal> {
     for record in records {
         if let MetadataRecord::Config { resource: ConfigResource::Topic(topic), name, .. } = record
-            && let Some(LinkedTopic { link, .. }) = image.topic(topic).and_then(|topic| topic.mirror())
+            && let Some(LinkedTopic { link, .. }) = image.topic(topic).and_then(|topic| topic.active_link())
             && image
                 .link(link)
                 .and_then(|link| link.spec.check().ok())

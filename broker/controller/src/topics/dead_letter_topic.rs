@@ -40,7 +40,7 @@ pub fn topic<'a>(image: &'a MetadataImage, name: &str) -> Result<Option<&'a Topi
     if topic.is_internal || settings.and_then(|own| own.get(ENABLE)).is_none_or(|value| value != "true") {
         return Err(format!("it needs the setting {ENABLE}=true"));
     }
-    topic.mirror().map_or(Ok(Some(topic)), |linked| Err(linked.refusal()))
+    topic.active_link().map_or(Ok(Some(topic)), |linked| Err(linked.refusal()))
 }
 
 /// The definition of a dead-letter topic that is created automatically.

@@ -463,7 +463,7 @@ pub fn create_partitions_within(
     for topic in topics {
         let result = if repeated.contains(topic.name.as_str()) {
             duplicate()
-        } else if let Some(linked) = image.topic(&topic.name).and_then(|topic| topic.mirror()) {
+        } else if let Some(linked) = image.topic(&topic.name).and_then(|topic| topic.active_link()) {
             reject(ResponseError::PolicyViolation, linked.refusal())
         } else {
             grow_topic(image, topic).and_then(|new| {

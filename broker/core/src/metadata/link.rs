@@ -17,7 +17,7 @@ use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind};
 
 /// The end of a failure that no retry can mend. Stored failures are recognized by it.
-pub const COPY_ANEW: &str =
+pub const DIVERGED_ADVICE: &str =
     "Delete the topic here to copy it anew, or promote it by force to keep what it has.";
 const WARNING_BYTES_MAX: usize = 600;
 const MORE_WARNINGS: &str = "The brokers' logs have more.";
@@ -159,7 +159,7 @@ impl LinkedTopic {
 
     /// Whether it has failed because it differs from its source. The evidence may be gone at the next attempt.
     pub fn has_diverged(&self) -> bool {
-        self.failure.as_ref().is_some_and(|why| why.ends_with(COPY_ANEW))
+        self.failure.as_ref().is_some_and(|why| why.ends_with(DIVERGED_ADVICE))
     }
 
     /// With one more warning, unless it has that or too many.
@@ -190,13 +190,13 @@ impl LinkedTopic {
 
 impl TopicImage {
     /// Its state in its link, as long as that keeps it read-only.
-    pub fn mirror(&self) -> Option<&LinkedTopic> {
+    pub fn active_link(&self) -> Option<&LinkedTopic> {
         self.link.as_deref().filter(|linked| linked.state != State::Promoted)
     }
 
     pub fn writers(&self, partition: i32) -> Writers {
         let epoch = self.link.as_ref().and_then(|it| it.own_epochs.get(usize::try_from(partition).ok()?));
-        match (self.mirror(), epoch) {
+        match (self.active_link(), epoch) {
             (Some(_), _) => Writers::Link,
             (None, Some(epoch)) => Writers::ClientsSince(*epoch),
             (None, None) => Writers::Clients,

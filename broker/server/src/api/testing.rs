@@ -20,7 +20,7 @@ use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verif
 use chronik_storage::clock::SystemClock;
 use chronik_storage::handle::{Acks, Logs, Offsets, PartitionHandle, Produced};
 use chronik_storage::metrics::StorageMetrics;
-use chronik_storage::partition::replica::CopyRefused;
+use chronik_storage::partition::replica::ResyncRefused;
 use chronik_storage::partition::waiting::{Confirmation, Unconfirmed, Waiter};
 use chronik_storage::partition::{
     DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused,
@@ -641,8 +641,8 @@ impl PartitionHandle for FakePartition {
         None
     }
 
-    fn copy_anew(&self) -> Result<(), CopyRefused> {
-        Err(CopyRefused::NoOtherInSync)
+    fn resynchronize(&self) -> Result<(), ResyncRefused> {
+        Err(ResyncRefused::NoOtherInSync)
     }
 
     fn config(&self) -> Arc<TopicConfig> {

@@ -122,8 +122,9 @@ impl Rounds {
         let (service, name) = (self.service.clone(), self.name.as_str());
         let filters = self.source.spec.check().map_err(anyhow::Error::msg)?;
         let (topology, image) = (self.source.topology(None).await?, service.metadata.image());
-        let is_linked =
-            |topic: &str| image.topic(topic).and_then(|it| it.mirror()).is_some_and(|it| it.link == name);
+        let is_linked = |topic: &str| {
+            image.topic(topic).and_then(|it| it.active_link()).is_some_and(|it| it.link == name)
+        };
         let mut source =
             self.source.survey(&topology, |topic| filters.has_topic(topic) || is_linked(topic)).await?;
         self.source

@@ -71,7 +71,8 @@ impl Copier {
     pub fn update(&self, image: &MetadataImage, logs: &LogManager) {
         let mut partitions = lock(&self.partitions);
         let mut before = std::mem::take(&mut *partitions);
-        for (topic, linked) in image.topics_of_link(&self.name).filter(|(topic, _)| topic.mirror().is_some())
+        for (topic, linked) in
+            image.topics_of_link(&self.name).filter(|(topic, _)| topic.active_link().is_some())
         {
             for (partition, p) in
                 (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == image.local().broker_id)
@@ -91,7 +92,10 @@ impl Copier {
     /// Whether the newest metadata still has this partition copied. `update` comes a moment later, when a pause is confirmed already.
     pub fn is_active(&self, id: TopicIdPartition) -> bool {
         let image = self.metadata.image();
-        image.topic_by_id(id.topic_id).and_then(|topic| topic.mirror()).is_some_and(|it| it.state.is_active())
+        image
+            .topic_by_id(id.topic_id)
+            .and_then(|topic| topic.active_link())
+            .is_some_and(|it| it.state.is_active())
     }
 
     pub fn partitions(&self) -> Vec<Arc<PartitionCopy>> {

@@ -30,7 +30,7 @@ impl LinkService {
         }
         // A topic that was deleted on the source stays here, with its offsets.
         let is_copied = |topology: &Topology, topic: &str, partition: i32| {
-            let linked = image.topic(topic).and_then(|it| it.mirror()).filter(|it| it.state.is_active());
+            let linked = image.topic(topic).and_then(|it| it.active_link()).filter(|it| it.state.is_active());
             linked.is_some_and(|it| topology.leader(topic, it.source_id, partition).is_ok())
         };
         for (broker, answer) in self.ask_all(LinkRequest::ListCopied(link.to_owned()), LIST_LIMIT).await {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chronik_controller::{LinkChange, LinkReport};
 use chronik_core::feature_level::LINK_DETAILS_LEVEL;
-use chronik_core::metadata::link::COPY_ANEW;
+use chronik_core::metadata::link::DIVERGED_ADVICE;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::BatchHeader;
 use kafka_protocol::error::ResponseError;
@@ -25,7 +25,7 @@ impl Copier {
     /// The stored epoch or -1, if nothing may be copied from this leader yet.
     pub fn outdated_epoch(&self, copy: &PartitionCopy, leader: &Leader) -> Option<i32> {
         let (image, id) = (self.metadata.image(), copy.partition.id);
-        let linked = image.topic_by_id(id.topic_id)?.mirror()?;
+        let linked = image.topic_by_id(id.topic_id)?.active_link()?;
         let stored = linked.source_epochs.get(usize::try_from(id.partition).ok()?).copied().unwrap_or(-1);
         (image.feature_level() >= LINK_DETAILS_LEVEL && stored < leader.epoch).then_some(stored)
     }
@@ -100,7 +100,7 @@ impl Copier {
                 Some(Err(why)) => copy.interrupt(Some(why)),
                 Some(Ok((_, end))) if (0..log.end).contains(&end) => copy.fail(
                     format_args!("the source was truncated, and has no or other records at offset {end}, while the copy ends at {}", log.end),
-                    COPY_ANEW,
+                    DIVERGED_ADVICE,
                 ),
                 Some(Ok((epoch, _))) if (0..*stored).contains(&epoch) && log.end > 0 && copy.source_compaction().is_enabled => {
                     match self.warn_unless_comparable(source, leader, copy, log.end).await {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use chronik_client::Connection;
 use chronik_core::feature_level::LINK_DETAILS_LEVEL;
 use chronik_core::link::{NewBatches, producers_with_gap, with_aborts};
-use chronik_core::metadata::link::COPY_ANEW;
+use chronik_core::metadata::link::DIVERGED_ADVICE;
 use chronik_protocol::ids::{Offset, ProducerId};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::handle::PartitionHandle;
@@ -75,7 +75,7 @@ pub(super) async fn add_missing_aborts(
         Some((batches, left)) if left == 0 || last.next_offset() < data.high_watermark => batches,
         _ => {
             let why = "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown";
-            copy.fail(why, COPY_ANEW);
+            copy.fail(why, DIVERGED_ADVICE);
             return Ok(None);
         }
     };

@@ -12,7 +12,7 @@ use chronik_client::Connection;
 use chronik_controller::LinkReport;
 use chronik_core::link::status::Lag;
 use chronik_core::link::{Mismatch, NewBatches, SourceCompaction, TombstoneRetention, new_batches};
-use chronik_core::metadata::link::{COPY_ANEW, LinkedTopic};
+use chronik_core::metadata::link::{DIVERGED_ADVICE, LinkedTopic};
 use chronik_protocol::ids::{LeaderEpoch, Offset, Uuid};
 use chronik_protocol::record_batch::{BatchHeader, empty_batch, patch_base};
 use chronik_storage::clock::{now_ms, steady_ms};
@@ -330,7 +330,7 @@ impl PartitionCopy {
         let since = *lock(&self.state).shorter_since.get_or_insert_with(Instant::now);
         match since.elapsed() < SHORTER_LIMIT {
             true => self.interrupt(Some(format!("In partition {}, {why}.", self.partition.id.partition))),
-            false => self.fail(why, COPY_ANEW),
+            false => self.fail(why, DIVERGED_ADVICE),
         }
     }
 
@@ -454,7 +454,7 @@ impl PartitionCopy {
             ))),
             // The response had no room for it.
             Ok(_) => {}
-            Err(e @ Mismatch::Differs(_)) => self.fail(format_args!("{e}: it was truncated or created again"), COPY_ANEW),
+            Err(e @ Mismatch::Differs(_)) => self.fail(format_args!("{e}: it was truncated or created again"), DIVERGED_ADVICE),
             Err(e @ Mismatch::OldFormat(..)) => self.fail(
                 e,
                 "Raise message.format.version on the source. Once the old records are deleted there, run `chronik link alter --skip-deleted` and `chronik link retry`. Or exclude the topic, and copy it with MirrorMaker.",
@@ -482,7 +482,7 @@ impl PartitionCopy {
             self.fail(why, &format!("To continue without them, run `chronik link alter {name} --skip-deleted` and `chronik link retry {name}`."));
             return None;
         } else if markers.len() as i64 > first.base_offset - cursor.end {
-            self.fail(format_args!("{why}, and the outcome of transactions is unknown"), COPY_ANEW);
+            self.fail(format_args!("{why}, and the outcome of transactions is unknown"), DIVERGED_ADVICE);
             return None;
         }
         // The warning is recorded first, so that no crash can lose it.

@@ -67,7 +67,7 @@ impl Promotion {
         let mut waiting = report.problems.clone();
         let problems = report.topic_problems.iter().filter(|(topic, _)| is_whole || is_promoted(topic));
         waiting.extend(problems.map(|(topic, why)| format!("Topic {topic}: {why}")));
-        let left_behind = others.iter().filter(|(topic, _)| is_whole && topic.mirror().is_some());
+        let left_behind = others.iter().filter(|(topic, _)| is_whole && topic.active_link().is_some());
         waiting.extend(left_behind.map(|(topic, it)| {
             format!("Topic {} is {}, and has to be promoted with the others.", topic.name, it.state.name())
         }));

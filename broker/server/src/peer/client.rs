@@ -33,7 +33,7 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 const QUEUE: usize = 64;
 
 /// The connection to one broker for one channel, opened again whenever it is needed.
-pub struct Link {
+pub struct PeerClient {
     to: BrokerId,
     channel: Channel,
     state: Arc<tokio::sync::Mutex<State>>,
@@ -48,9 +48,9 @@ struct State {
     tried: Uuid,
 }
 
-impl Link {
-    pub fn new(to: BrokerId, channel: Channel) -> Link {
-        Link { to, channel, state: Arc::default() }
+impl PeerClient {
+    pub fn new(to: BrokerId, channel: Channel) -> PeerClient {
+        PeerClient { to, channel, state: Arc::default() }
     }
 
     pub async fn call(

@@ -29,7 +29,7 @@ use arc_swap::ArcSwap;
 use chronik_controller::DiskClaim;
 use chronik_protocol::ids::{BrokerId, Uuid};
 use chronik_storage::lock;
-use client::Link;
+use client::PeerClient;
 use dial::Dialer;
 pub use handshake::{Channel, Introduction, Purpose, Reason};
 pub use message::{PeerRequest, PeerResponse};
@@ -106,7 +106,7 @@ pub struct Peers {
     control: Handle,
     dialer: Dialer,
     addresses: Mutex<HashMap<BrokerId, Addresses>>,
-    links: Mutex<HashMap<(BrokerId, Channel), Arc<Link>>>,
+    clients: Mutex<HashMap<(BrokerId, Channel), Arc<PeerClient>>>,
     /// Brokers to which no connection could be opened at last, and why.
     lost: Mutex<BTreeMap<BrokerId, PeerError>>,
     /// When the last request of each broker has arrived on the control thread, by [`chronik_storage::clock::steady_ms`].
@@ -148,7 +148,7 @@ impl Peers {
             dialer: Dialer::new(control.clone()),
             control,
             addresses: Mutex::default(),
-            links: Mutex::default(),
+            clients: Mutex::default(),
             lost: Mutex::default(),
             reached: Mutex::default(),
             departures: watch::Sender::default(),
@@ -360,8 +360,9 @@ impl Peers {
             return Err(PeerError::Unreachable { address: first, why: "isolated".to_string() });
         }
         let key = (to, request.channel());
-        let link = lock(&self.links).entry(key).or_insert_with(|| Arc::new(Link::new(to, key.1))).clone();
-        link.call(self, addresses, request, limit).await
+        let client =
+            lock(&self.clients).entry(key).or_insert_with(|| Arc::new(PeerClient::new(to, key.1))).clone();
+        client.call(self, addresses, request, limit).await
     }
 
     /// Sends a request to whoever is reached at an address, on a connection for this request only. Returns who it was, too.

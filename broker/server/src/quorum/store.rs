@@ -400,14 +400,14 @@ impl MetadataStore {
     /// Waits until there is an active controller, and this broker has all entries that were committed then.
     async fn catch_up(&self, seeds: &[String]) -> Result<(), QuorumError> {
         self.watch_leader();
-        self.insist(&BrokerRequest::CatchUp, seeds).await.map(drop)
+        self.request_with_retries(&BrokerRequest::CatchUp, seeds).await.map(drop)
     }
 
     /// Like [`MetadataStore::request`], for a broker that starts: waits for an active controller as long as it takes.
     ///
     /// # Errors
     /// The controller's, and when this broker can never have its answer.
-    pub async fn insist(
+    pub async fn request_with_retries(
         &self,
         request: &BrokerRequest,
         seeds: &[String],

@@ -44,7 +44,7 @@ struct Limits {
 
 /// Runs until it is aborted.
 pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
-    let behind = replication.logs.links.behind(leader).queue(0).clone();
+    let behind = replication.logs.queues.behind(leader).queue(0).clone();
     let mut limits =
         Limits { partitions: PARTITIONS_MIN, window: Window::default(), write_after: Instant::now() };
     loop {

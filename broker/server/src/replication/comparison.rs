@@ -27,7 +27,7 @@ type Waiting<'a> = (TopicIdPartition, &'a PartitionImage);
 
 /// Runs until it is aborted.
 pub async fn run(replication: Arc<Replication>) {
-    let changed = replication.logs.links.comparisons.clone();
+    let changed = replication.logs.queues.comparisons.clone();
     loop {
         changed.any().await;
         let (mut ids, mut warn_at) = (BTreeSet::new(), Some(Instant::now() + WARN_AFTER));
@@ -81,7 +81,7 @@ impl Replication {
         broker: BrokerId,
         asked: Vec<(TopicIdPartition, LeaderEpoch)>,
     ) -> Vec<(TopicIdPartition, LogReport)> {
-        let reports = match broker == self.logs.links.me {
+        let reports = match broker == self.logs.queues.me {
             true => self.log_reports(&asked),
             false => match self
                 .peers
@@ -116,7 +116,7 @@ impl Replication {
                     comparisons.push(Comparison { partition, leader_epoch, reports })
                 }
                 Some(Longest { broker_id, must_start_at: Some(log_start) })
-                    if broker_id == self.logs.links.me =>
+                    if broker_id == self.logs.queues.me =>
                 {
                     self.logs.get(partition).inspect(|log| log.catch_up_on_deletion(leader_epoch, log_start));
                 }

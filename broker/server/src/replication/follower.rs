@@ -67,7 +67,7 @@ impl Session {
 
 /// Runs the fetcher with this index until it is aborted.
 pub async fn follow(replication: Arc<Replication>, leader: BrokerId, index: u8) {
-    let queues = replication.logs.links.leader(leader);
+    let queues = replication.logs.queues.leader(leader);
     loop {
         queues.queue(index).any().await;
         let fetcher = Fetcher { index, count: replication.fetchers() };
@@ -86,7 +86,7 @@ pub async fn follow(replication: Arc<Replication>, leader: BrokerId, index: u8) 
 impl Replication {
     /// The number of fetchers for each leader. It only rises.
     fn fetchers(&self) -> u8 {
-        let level = self.logs.links.feature_level.load(Ordering::Relaxed);
+        let level = self.logs.queues.feature_level.load(Ordering::Relaxed);
         if level >= FETCHERS_LEVEL { self.fetchers } else { 1 }
     }
 

@@ -23,7 +23,7 @@ const CHECK_EVERY_MAX_MS: i64 = 5_000;
 
 /// Runs until it is aborted.
 pub async fn keep(replication: Arc<Replication>) {
-    let changed = replication.logs.links.controller.clone();
+    let changed = replication.logs.queues.controller.clone();
     let check_every = (replication.lag_max_ms / 2).clamp(1, CHECK_EVERY_MAX_MS);
     let mut checks = interval(Duration::from_millis(check_every as u64));
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -62,7 +62,7 @@ impl Replication {
             return true;
         }
         let replicas = due.iter().map(|(_, withdrawal)| *withdrawal).collect();
-        let request = BrokerRequest::Withdraw { broker_id: self.logs.links.me, broker_epoch, replicas };
+        let request = BrokerRequest::Withdraw { broker_id: self.logs.queues.me, broker_epoch, replicas };
         let results = match self.metadata.request(request).await {
             Ok(BrokerAnswer::Isrs(results)) => results,
             other => {
@@ -92,7 +92,7 @@ impl Replication {
         if changes.is_empty() {
             return true;
         }
-        let broker_id = self.logs.links.me;
+        let broker_id = self.logs.queues.me;
         let request = BrokerRequest::ChangeIsrs { broker_id, broker_epoch: epoch_of(broker_id), changes };
         let results = match self.metadata.request(request).await {
             Ok(BrokerAnswer::Isrs(results)) => results,

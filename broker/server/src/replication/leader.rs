@@ -74,7 +74,7 @@ impl Replication {
             sessions
                 .extract_if((follower, 0)..=(follower, u8::MAX), is_replaced)
                 .for_each(|(_, last)| last.end());
-            let queues = self.logs.links.follower(follower);
+            let queues = self.logs.queues.follower(follower);
             queues.set_count(fetcher.count);
             let session = Session {
                 id,

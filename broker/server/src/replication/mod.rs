@@ -81,8 +81,8 @@ struct Tasks {
 /// Saves what unclean elections have left behind, one partition at a time. Runs until it is aborted.
 async fn set_aside(logs: Arc<LogManager>) {
     loop {
-        logs.links.set_aside.any().await;
-        for partition in logs.links.set_aside.take().into_iter().filter_map(|id| logs.get(id)) {
+        logs.queues.set_aside.any().await;
+        for partition in logs.queues.set_aside.take().into_iter().filter_map(|id| logs.get(id)) {
             partition.set_aside().await;
         }
     }
@@ -144,7 +144,7 @@ impl Replication {
     fn follow<'a>(self: &Arc<Self>, brokers: impl IntoIterator<Item = &'a BrokerId>) {
         let mut tasks = lock(&self.tasks);
         for id in brokers {
-            if *id != self.logs.links.me && !tasks.has_stopped && tasks.leaders.insert(*id) {
+            if *id != self.logs.queues.me && !tasks.has_stopped && tasks.leaders.insert(*id) {
                 for index in 0..self.fetchers {
                     tasks.running.spawn(follower::follow(self.clone(), *id, index));
                 }
@@ -156,7 +156,7 @@ impl Replication {
     /// This incarnation of the broker, which leaders must know.
     fn own_epoch(&self) -> Result<BrokerEpoch, ReplicationError> {
         let image = self.metadata.image();
-        let broker = image.broker(self.logs.links.me);
+        let broker = image.broker(self.logs.queues.me);
         broker.map(|broker| broker.broker_epoch).ok_or(ReplicationError::NotRegistered)
     }
 

@@ -31,7 +31,7 @@ impl Replicas for Remote {
         let Some(partition) = topic.and_then(|topic| topic.partition(id.partition)) else {
             return Vec::new();
         };
-        let others = partition.replicas.iter().copied().filter(|id| *id != replication.logs.links.me);
+        let others = partition.replicas.iter().copied().filter(|id| *id != replication.logs.queues.me);
         let mut others: Vec<_> = others
             .map(|broker| OtherReplica { broker, is_in_sync: partition.isr.contains(&broker) })
             .collect();

@@ -123,7 +123,7 @@ impl Member {
     /// Serves clients, who find it in this rack.
     async fn serve(&self, rack: &str) -> Fixture {
         let store = self.node.store();
-        let id = self.logs.links.me;
+        let id = self.logs.queues.me;
         let registered = store.image().broker(id).unwrap().clone();
         let listener = Listener {
             name: "PLAINTEXT".to_string(),
@@ -312,7 +312,7 @@ async fn a_follower_changes_its_number_of_fetchers() {
         let again = &mut members[0];
         again.replication.stop();
         // As after a restart.
-        again.logs.links.leader(BrokerId(3)).set_count(1);
+        again.logs.queues.leader(BrokerId(3)).set_count(1);
         again.replication =
             Replication::start(again.logs.clone(), again.node.store().clone(), 3_600_000, fetchers).unwrap();
         ids.iter().for_each(|id| again.partition(*id).notify_subscribers());
@@ -410,7 +410,7 @@ async fn a_leader_that_is_copied_anew_hands_over_first() {
     let (members, id) = replicated_with(3_600_000, 2).await;
     let old = members[2].partition(id);
     append(&old, "a", Until::Committed).await.unwrap();
-    old.copy_anew(chronik_storage::partition::replica::OwnRecords::GivenUp).unwrap();
+    old.resynchronize(chronik_storage::partition::replica::OwnRecords::GivenUp).unwrap();
     let is_back = || {
         let now = state(&members[2]);
         now.leader == BrokerId(1) && now.isr.len() == 3 && old.high_watermark() == 1

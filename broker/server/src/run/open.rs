@@ -430,7 +430,7 @@ async fn register(
     seeds: &[String],
     registration: Registration,
 ) -> Result<BrokerEpoch> {
-    match metadata.insist(&BrokerRequest::Register(registration), seeds).await? {
+    match metadata.request_with_retries(&BrokerRequest::Register(registration), seeds).await? {
         BrokerAnswer::Registered(epoch) => Ok(epoch),
         other => bail!("an unexpected answer of the active controller: {other:?}"),
     }
@@ -440,7 +440,7 @@ async fn register(
 async fn define_wal_profiles(config: &Config, metadata: &MetadataStore, seeds: &[String]) -> Result<()> {
     let fields = config.wal_profile_fields();
     if !fields.is_empty() {
-        let defined = metadata.insist(&BrokerRequest::SetWalProfiles { fields }, seeds).await;
+        let defined = metadata.request_with_retries(&BrokerRequest::SetWalProfiles { fields }, seeds).await;
         defined.context("the WAL profiles of the configuration are invalid")?;
     }
     Ok(())

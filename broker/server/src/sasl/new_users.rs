@@ -52,7 +52,7 @@ pub async fn apply(data_dir: &Path, metadata: &MetadataStore, seeds: &[String]) 
         require_level(&metadata.image(), SECURITY_LEVEL, "Changing users")?;
         let mut users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
         users.dedup();
-        metadata.insist(&BrokerRequest::SetUsers(changes), seeds).await?;
+        metadata.request_with_retries(&BrokerRequest::SetUsers(changes), seeds).await?;
         // If the file came back after a crash, it would undo later changes of these passwords.
         fs::remove_file(&path)?;
         File::open(data_dir)?.sync_all()?;

@@ -53,7 +53,7 @@ pub(super) async fn run(shares: Arc<Shares>, partition: Arc<SharePartition>) {
 }
 
 /// Repeats a request while its coordinator is not available.
-async fn insist<T>(
+async fn request_with_retries<T>(
     shares: &Shares,
     partition: &SharePartition,
     mut next: impl FnMut() -> Option<(StateRequest, T)>,
@@ -120,8 +120,10 @@ fn load_request(key: &ShareKey, leader_epoch: LeaderEpoch) -> StateRequest {
 /// Asks for the stored state. If the group has none, it may be created in a moment.
 async fn take_over(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
     for attempt in 0..LOAD_ATTEMPTS {
-        let (result, ()) =
-            insist(shares, partition, || Some((load_request(&partition.key, partition.epoch), ()))).await?;
+        let (result, ()) = request_with_retries(shares, partition, || {
+            Some((load_request(&partition.key, partition.epoch), ()))
+        })
+        .await?;
         partition.state().is_unknown = result == Err(ResponseError::UnknownTopicOrPartition);
         match result {
             Ok(StateResponse::Loaded(stored)) => return Some(stored),
@@ -167,7 +169,9 @@ async fn write(
             };
             Some((StateRequest::Write { key: partition.key.clone(), state }, (version, Instant::now())))
         };
-        let Some((Ok(_), (version, sent))) = insist(shares, partition, next).await else { return };
+        let Some((Ok(_), (version, sent))) = request_with_retries(shares, partition, next).await else {
+            return;
+        };
         if sent.elapsed() >= LEASE {
             let line = || {
                 format!(

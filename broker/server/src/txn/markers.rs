@@ -240,7 +240,7 @@ impl Writer {
         }
         let led = image
             .topic(topic)
-            .filter(|topic| topic.mirror().is_none())
+            .filter(|topic| topic.active_link().is_none())
             .and_then(|topic| topic.partition(index));
         let leader_epoch = led.map(|led| led.leader_epoch).unwrap_or_default();
         let appended: Appended = match led.map(|led| led.leader) {

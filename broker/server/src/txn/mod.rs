@@ -267,9 +267,9 @@ impl Transactions {
             }
             TransactionRequest::Include { transactional_id, producer, partitions, add } => {
                 let is_known = |(topic, index): &(String, i32)| {
-                    image
-                        .topic(topic)
-                        .is_some_and(|topic| topic.partition(*index).is_some() && topic.mirror().is_none())
+                    image.topic(topic).is_some_and(|topic| {
+                        topic.partition(*index).is_some() && topic.active_link().is_none()
+                    })
                 };
                 if !partitions.iter().all(is_known) {
                     // They are newer than this broker's metadata. They would get no marker, like deleted ones.

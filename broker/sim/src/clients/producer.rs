@@ -94,7 +94,7 @@ impl Batch {
     }
 
     /// Also retries a wrong sequence: a leader that was replaced may lack earlier batches.
-    async fn insist(&self, run: &Run, route: &mut Route) -> Answer<ProduceResponse> {
+    async fn send_with_retries(&self, run: &Run, route: &mut Route) -> Answer<ProduceResponse> {
         let deadline = now() + PATIENCE / 2;
         loop {
             let answer = self.send(run, route, BY_ID).await;
@@ -134,10 +134,10 @@ pub async fn produce(run: &Run, partition: Partition) {
             let batch = Batch::new(run, partition, producer, &mut sequence, None);
             let answer = match one_in(5) {
                 true => tokio::select! {
-                    answer = batch.insist(run, &mut route) => answer,
-                    answer = batch.insist(run, &mut second) => answer,
+                    answer = batch.send_with_retries(run, &mut route) => answer,
+                    answer = batch.send_with_retries(run, &mut second) => answer,
                 },
-                false => batch.insist(run, &mut route).await,
+                false => batch.send_with_retries(run, &mut route).await,
             };
             if !is_accepted(run, partition, answer.error) {
                 break;
@@ -163,7 +163,7 @@ pub async fn produce(run: &Run, partition: Partition) {
                 break;
             }
             if let Some(again) = pick(&sent).filter(|_| is_idle || one_in(4))
-                && !is_accepted(run, partition, again.insist(run, &mut route).await.error)
+                && !is_accepted(run, partition, again.send_with_retries(run, &mut route).await.error)
             {
                 break;
             }
@@ -201,7 +201,7 @@ async fn retry_burst(run: &Run, route: &mut Route, batches: &[Batch]) {
         last.send(run, route, BY_ID).await;
     }
     for batch in batches {
-        is_accepted(run, batch.partition, batch.insist(run, route).await.error);
+        is_accepted(run, batch.partition, batch.send_with_retries(run, route).await.error);
     }
 }
 
@@ -239,5 +239,5 @@ pub async fn produce_one(route: &mut Route, topic_id: Uuid, record: usize) -> i6
 pub async fn produce_as_new_producer(run: &Run, partition: Partition) -> i64 {
     let mut route = Route::new(run);
     let batch = Batch::new(run, partition, new_producer(&mut route).await, &mut 0, None);
-    result_of(&batch.insist(run, &mut route).await.response).base_offset
+    result_of(&batch.send_with_retries(run, &mut route).await.response).base_offset
 }

@@ -15,7 +15,7 @@ use chronik_protocol::record_batch::{BatchSummary, Verified};
 use super::{Acks, Offsets, PartitionHandle, Produced};
 use crate::BoxFuture;
 use crate::metrics::Traffic;
-use crate::partition::replica::{CopyRefused, OwnRecords};
+use crate::partition::replica::{OwnRecords, ResyncRefused};
 use crate::partition::waiting::Confirmation;
 use crate::partition::{
     DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused, check_own,
@@ -118,8 +118,8 @@ impl PartitionHandle for Partition {
         Partition::until_committed(self, end)
     }
 
-    fn copy_anew(&self) -> Result<(), CopyRefused> {
-        Partition::copy_anew(self, OwnRecords::GivenUp)
+    fn resynchronize(&self) -> Result<(), ResyncRefused> {
+        Partition::resynchronize(self, OwnRecords::GivenUp)
     }
 
     fn config(&self) -> Arc<TopicConfig> {

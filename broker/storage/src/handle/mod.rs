@@ -16,7 +16,7 @@ use chronik_protocol::record_batch::{BatchSummary, Verified};
 use crate::BoxFuture;
 use crate::clock::SystemClock;
 use crate::metrics::{ProfileMetrics, Traffic};
-use crate::partition::replica::CopyRefused;
+use crate::partition::replica::ResyncRefused;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{Accepted, DeleteRefused, FoundOffset, Listeners, ReadBytes, ReadError, Refused};
 
@@ -134,8 +134,8 @@ pub trait PartitionHandle: Send + Sync {
     /// Has this replica leave the ISR, drop its log, and copy the leader's.
     ///
     /// # Errors
-    /// See [`CopyRefused`]; nothing has changed then.
-    fn copy_anew(&self) -> Result<(), CopyRefused>;
+    /// See [`ResyncRefused`]; nothing has changed then.
+    fn resynchronize(&self) -> Result<(), ResyncRefused>;
 
     /// The settings of its topic.
     fn config(&self) -> Arc<TopicConfig>;

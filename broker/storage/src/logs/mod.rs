@@ -24,7 +24,7 @@ pub use crate::logs::recovery::{OpenError, Opened, RecoveredPartitions, inspect,
 use crate::partition::disk::live_settings::LiveSettings;
 use crate::partition::disk::{Disk, trash};
 use crate::partition::repair::source::Replicas;
-use crate::partition::replica::Links;
+use crate::partition::replica::ReplicaQueues;
 use crate::partition::{OnDisk, Partition, PartitionMap, Settings};
 use crate::segments::{Chunk, Limits, ROOTS, Segments};
 use crate::upkeep::cleaner::Cleaner;
@@ -40,7 +40,7 @@ pub struct LogManager {
     broker_id: BrokerId,
     /// The epoch of the broker's last incarnation, until this one has registered. What was decided for that one does not count.
     last_epoch: Option<BrokerEpoch>,
-    pub links: Arc<Links>,
+    pub queues: Arc<ReplicaQueues>,
     pub disk: Arc<Disk>,
     pub(super) partitions: Arc<PartitionMap>,
 
@@ -87,7 +87,7 @@ impl LogManager {
         let manager = LogManager {
             broker_id,
             last_epoch: image.broker(broker_id).map(|broker| broker.broker_epoch),
-            links: Arc::new(Links::new(broker_id)),
+            queues: Arc::new(ReplicaQueues::new(broker_id)),
 
             disk,
             partitions: Arc::new(ArcSwap::default()),
@@ -236,9 +236,9 @@ impl LogManager {
             (log.has_other_replicas(), log.awaits_tier())
         };
         if !image.replicas.contains(&self.broker_id) {
-            partition.moved_away(&self.links, image);
+            partition.moved_away(&self.queues, image);
         } else if image.replicas.len() > 1 || had_others || awaits_tier {
-            partition.decided(&self.links, image, topic.min_in_sync(image));
+            partition.decided(&self.queues, image, topic.min_in_sync(image));
         } else if image.leader != self.broker_id {
             partition.resign();
         } else if let Err(e) = partition.become_leader(image.leader_epoch) {
@@ -309,8 +309,8 @@ impl LogManager {
     }
 
     fn update_settings(&self, image: &MetadataImage) {
-        self.links.draining.store(Arc::new(image.draining()));
-        self.links.feature_level.store(image.feature_level(), Ordering::Relaxed);
+        self.queues.draining.store(Arc::new(image.draining()));
+        self.queues.feature_level.store(image.feature_level(), Ordering::Relaxed);
         let live = LiveSettings::of(image);
         if **self.disk.live.load() != live {
             self.disk.live.store(Arc::new(live));

@@ -24,7 +24,7 @@ pub(in super::super) fn copied(ctx: &Context<'_>, offsets: &Offsets, link: &str)
     let mut found = GroupPartitions::new();
     for (group, topic, partition, Committed { value, .. }) in offsets.committed.iter() {
         if value.leader_epoch == COPIED
-            && ctx.image.topic(topic).and_then(|topic| topic.mirror()).is_some_and(|it| it.link == link)
+            && ctx.image.topic(topic).and_then(|topic| topic.active_link()).is_some_and(|it| it.link == link)
         {
             found.entry(group.to_string()).or_default().entry(topic.to_string()).or_default().push(partition);
         }
@@ -55,7 +55,9 @@ pub(in super::super) fn copy(
                 || old.commit_timestamp_ms < renew_before_ms
                 || new.committed_metadata.as_ref() != Some(&old.metadata))
     };
-    request.topics.retain(|topic| ctx.image.topic(&topic.name).is_some_and(|topic| topic.mirror().is_some()));
+    request
+        .topics
+        .retain(|topic| ctx.image.topic(&topic.name).is_some_and(|topic| topic.active_link().is_some()));
     request.topics.retain_mut(|topic| {
         let name = &topic.name.0;
         topic.partitions.retain_mut(|new| {

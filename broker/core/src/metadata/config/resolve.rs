@@ -256,7 +256,7 @@ impl<'a> Resolver<'a> {
     /// Those of the link that copies this topic.
     fn link_filters(&mut self, topic: &str) -> Option<&Filters> {
         let image = self.image;
-        let link = &image.topic(topic)?.mirror()?.link;
+        let link = &image.topic(topic)?.active_link()?.link;
         self.filters.entry(link).or_insert_with(|| image.link(link)?.spec.check().ok()).as_ref()
     }
 

@@ -137,7 +137,7 @@ fn prepare(
     }
     let led = broker.led_partition(topic, index)?;
     let cleanup = &topic.config.cleanup;
-    if cleanup.compact && !cleanup.delete || topic.mirror().is_some() {
+    if cleanup.compact && !cleanup.delete || topic.active_link().is_some() {
         return Err(ResponseError::PolicyViolation);
     }
     let partition = led.log()?;

@@ -253,7 +253,7 @@ fn check(
         return Err(Rejection::of_request(ResponseError::InvalidTopicException, why));
     }
     let led = led.map_err(|e| Rejection::of_request(e, "this broker does not lead the partition"))?;
-    if let Some(linked) = topic.mirror() {
+    if let Some(linked) = topic.active_link() {
         return Err(Rejection::of_request(ResponseError::PolicyViolation, linked.refusal()));
     }
     let partition =

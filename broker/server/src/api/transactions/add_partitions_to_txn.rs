@@ -158,7 +158,7 @@ fn check(
     if topic.is_internal && version < BROKERS_FROM {
         return Err(ResponseError::TopicAuthorizationFailed);
     }
-    if topic.mirror().is_some() {
+    if topic.active_link().is_some() {
         return Err(ResponseError::PolicyViolation);
     }
     Ok(())

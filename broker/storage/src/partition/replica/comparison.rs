@@ -28,7 +28,7 @@ impl Partition {
         let assignment = self.assignment();
         let (assignment, state) = (assignment.as_ref()?, self.state());
         is_final(assignment, &state, epoch)
-            .then(|| LogReport::of((assignment.links.me, broker_epoch), &state.log))
+            .then(|| LogReport::of((assignment.queues.me, broker_epoch), &state.log))
     }
 
     /// Deletes what the replicas with which this one was compared in `epoch` have deleted. They knew it to be committed.

@@ -34,7 +34,7 @@ use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
 pub use linked::CopiedLog;
-pub use withdrawal::{CopyRefused, OwnRecords};
+pub use withdrawal::{OwnRecords, ResyncRefused};
 
 use self::set_aside::{Divergence, may_have_lost_records};
 use super::changed::ChangedPartitions;
@@ -47,10 +47,10 @@ use crate::wal::Entry;
 
 /// Whom the replicated partitions of this broker have something to tell.
 #[derive(Debug, Default)]
-pub struct Links {
+pub struct ReplicaQueues {
     pub me: BrokerId,
     /// By the leader that this broker follows: partitions that have something to ask or to report, unless they are
-    /// [behind](Links::behind).
+    /// [behind](ReplicaQueues::behind).
     leaders: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
     /// By follower: partitions led here that have new records, or a new high watermark.
     followers: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
@@ -68,9 +68,9 @@ pub struct Links {
     pub feature_level: AtomicU16,
 }
 
-impl Links {
-    pub fn new(me: BrokerId) -> Links {
-        Links { me, ..Links::default() }
+impl ReplicaQueues {
+    pub fn new(me: BrokerId) -> ReplicaQueues {
+        ReplicaQueues { me, ..ReplicaQueues::default() }
     }
 
     pub fn leader(&self, id: BrokerId) -> Arc<FetcherQueues> {
@@ -125,7 +125,7 @@ impl Role {
 
 /// What the controller has decided about a partition with several replicas, and what this broker does accordingly.
 pub(crate) struct Assignment {
-    links: Arc<Links>,
+    queues: Arc<ReplicaQueues>,
     image: PartitionImage,
     min_in_sync: usize,
     role: Role,
@@ -178,10 +178,10 @@ impl Partition {
     }
 
     /// The controller has decided about this partition, which has several replicas, or has had them.
-    pub(crate) fn decided(&self, links: &Arc<Links>, image: &PartitionImage, min_in_sync: usize) {
+    pub(crate) fn decided(&self, queues: &Arc<ReplicaQueues>, image: &PartitionImage, min_in_sync: usize) {
         let mut assignment = self.assignment();
         let mut next = Assignment {
-            links: links.clone(),
+            queues: queues.clone(),
             image: image.clone(),
             min_in_sync,
             role: Role::None,
@@ -192,12 +192,12 @@ impl Partition {
         };
         if let Some(last) = assignment.take() {
             // Another leader compares the logs by itself, and an unclean election is the administrator's choice.
-            let still_counts = [links.me, NO_LEADER].contains(&image.leader)
+            let still_counts = [queues.me, NO_LEADER].contains(&image.leader)
                 && image.unclean_epoch == last.image.unclean_epoch;
             next.successor = last.successor.filter(|_| still_counts);
             next.to_set_aside = last
                 .to_set_aside
-                .filter(|found| found.epoch == image.leader_epoch && image.replicas.contains(&links.me));
+                .filter(|found| found.epoch == image.leader_epoch && image.replicas.contains(&queues.me));
             (next.role, next.subscribers, next.matched_in) = (last.role, last.subscribers, last.matched_in);
         }
         self.take_role(assignment.insert(next));
@@ -207,16 +207,16 @@ impl Partition {
     fn take_role(&self, assignment: &mut Assignment) {
         self.paused_until_ms.store(0, Ordering::Relaxed);
         self.has_full_replica.store(false, Ordering::Relaxed);
-        let Assignment { links, image, min_in_sync, role, successor, to_set_aside, matched_in, subscribers } =
+        let Assignment { queues, image, min_in_sync, role, successor, to_set_aside, matched_in, subscribers } =
             assignment;
-        let (me, epoch) = (links.me, image.leader_epoch);
+        let (me, epoch) = (queues.me, image.leader_epoch);
         let last = subscribers.clone();
         let mut state = self.state();
         if successor.is_some() || withdrawal::must_withdraw(&state, image, me) {
-            links.controller.add(self.id);
+            queues.controller.add(self.id);
         }
         if image.awaits_comparison() {
-            links.comparisons.add(self.id);
+            queues.comparisons.add(self.id);
         }
         let has_leader = ![me, NO_LEADER].contains(&image.leader);
         if state.closed().is_some() && !(has_leader && state.can_follow()) {
@@ -237,7 +237,7 @@ impl Partition {
             Role::Follower { follower, is_behind } if follower.epoch() == epoch => {
                 follower.decided(me, image);
                 *is_behind = !image.isr.contains(&me);
-                *subscribers = vec![links.fetcher(image.leader, *is_behind)];
+                *subscribers = vec![queues.fetcher(image.leader, *is_behind)];
                 Ok(())
             }
             _ if image.leader == me && state.log.awaits_tier() => {
@@ -249,7 +249,7 @@ impl Partition {
                 state.follow(before).map(drop)
             }
             _ if image.leader == me => Role::lead(&mut state, image, *min_in_sync).map(|leading| {
-                (*role, *matched_in, *subscribers) = (leading, Some(epoch), links.followers_of(image));
+                (*role, *matched_in, *subscribers) = (leading, Some(epoch), queues.followers_of(image));
             }),
             _ if state.log.epoch() < epoch || image.leader != NO_LEADER => {
                 state.follow(epoch).map(|waiting| {
@@ -261,7 +261,7 @@ impl Partition {
                         NO_LEADER => (Role::None, Vec::new()),
                         leader => {
                             let (follower, is_behind) = (Follower::new(me, image), !image.isr.contains(&me));
-                            (Role::Follower { follower, is_behind }, vec![links.fetcher(leader, is_behind)])
+                            (Role::Follower { follower, is_behind }, vec![queues.fetcher(leader, is_behind)])
                         }
                     };
                 })
@@ -281,7 +281,7 @@ impl Partition {
                 &state.log,
             );
             if leader.may_change_ack_rule() {
-                links.controller.add(self.id);
+                queues.controller.add(self.id);
             }
         }
         self.abort_copied_transactions(&mut state);
@@ -389,7 +389,7 @@ impl Partition {
         }
         let mut assignment = self.assignment();
         let Some(Assignment {
-            links,
+            queues,
             image,
             min_in_sync,
             role: Role::Follower { follower, .. },
@@ -399,7 +399,7 @@ impl Partition {
         else {
             return false;
         };
-        let is_in_sync = image.isr.contains(&links.me);
+        let is_in_sync = image.isr.contains(&queues.me);
         if INTERNAL_TOPICS.contains(&&*self.topic) {
             return is_in_sync && !self.disk.is_exhausted() || self.disk.space.admits_from_reserve(bytes);
         }
@@ -430,7 +430,7 @@ impl Partition {
         lacks_records: bool,
     ) -> Result<Appended, AppendRefused> {
         let mut assignment = self.assignment();
-        let Some(Assignment { links, image, role, to_set_aside, matched_in, subscribers, .. }) =
+        let Some(Assignment { queues, image, role, to_set_aside, matched_in, subscribers, .. }) =
             assignment.as_mut()
         else {
             return Ok(Appended::Mismatch);
@@ -441,7 +441,7 @@ impl Partition {
             let end = state.log.log_start();
             (*role, *to_set_aside) =
                 (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end: end }));
-            links.set_aside.add(self.id);
+            queues.set_aside.add(self.id);
             return Ok(Appended::Mismatch);
         }
         match follower.answered(&answer, &mut state.log, now_ms()) {
@@ -457,7 +457,7 @@ impl Partition {
                 if *is_behind && !lacks_records && (!writes || state.log.log_end() >= high_watermark) {
                     // From here on, it keeps up with those that are in sync, and may join them.
                     *is_behind = false;
-                    *subscribers = vec![links.fetcher(image.leader, false)];
+                    *subscribers = vec![queues.fetcher(image.leader, false)];
                     subscribers.iter().for_each(|leader| leader.add(self.id));
                     return Ok(Appended::NothingToWaitFor);
                 }
@@ -470,16 +470,16 @@ impl Partition {
             }
             Err(FollowError::UncleanElection { end, .. })
                 if self.settings().topic.unclean_election
-                    && links.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL =>
+                    && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL =>
             {
                 let common_end = Follower::common_end(&answer.found, end, &state.log);
                 (*role, *to_set_aside) =
                     (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end }));
-                links.set_aside.add(self.id);
+                queues.set_aside.add(self.id);
                 Ok(Appended::Mismatch)
             }
             Err(why) => {
-                links.controller.add(self.id);
+                queues.controller.add(self.id);
                 drop(state);
                 drop(assignment);
                 tracing::error!(
@@ -586,7 +586,7 @@ impl Partition {
     ) -> Option<Result<Offset, FetchResult>> {
         let mut assignment = self.assignment();
         let assignment = assignment.as_mut()?;
-        let Assignment { links, image, role, successor, subscribers, .. } = assignment;
+        let Assignment { queues, image, role, successor, subscribers, .. } = assignment;
         let Role::Leader { leader, followers } = role else { return None };
         let known = followers.entry(follower).or_insert(broker_epoch);
         if broker_epoch < *known {
@@ -600,7 +600,7 @@ impl Partition {
         }
         let mut state = self.state();
         if leader.should_hand_over(follower, fetch, &state.log)
-            && links.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
+            && queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
         {
             // Under this lock, so that nothing is committed any more.
             state.resign().into_iter().for_each(not_leader);
@@ -622,8 +622,8 @@ impl Partition {
         }
         let may_change =
             image.isr.len() < image.replicas.len() || fetch.is_full || leader.may_change_ack_rule();
-        if may_change && leader.proposal(&state.log, now_ms, NEVER_MS, &links.draining.load()).is_some() {
-            links.controller.add(self.id);
+        if may_change && leader.proposal(&state.log, now_ms, NEVER_MS, &queues.draining.load()).is_some() {
+            queues.controller.add(self.id);
         }
         self.commit(&mut state, role, subscribers);
         Some(found)
@@ -667,10 +667,10 @@ impl Partition {
         epoch_of: impl Fn(BrokerId) -> BrokerEpoch,
     ) -> Option<(IsrProposal, IsrChange)> {
         let mut assignment = self.assignment();
-        let Assignment { links, role, subscribers, .. } = assignment.as_mut()?;
+        let Assignment { queues, role, subscribers, .. } = assignment.as_mut()?;
         let Role::Leader { leader, followers } = role else { return None };
         let mut state = self.state();
-        let proposal = leader.proposal(&state.log, now_ms, lag_max_ms, &links.draining.load())?;
+        let proposal = leader.proposal(&state.log, now_ms, lag_max_ms, &queues.draining.load())?;
         let epoch_of = |id: &BrokerId| followers.get(id).copied().unwrap_or_else(|| epoch_of(*id));
         let change = IsrChange {
             partition: self.id,

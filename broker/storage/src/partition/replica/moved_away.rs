@@ -11,16 +11,16 @@ use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::LeaderEpoch;
 
 use super::set_aside::may_have_lost_records;
-use super::{Assignment, Links, not_leader};
+use super::{Assignment, ReplicaQueues, not_leader};
 use crate::partition::Partition;
 
 impl Partition {
     /// The partition has no replica on this broker.
-    pub(crate) fn moved_away(self: &Arc<Self>, links: &Arc<Links>, image: &PartitionImage) {
+    pub(crate) fn moved_away(self: &Arc<Self>, queues: &Arc<ReplicaQueues>, image: &PartitionImage) {
         plant!(MoveDeletesLostRecords => return self.discard(&mut self.assignment(), image.leader_epoch));
         if self.may_have_lost_records(image) {
-            self.decided(links, image, 0);
-            links.set_aside.add(self.id);
+            self.decided(queues, image, 0);
+            queues.set_aside.add(self.id);
         } else {
             self.discard(&mut self.assignment(), image.leader_epoch);
         }
@@ -46,8 +46,8 @@ impl Partition {
         let mut assignment = self.assignment();
         // Meanwhile the replica may have been back. Then its log was compared with a leader's, or is saved again.
         let is_unchanged =
-            |now: &&Assignment| !now.image.replicas.contains(&now.links.me) && content() == before;
-        let Some(Assignment { links, image, .. }) = assignment.as_ref().filter(is_unchanged) else { return };
+            |now: &&Assignment| !now.image.replicas.contains(&now.queues.me) && content() == before;
+        let Some(Assignment { queues, image, .. }) = assignment.as_ref().filter(is_unchanged) else { return };
         let epoch = image.leader_epoch;
         // An unclean election meanwhile has put the partition into the queue again.
         if saved.is_none() && image.unclean_epoch != unclean_epoch {
@@ -59,7 +59,7 @@ impl Partition {
                     partition = self.name(),
                     "its replica has moved away after an unclean election, and cannot be set aside: {e}. It is kept, and this is tried again"
                 );
-                return self.set_aside_later(links);
+                return self.set_aside_later(queues);
             }
             Some(Ok(path)) => tracing::warn!(
                 partition = self.name(),

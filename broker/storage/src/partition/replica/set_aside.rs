@@ -15,7 +15,7 @@ use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use tokio::task::spawn_blocking;
 
-use super::{Links, Role};
+use super::{ReplicaQueues, Role};
 use crate::partition::Partition;
 use crate::partition::disk::free_space;
 use crate::wal::files::sync_dir;
@@ -69,7 +69,7 @@ impl Partition {
     /// keeps them and does not follow.
     pub async fn set_aside(self: &Arc<Self>) {
         let (found, moved) = self.assignment().as_ref().map_or((None, None), |now| {
-            (now.to_set_aside, (!now.image.replicas.contains(&now.links.me)).then(|| now.image.clone()))
+            (now.to_set_aside, (!now.image.replicas.contains(&now.queues.me)).then(|| now.image.clone()))
         });
         match (found, moved) {
             (_, Some(image)) => self.set_aside_moved(&image).await,
@@ -78,8 +78,8 @@ impl Partition {
         }
     }
 
-    pub(super) fn set_aside_later(&self, links: &Links) {
-        let (waiting, id) = (links.set_aside.clone(), self.id);
+    pub(super) fn set_aside_later(&self, queues: &ReplicaQueues) {
+        let (waiting, id) = (queues.set_aside.clone(), self.id);
         tokio::spawn(async move {
             tokio::time::sleep(RETRY).await;
             waiting.add(id);
@@ -104,7 +104,7 @@ impl Partition {
                      and tries again. `chronik cluster recopy` replaces them by the leader's",
                     found.end
                 );
-                return self.set_aside_later(&assignment.links);
+                return self.set_aside_later(&assignment.queues);
             }
         };
         assignment.to_set_aside = None;

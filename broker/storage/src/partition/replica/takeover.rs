@@ -40,7 +40,7 @@ impl Partition {
         let (assignment, state) = (self.assignment(), self.state());
         let is_elected = assignment
             .as_ref()
-            .is_some_and(|it| (it.image.leader, it.image.leader_epoch) == (it.links.me, epoch));
+            .is_some_and(|it| (it.image.leader, it.image.leader_epoch) == (it.queues.me, epoch));
         let log = &state.log;
         let is_idle = state.closed().is_none() && log.leading().is_none() && !log.is_truncating();
         (is_elected && is_idle).then_some((assignment, state)).ok_or_else(stale)
@@ -120,7 +120,7 @@ impl Partition {
         if state.log.awaits_tier() && !state.log.differs_from_tier() {
             let Ok(role) = Role::lead(&mut state, &assignment.image, assignment.min_in_sync) else { return };
             (assignment.role, assignment.matched_in) = (role, Some(epoch));
-            assignment.subscribers = assignment.links.followers_of(&assignment.image);
+            assignment.subscribers = assignment.queues.followers_of(&assignment.image);
             let markers = state.log.abort_markers(state.log.tier().map_or(0, |tier| tier.end()));
             self.append_markers(
                 &mut state,

@@ -77,7 +77,7 @@ fn follow(partition: &Partition) -> PartitionImage {
         last_leader: None,
         unclean_epoch: None,
     };
-    partition.decided(&Arc::new(Links::new(BrokerId(1))), &image, 1);
+    partition.decided(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image, 1);
     image
 }
 
@@ -245,12 +245,12 @@ fn damaged_after_unclean_election() -> (TestStorage, Arc<Partition>, PartitionIm
 fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leader() {
     for (own_records, saved) in [(OwnRecords::SetAside, "acde"), (OwnRecords::GivenUp, "")] {
         let (mut storage, partition, mut image) = damaged_after_unclean_election();
-        let links = Arc::new(Links::new(BrokerId(1)));
-        links.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
-        partition.decided(&links, &image, 1);
-        partition.copy_anew(own_records).unwrap();
+        let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
+        queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
+        partition.decided(&queues, &image, 1);
+        partition.resynchronize(own_records).unwrap();
         image.leader_epoch.0 += 1;
-        partition.decided(&links, &image, 1);
+        partition.decided(&queues, &image, 1);
         while partition.state().log.log_end() > 0 {
             let to = partition.next_fetch(LEADER, true).unwrap();
             let found = FetchResult::Deleted { begins: 0, restart: None };
@@ -276,9 +276,9 @@ fn a_replica_with_unreadable_records_in_the_wal_is_copied_anew_before_that_is_fu
     let at = bytes.windows(6).position(|it| it == b"needle").unwrap();
     bytes[at] ^= 1;
     std::fs::write(path, bytes).unwrap();
-    let links = Arc::new(Links::new(BrokerId(1)));
-    links.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
-    partition.decided(&links, &follow(&partition), 1);
+    let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
+    queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
+    partition.decided(&queues, &follow(&partition), 1);
     for is_incomplete in [false, true] {
         assert!(storage.checkpoint(true).unwrap_err().to_string().contains("write-ahead log cannot be read"));
         assert_eq!(partition.state().log.is_incomplete(), is_incomplete);
@@ -299,7 +299,7 @@ fn a_damaged_replica_that_moves_away_is_kept_until_its_intact_records_are_saved(
     for (is_full, log_end, saved) in [(true, 5, ""), (false, 0, "acde")] {
         partition.disk.fill(is_full);
         partition.disk.space.check_now();
-        partition.moved_away(&Arc::new(Links::new(BrokerId(1))), &image);
+        partition.moved_away(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image);
         storage.runtime.block_on(partition.set_aside());
         storage.settle();
         storage.checkpoint(false).unwrap();
@@ -492,7 +492,7 @@ fn a_leader_that_lacks_committed_records_takes_none_until_the_controller_has_dec
     assert_eq!(append(&mut storage), (true, 1));
     let last_epoch = partition.state().log.last_epoch();
     let leader_epoch = storage.move_to(id, &[BrokerId(1), LEADER]);
-    partition.assignment().as_ref().unwrap().links.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
+    partition.assignment().as_ref().unwrap().queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
     let ahead =
         Fetch { leader_epoch, from: 5, last_epoch, flushed: 5, high_watermark: Some(5), ..Fetch::default() };
     assert_eq!(partition.fetched((LEADER, BrokerEpoch(7)), &ahead, 0), None);

@@ -16,7 +16,7 @@ use crate::partition::{Partition, State};
 
 /// Why a replica is not copied anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum CopyRefused {
+pub enum ResyncRefused {
     #[error("no other replica of the partition is in sync")]
     NoOtherInSync,
     #[error("this needs feature level {INTEGRITY_LEVEL}: run `chronik cluster upgrade`")]
@@ -44,16 +44,16 @@ impl Partition {
     /// Has this replica leave the ISR, drop its log, and copy the leader's.
     ///
     /// # Errors
-    /// See [`CopyRefused`]; nothing has changed then.
-    pub fn copy_anew(&self, own_records: OwnRecords) -> Result<(), CopyRefused> {
+    /// See [`ResyncRefused`]; nothing has changed then.
+    pub fn resynchronize(&self, own_records: OwnRecords) -> Result<(), ResyncRefused> {
         let mut assignment = self.assignment();
-        let assignment = assignment.as_mut().ok_or(CopyRefused::NoOtherInSync)?;
-        let Assignment { links, image, .. } = &*assignment;
-        if links.feature_level.load(Ordering::Relaxed) < INTEGRITY_LEVEL {
-            return Err(CopyRefused::FeatureLevel);
+        let assignment = assignment.as_mut().ok_or(ResyncRefused::NoOtherInSync)?;
+        let Assignment { queues, image, .. } = &*assignment;
+        if queues.feature_level.load(Ordering::Relaxed) < INTEGRITY_LEVEL {
+            return Err(ResyncRefused::FeatureLevel);
         }
-        if image.isr.iter().all(|id| *id == links.me) {
-            return Err(CopyRefused::NoOtherInSync);
+        if image.isr.iter().all(|id| *id == queues.me) {
+            return Err(ResyncRefused::NoOtherInSync);
         }
         if own_records == OwnRecords::GivenUp {
             (assignment.matched_in, assignment.to_set_aside) = (Some(image.leader_epoch), None);
@@ -74,9 +74,9 @@ impl Partition {
     /// As the leader, this replica cannot read the records that `follower` needs next. If they are uncommitted, nobody can repair them, and
     /// no replica would ever be in sync again. So it sets them aside, and gives way to that follower, which has all that is committed.
     pub fn yield_to(self: &Arc<Self>, follower: BrokerId, from: Offset) {
-        let is_stuck = self.assignment().as_ref().is_some_and(|Assignment { links, image, .. }| {
-            let can_withdraw = links.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL;
-            can_withdraw && image.isr == [links.me] && image.elr.contains(&follower)
+        let is_stuck = self.assignment().as_ref().is_some_and(|Assignment { queues, image, .. }| {
+            let can_withdraw = queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL;
+            can_withdraw && image.isr == [queues.me] && image.elr.contains(&follower)
         });
         if is_stuck && self.is_open() && from >= self.high_watermark() {
             let why = format!("its uncommitted records at offset {from} are damaged");
@@ -105,9 +105,9 @@ impl Partition {
     /// What to ask of the controller for this replica, if anything.
     pub fn withdrawal(&self) -> Option<Withdrawal> {
         let assignment = self.assignment();
-        let Assignment { links, image, successor, .. } = assignment.as_ref()?;
-        let successor = successor.filter(|_| image.leader == links.me);
-        (successor.is_some() || must_withdraw(&self.state(), image, links.me)).then_some(Withdrawal {
+        let Assignment { queues, image, successor, .. } = assignment.as_ref()?;
+        let successor = successor.filter(|_| image.leader == queues.me);
+        (successor.is_some() || must_withdraw(&self.state(), image, queues.me)).then_some(Withdrawal {
             partition: self.id,
             leader_epoch: image.leader_epoch,
             successor,

@@ -128,7 +128,7 @@ impl Turn {
         {
             drop(on_disk);
             // After the second attempt, before the followers that wait for these records leave the ISR.
-            copy_anew(partition, &e);
+            resynchronize(partition, &e);
         } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
             on_disk.segments.seal();
             drop(on_disk);
@@ -172,13 +172,13 @@ fn free_wal_of(partition: &Partition, cause: &io::Error) {
             dir.display()
         );
     }
-    copy_anew(partition, cause);
+    resynchronize(partition, cause);
 }
 
 /// The replica is served until the controller has another leader for it.
-fn copy_anew(partition: &Partition, cause: &io::Error) {
+fn resynchronize(partition: &Partition, cause: &io::Error) {
     let is_pending = partition.state().log.is_incomplete();
-    if !is_pending && partition.copy_anew(OwnRecords::SetAside).is_ok() {
+    if !is_pending && partition.resynchronize(OwnRecords::SetAside).is_ok() {
         tracing::error!(
             partition = partition.name(),
             "this replica is copied anew, since it cannot write its segments: {cause}"
