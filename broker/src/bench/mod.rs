@@ -9,7 +9,6 @@ mod endurance;
 mod engine;
 mod floor;
 mod frame;
-mod interrupt;
 mod ledger;
 mod payload;
 mod plan;
@@ -18,6 +17,7 @@ mod report;
 mod response;
 mod standard;
 mod stats;
+mod temporary_topic;
 mod verify;
 mod wire;
 
@@ -162,6 +162,10 @@ fn seconds(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "must be between 0 and 86400 seconds".to_owned())
 }
 
+fn seed_from_clock() -> u64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
+}
+
 /// How long to wait for a broker that is not reachable after the load, before reading back.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -181,7 +185,6 @@ impl LoadArgs {
             "--accumulate cannot be combined with --verify, nor lead to batches of more than {BATCH_BYTES_MAX} bytes"
         );
         ensure!(!self.duration.is_zero(), "--duration must not be zero");
-        let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Load {
             producers: self.producers,
             in_flight: self.in_flight,
@@ -192,7 +195,7 @@ impl LoadArgs {
             duration: self.duration,
             rate: self.rate,
             accumulate: self.accumulate,
-            seed: self.seed.unwrap_or(clock.as_nanos() as u64),
+            seed: self.seed.unwrap_or_else(seed_from_clock),
             keep_ledger,
         })
     }
@@ -259,12 +262,12 @@ fn run_broker(args: &BenchArgs) -> Result<()> {
     let is_own = args.topic.is_none() && !args.keep_topic;
     let temporary = is_own && runtime.block_on(client.topic(&topic.name)).is_err();
     if temporary {
-        interrupt::delete_topic(&args.server, &topic.name)?;
+        temporary_topic::delete_on_signal(&args.server, &topic.name)?;
     }
     let mut is_evidence = false;
     let measured = args.measure(&runtime, &mut client, &topic, &load, &mut is_evidence);
     match temporary && !is_evidence {
-        true => measured.and(runtime.block_on(args.delete(&topic.name))),
+        true => measured.and(runtime.block_on(temporary_topic::delete(&args.server, &topic.name))),
         false => measured,
     }
 }
@@ -276,7 +279,7 @@ impl BenchArgs {
             configs.push(("chronik.wal.profile".to_owned(), profile.clone()));
         }
         NewTopic {
-            name: self.topic.clone().unwrap_or_else(|| format!("bench-{seed:016x}")),
+            name: self.topic.clone().unwrap_or_else(|| temporary_topic::name(seed)),
             partitions: self.partitions,
             replication_factor: self.replication_factor,
             configs,
@@ -359,11 +362,6 @@ impl BenchArgs {
             }
         };
         verifier.read_back(&mut client, plan, on_progress).await.context("cannot read the records back")
-    }
-
-    async fn delete(&self, topic: &str) -> Result<()> {
-        let mut client: Client = self.server.connect().await?;
-        Ok(client.delete_topic(topic).await?)
     }
 }
 

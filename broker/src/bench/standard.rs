@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::num::NonZeroU32;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, NewTopic};
@@ -10,7 +10,10 @@ use clap::Args;
 
 use super::report::duration;
 use super::stats::histogram;
-use super::{Dialer, Engine, Latency, Load, Outcome, Plan, Report, grouped, interrupt, plan, seconds};
+use super::{
+    Dialer, Engine, Latency, Load, Outcome, Plan, Report, grouped, plan, seconds, seed_from_clock,
+    temporary_topic,
+};
 use crate::cli::{Server, count, key_value, note, runtime, table};
 
 const PARTITIONS_PER_BROKER: i32 = 12;
@@ -114,14 +117,14 @@ pub fn run(args: &StandardArgs) -> Result<()> {
     let brokers = runtime.block_on(client.cluster(Some(&[])))?.brokers.len();
     let replicas = args.replication_factor.unwrap_or(brokers.min(3) as i16);
     let partitions = PARTITIONS_PER_BROKER * brokers as i32;
-    let seed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
+    let seed = seed_from_clock();
     let topic = NewTopic {
-        name: format!("bench-{seed:016x}"),
+        name: temporary_topic::name(seed),
         partitions: Some(partitions),
         replication_factor: Some(replicas),
         configs: args.topic_config.clone(),
     };
-    interrupt::delete_topic(&args.server, &topic.name)?;
+    temporary_topic::delete_on_signal(&args.server, &topic.name)?;
     let mut rows = vec![HEADER.map(String::from).to_vec()];
     let measured = args.loads(seed).into_iter().try_for_each(|(name, load)| {
         note(format_args!("Measuring: {name}."));
@@ -130,7 +133,7 @@ pub fn run(args: &StandardArgs) -> Result<()> {
         rows.push([vec![name.to_owned()], args.measure(&plan, &load).context(name)?].concat());
         anyhow::Ok(())
     });
-    let deleted = runtime.block_on(async { args.server.connect().await?.delete_topic(&topic.name).await });
+    let deleted = runtime.block_on(temporary_topic::delete(&args.server, &topic.name));
     if rows.len() > 1 {
         let mut out = std::io::stdout().lock();
         let sizes = [count(brokers, "broker"), count(partitions, "partition"), count(replicas, "replica")];
@@ -138,5 +141,5 @@ pub fn run(args: &StandardArgs) -> Result<()> {
         table(&mut out, rows)?;
     }
     measured?;
-    Ok(deleted?)
+    deleted
 }

@@ -102,6 +102,11 @@ pub async fn find_topic(client: &mut Client, name: &str) -> Result<Topic> {
     Ok(client.topic(name).await?)
 }
 
+/// Whether the server returned this error code.
+fn is_refused(error: &ClientError, code: i16) -> bool {
+    matches!(error, ClientError::Refused(refusal) if refusal.code == code)
+}
+
 /// Parses `NAME=VALUE`.
 ///
 /// # Errors

@@ -12,8 +12,8 @@ use chronik_storage::clock::now_ms;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
-use super::topics::{NO_SUCH_TOPIC, is_refused};
-use super::{Server, count, find_topic, key_value, note, runtime};
+use super::topics::NO_SUCH_TOPIC;
+use super::{Server, count, find_topic, is_refused, key_value, note, runtime};
 
 /// Write lines from standard input to a topic
 ///

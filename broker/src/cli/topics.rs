@@ -3,12 +3,12 @@
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_client::{Client, ClientError, ConfigSource, NewTopic, Position, Resource, Topic};
+use chronik_client::{Client, ConfigSource, NewTopic, Position, Resource, Topic};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::cluster::plan::{MoveOptions, resize_topic};
-use super::{Server, Steady, Table, count, find_topic, key_value, runtime};
+use super::{Server, Steady, Table, count, find_topic, is_refused, key_value, runtime};
 
 /// List, create, describe, alter and delete topics
 #[derive(Debug, Args)]
@@ -125,11 +125,6 @@ pub fn run(args: TopicsArgs) -> Result<()> {
 pub(super) const NO_SUCH_TOPIC: i16 = 3;
 /// Kafka's `TOPIC_ALREADY_EXISTS`.
 const TOPIC_EXISTS: i16 = 36;
-
-/// Whether the server returned this error code.
-pub(super) fn is_refused(error: &ClientError, code: i16) -> bool {
-    matches!(error, ClientError::Refused(refusal) if refusal.code == code)
-}
 
 async fn execute(client: &mut Client, command: Command, out: &mut impl Write) -> Result<()> {
     match command {

@@ -13,7 +13,7 @@ mod topics;
 use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Client, NewTopic};
@@ -90,8 +90,7 @@ pub fn run(args: &EnduranceArgs) -> Result<()> {
 }
 
 async fn drive(args: &EnduranceArgs) -> Result<Report> {
-    let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let seed = args.seed.unwrap_or(clock.as_nanos() as u64);
+    let seed = args.seed.unwrap_or_else(super::seed_from_clock);
     let times = Times::of(args.duration);
     let (topics, places) = topics::lay_out(args.partitions as usize, seed, times, args.profiles);
     let mut client = args.server.connect().await?;

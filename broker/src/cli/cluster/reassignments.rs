@@ -8,8 +8,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::progress::Meter;
-use crate::cli::topics::is_refused;
-use crate::cli::{Table, count};
+use crate::cli::{Table, count, is_refused};
 
 #[derive(Debug, Args)]
 pub struct ReassignmentsArgs {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use chronik_client::{Client, ClientError, ShareMember, Verdict};
-use tokio::signal::unix::{SignalKind, signal};
+use chronik_server::run::Signals;
 
 use super::{ConsumeArgs, Format, show};
 use crate::cli::{find_topic, note};
@@ -23,11 +23,10 @@ pub(super) async fn consume(
 ) -> Result<u64> {
     find_topic(client, &args.topic).await?;
     let (mut member, mut shown) = (ShareMember::new(group, &args.topic), 0);
-    let mut terminate = signal(SignalKind::terminate())?;
+    let mut signals = Signals::new()?;
     let result = tokio::select! {
         result = work(client, &mut member, args, (format, out), &mut shown) => result,
-        _ = tokio::signal::ctrl_c() => Ok(()),
-        _ = terminate.recv() => Ok(()),
+        () = signals.any() => Ok(()),
     };
     // Otherwise its partitions would get no other member until its session ends.
     let left = member.leave(client).await;

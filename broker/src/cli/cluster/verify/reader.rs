@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use chronik_client::{Batch, ClientError, Record, ReplicaFetched, ResponseError, batches};
 
+use crate::cli::is_refused;
+
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// The key of a marker that aborts: version 0, type 0.
 const ABORT: &[u8] = &[0; 4];
@@ -65,15 +67,11 @@ impl Patience {
 
     /// Like [`Patience::pause`], but returns the error if there is no further attempt, or if waiting cannot help.
     async fn tolerate(&self, replicas: &mut impl Replicas, error: ClientError) -> Result<()> {
-        if !is(&error, ResponseError::TopicAuthorizationFailed) && self.pause(replicas).await {
+        if !is_refused(&error, ResponseError::TopicAuthorizationFailed.code()) && self.pause(replicas).await {
             return Ok(());
         }
         Err(error.into())
     }
-}
-
-fn is(error: &ClientError, expected: ResponseError) -> bool {
-    matches!(error, ClientError::Refused(refusal) if refusal.code == expected.code())
 }
 
 /// Followers do not answer ListOffsets, and report their bounds only for an offset that they have.
@@ -177,7 +175,7 @@ impl Reader {
                     }
                 }
                 Err(error) => {
-                    if is(&error, ResponseError::OffsetOutOfRange) {
+                    if is_refused(&error, ResponseError::OffsetOutOfRange.code()) {
                         let start = bounds(replicas, broker, self.wait).await?.start;
                         if start > position {
                             (self.position, self.start) = (start, start);
