@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::api::{Api, ListParams, Patch};
 use kube::core::NamespaceResourceScope;
 use kube::{Error, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::context::Context;
-use crate::crd::{ChronikCluster, ChronikLink, ChronikTopic, ChronikUser, FIELD_MANAGER, conditions};
+use crate::context::{Context, merge_params};
+use crate::crd::{ChronikCluster, ChronikLink, ChronikTopic, ChronikUser, conditions};
 use crate::dependent::Dependent;
 
 /// How long another operator has time to write a status.
@@ -58,9 +58,8 @@ where
         let conditions =
             not_watched(&ctx.options.namespaces, &namespace, object.meta().generation, Time(now));
         let patch = json!({"metadata": {"uid": object.uid()}, "status": {"conditions": conditions}});
-        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PatchParams::default() };
         let api = Api::<K>::namespaced(ctx.client.clone(), &namespace);
-        api.patch_status(&object.name_any(), &params, &Patch::Merge(&patch)).await?;
+        api.patch_status(&object.name_any(), &merge_params(), &Patch::Merge(&patch)).await?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ mod status;
 mod validate;
 mod watch;
 
-pub(crate) use apply::{annotate, merge_params};
+pub(crate) use apply::annotate;
 pub(crate) use observed::fetch::running_brokers;
 pub(crate) use observed::nodes::how_to_give_up;
 pub use watch::run;

@@ -46,3 +46,33 @@ pub fn same_quantities(live: &Value, wanted: &Value) -> bool {
             .is_some_and(|live| live == wanted || amount(live).is_some_and(|n| amount(wanted) == Some(n)))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn quantities_are_compared_by_value() {
+        let of = |text: &str| millis(&Quantity(text.into()));
+        assert_eq!(of("1Gi"), Some(1000 << 30));
+        assert_eq!(of("1.5Gi"), Some(1500 << 30));
+        assert_eq!(of("1024Mi"), of("1Gi"));
+        assert_eq!(of("1e3"), of("1k"));
+        assert_eq!(of("2E"), of("2000P"));
+        assert_eq!(of("100m"), Some(100));
+        for bad in ["", "Gi", "x", "1Zi", "1e", "--1", "1e99", "9999999999999999999999999999Ei"] {
+            assert_eq!(of(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn resources_are_compared_by_the_wanted_amounts() {
+        let live = json!({"cpu": "500m", "memory": "1Gi"});
+        assert!(same_quantities(&live, &json!({"cpu": "0.5", "memory": "1024Mi"})));
+        assert!(same_quantities(&live, &json!({"cpu": "0.5"})));
+        assert!(!same_quantities(&live, &json!({"cpu": "0.6"})));
+        assert!(!same_quantities(&live, &json!({"ephemeral-storage": "1Gi"})));
+    }
+}

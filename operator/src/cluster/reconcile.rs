@@ -31,7 +31,7 @@ use super::observed::{fetch, members, replacement};
 use super::plan::{self, ConfigVerdict, Decision, Lease};
 use super::probe::Probe;
 use super::{security, status, validate};
-use crate::context::Context;
+use crate::context::{Context, merge_params};
 use crate::crd::cluster::{LeaseStatus, Operation};
 use crate::crd::{ChronikCluster, ChronikClusterStatus, FIELD_MANAGER, conditions};
 
@@ -165,8 +165,7 @@ async fn report_failure(clusters: &Api<ChronikCluster>, cluster: &ChronikCluster
         return;
     }
     let patch = json!({"metadata": {"uid": cluster.uid()}, "status": {"conditions": conditions}});
-    let manager = PatchParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PatchParams::default() };
-    let patched = clusters.patch_status(&cluster.name_any(), &manager, &Patch::Merge(&patch)).await;
+    let patched = clusters.patch_status(&cluster.name_any(), &merge_params(), &Patch::Merge(&patch)).await;
     if let Err(e) = patched {
         tracing::warn!(
             cluster = cluster.name_any(),
@@ -296,10 +295,8 @@ impl Reconciler<'_> {
             "status": {"clusterId": id, "firstBrokerId": names::first_broker(&self.cluster), "defaultResources": resources},
         });
         let clusters: Api<ChronikCluster> = Api::namespaced(self.ctx.client.clone(), &self.names.namespace);
-        let manager =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PatchParams::default() };
         self.cluster.status =
-            clusters.patch_status(&self.names.cluster, &manager, &Patch::Merge(&patch)).await?.status;
+            clusters.patch_status(&self.names.cluster, &merge_params(), &Patch::Merge(&patch)).await?.status;
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use serde_json::json;
 use tracing::debug;
 
 use super::{Dependent, ParentDeletion, ReconcileError, conflicting_object};
-use crate::context::Context;
+use crate::context::{Context, merge_params};
 use crate::crd::{ChronikCluster, FIELD_MANAGER};
 
 /// The objects of one namespace, or of all.
@@ -76,8 +76,7 @@ impl<K: Dependent> Scope<K> {
         let patch = json!({ "metadata": {
             "finalizers": finalizers, "resourceVersion": object.resource_version(), "uid": object.uid(),
         } });
-        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PatchParams::default() };
-        match self.api(object).patch(&object.name_any(), &params, &Patch::Merge(&patch)).await {
+        match self.api(object).patch(&object.name_any(), &merge_params(), &Patch::Merge(&patch)).await {
             Ok(patched) => *object.meta_mut() = patched.meta().clone(),
             // The object was already deleted.
             Err(kube::Error::Api(status)) if status.code == 404 && !wanted => {}

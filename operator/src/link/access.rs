@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::Failure;
 use super::source::Source;
+use crate::cluster::annotate;
 use crate::cluster::names::{LINKS_DIR, LINKS_VOLUME, Names};
-use crate::cluster::{annotate, merge_params};
-use crate::context::{Context, scoped};
+use crate::context::{Context, merge_params, scoped};
 use crate::crd::{ChronikCluster, ChronikLink, FIELD_MANAGER};
 use crate::dependent::{Reason, Verdict};
 

@@ -165,8 +165,7 @@ pub fn bootstrap_servers(
     let tls = if uses_operator_listener(cluster, facts) { Some(facts.tls.clone()?) } else { None };
     let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
     let brokers = crate::cluster::names::brokers(cluster);
-    let responds = |id: &i32| facts.answers.get(id).is_some_and(|answers| answers.identity.is_some());
-    let brokers = brokers.into_iter().filter(|(id, _)| responds(id));
+    let brokers = brokers.into_iter().filter(|(id, _)| facts.responds(*id));
     let pods = brokers.filter_map(|(id, pool)| facts.pods.get(&names.pod(&pool.name, id)));
     let ready = pods.filter(|pod| PodFacts::of(pod).ready);
     let addresses = ready.filter_map(|pod| {

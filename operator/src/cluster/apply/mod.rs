@@ -25,6 +25,7 @@ use super::names::{APPLIED, CLUSTER_LABEL, EXPOSED_BY, Names, RETRIED};
 use super::observed::facts::Facts;
 use super::observed::fetch::api;
 use super::quantity::same_quantities;
+use crate::context::merge_params;
 use crate::crd::cluster::DeletionPolicy;
 use crate::crd::{ChronikCluster, FIELD_MANAGER};
 
@@ -523,10 +524,6 @@ fn unless_replaced<T>(result: Result<T, Error>) -> Result<bool, Error> {
         Err(Error::Api(status)) if status.is_not_found() || status.is_conflict() => Ok(false),
         Err(e) => Err(e),
     }
-}
-
-pub fn merge_params() -> PatchParams {
-    PatchParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PatchParams::default() }
 }
 
 fn uid_precondition(uid: Option<String>) -> Preconditions {

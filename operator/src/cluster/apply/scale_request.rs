@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use kube::api::{Api, Patch};
 use serde_json::{Value, json};
 
-use super::merge_params;
+use crate::context::merge_params;
 use crate::crd::ChronikCluster;
 
 /// The JSON patch that carries a request out, if there is one.

@@ -555,18 +555,4 @@ mod tests {
         facts.stateful_sets.get_mut("demo-main").unwrap().spec.as_mut().unwrap().replicas = Some(3);
         assert!(surplus(&cluster, &names, &facts).is_empty());
     }
-
-    #[test]
-    fn quantities_are_compared_by_value() {
-        let of = |text: &str| millis(&Quantity(text.into()));
-        assert_eq!(of("1Gi"), Some(1000 << 30));
-        assert_eq!(of("1.5Gi"), Some(1500 << 30));
-        assert_eq!(of("1024Mi"), of("1Gi"));
-        assert_eq!(of("1e3"), of("1k"));
-        assert_eq!(of("2E"), of("2000P"));
-        assert_eq!(of("100m"), Some(100));
-        for bad in ["", "Gi", "x", "1Zi", "1e", "--1", "1e99", "9999999999999999999999999999Ei"] {
-            assert_eq!(of(bad), None, "{bad}");
-        }
-    }
 }
