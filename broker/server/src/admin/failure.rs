@@ -25,6 +25,10 @@ impl Failure {
     pub fn no_broker(id: &str) -> Failure {
         Failure::new(StatusCode::NOT_FOUND, format!("no broker {id:?} is registered"))
     }
+
+    pub fn no_topic(name: &str) -> Failure {
+        Failure::new(StatusCode::NOT_FOUND, format!("there is no topic {name:?}"))
+    }
 }
 
 impl From<ControllerError> for Failure {

@@ -48,7 +48,7 @@ pub async fn give_up(
     require_level(&image, SAFE_DEFAULTS_LEVEL, "Giving up partitions")?;
     let find = |PartitionName { topic, partition }: &PartitionName| match image.topic(topic) {
         Some(found) => Ok(TopicIdPartition { topic_id: found.id, partition: *partition }),
-        None => Err(Failure::new(StatusCode::NOT_FOUND, format!("there is no topic {topic:?}"))),
+        None => Err(Failure::no_topic(topic)),
     };
     let partitions = request.partitions.iter().map(find).collect::<Result<_, _>>()?;
     let lost = request.broker.map(BrokerId);

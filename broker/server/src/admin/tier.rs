@@ -122,7 +122,7 @@ pub async fn partitions(
     Path(name): Path<String>,
 ) -> Result<Json<Vec<TieredPartition>>, Failure> {
     let image = admin.started()?.metadata.image();
-    let unknown = || Failure::new(StatusCode::NOT_FOUND, format!("there is no topic {name:?}"));
+    let unknown = || Failure::no_topic(&name);
     let partitions = image.tier().states_of(image.topic(&name).ok_or_else(unknown)?.id).map(|(id, state)| {
         TieredPartition {
             partition: id.partition,

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use chronik_protocol::record_batch::Verified;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::handle::led::LedPartition;
+use chronik_storage::lock;
 use chronik_storage::partition::Refused;
 use chronik_storage::partition::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
@@ -93,7 +94,7 @@ impl<M: Machine> Slot<M> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<M>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn term(&self) -> Term {

@@ -14,10 +14,10 @@ use chronik_storage::clock::now_ms;
 use chronik_storage::lock;
 use tokio::time::{Instant, timeout};
 
-use super::LinkService;
 use super::preview::share_groups_note;
 use super::promotion::Promotion;
 use super::source::SourceClient;
+use super::{LinkService, METADATA_UNAVAILABLE};
 use crate::peer::message::link::ControllerReport;
 
 /// Between rounds. They take at most a tenth of the time, so a large source is read less often.
@@ -133,7 +133,7 @@ impl Rounds {
             })
             .await?;
         let Some(findings) = self.follow(&filters, &source).await else {
-            report.problems.push("The metadata of this cluster cannot be changed at the moment.".to_owned());
+            report.problems.push(METADATA_UNAVAILABLE.to_owned());
             return Ok(());
         };
         (report.problems, report.topic_problems, report.notes) =

@@ -12,6 +12,7 @@ use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::BatchHeader;
 use kafka_protocol::error::ResponseError;
 
+use super::METADATA_UNAVAILABLE;
 use super::copier::Copier;
 use super::partition::PartitionCopy;
 use super::source::{Leader, SourceClient, refusal};
@@ -19,7 +20,6 @@ use super::source::{Leader, SourceClient, refusal};
 /// In one decision of the controller.
 const PARTITIONS_MAX: usize = 1000;
 const PEEK_WAIT: Duration = Duration::from_millis(100);
-const UNSTORED: &str = "The metadata of this cluster cannot be changed at the moment.";
 
 impl Copier {
     /// The stored epoch or -1, if nothing may be copied from this leader yet.
@@ -76,7 +76,7 @@ impl Copier {
             leader_epoch: copy.epoch,
             report: LinkReport::Warning(why.to_owned()),
         };
-        self.change(change).await.then_some(()).ok_or_else(|| UNSTORED.to_owned())
+        self.change(change).await.then_some(()).ok_or_else(|| METADATA_UNAVAILABLE.to_owned())
     }
 
     /// Each copy comes with its stored epoch, and the leader's.
@@ -113,7 +113,7 @@ impl Copier {
         }
         match checked.is_empty() || self.change(LinkChange::SourceEpochs(checked)).await {
             true => Ok(()),
-            false => Err(UNSTORED.to_owned()),
+            false => Err(METADATA_UNAVAILABLE.to_owned()),
         }
     }
 }

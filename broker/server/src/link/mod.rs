@@ -43,6 +43,7 @@ use crate::quorum::MetadataStore;
 
 /// How long a broker tries to reach a new source.
 const CHECK_LIMIT: Duration = Duration::from_secs(5);
+const METADATA_UNAVAILABLE: &str = "The metadata of this cluster cannot be changed at the moment.";
 
 /// See the module's documentation.
 pub struct LinkService {

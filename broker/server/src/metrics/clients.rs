@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use chronik_core::telemetry::otlp::TOTAL;
 use chronik_core::telemetry::{Client, Clients, Pushed, Series};
 use chronik_protocol::ids::kafka_text;
+use chronik_storage::lock;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::encoding::text::encode_registry;
@@ -39,7 +40,7 @@ impl ClientMetrics {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Clients> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.clients)
     }
 
     /// Adds the metrics of all clients to `text`.

@@ -21,10 +21,11 @@ mod topics;
 mod txn;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use chronik_core::metadata::MetadataImage;
+use chronik_storage::lock;
 use chronik_storage::metrics::{Histogram, Labels, StorageMetrics};
 use chronik_storage::wal::ChosenMode;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -210,7 +211,7 @@ impl Metrics {
     }
 
     fn register_plain(&self) {
-        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = lock(&self.registry);
         let net = &self.network;
         for (name, help, counter) in [
             (
@@ -338,7 +339,7 @@ impl Metrics {
             let (flush_mode, in_flight) = (mode.flush.to_string(), mode.in_flight.to_string());
             vec![("flush_mode", flush_mode), ("in_flight", in_flight), ("reason", reason)]
         }));
-        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = lock(&self.registry);
         registry.register("wal_engine", "The WAL engine in use, and the reason", engine);
         registry.register("wal_write_mode", "How WAL groups are written at the moment, and the reason", mode);
     }
@@ -349,7 +350,7 @@ impl Metrics {
         self.topics.set(count(image.topic_count()));
         self.partitions.set(count(image.topics().map(|t| t.partitions.len()).sum()));
         self.metadata_offset.set(i64::try_from(image.offset()).unwrap_or(i64::MAX));
-        let _registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let _registry = lock(&self.registry);
         self.definitions.set(image);
     }
 
@@ -378,7 +379,7 @@ impl Metrics {
     pub fn encode_with(&self, more: &Registry) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
         {
-            let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+            let registry = lock(&self.registry);
             encode_registry(&mut text, &registry)?;
         }
         encode_registry(&mut text, &self.process)?;

@@ -11,7 +11,7 @@ use chronik_core::plant;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::clock::steady_ms;
-use chronik_storage::handle::PartitionHandle;
+use chronik_storage::handle::{Offsets, PartitionHandle};
 use chronik_storage::partition::{Listeners, ReadBytes, ReadError};
 use chronik_storage::{BoxFuture, lock};
 use futures::FutureExt;
@@ -160,7 +160,7 @@ impl SharePartition {
         }
         for _ in 0..READS_MAX {
             let (offsets, is_first) = (self.log.offsets(), fetched.acquired.is_empty());
-            let end = if config.reads_committed { offsets.last_stable } else { offsets.high_watermark };
+            let end = readable_end(&offsets, config);
             if demand.records <= 0 || !is_first && fetched.bytes() >= max_bytes {
                 return Ok(fetched);
             }
@@ -238,8 +238,7 @@ impl SharePartition {
 
     /// Renews the lease if there are records to deliver and it has ended. Returns whether it does.
     pub fn prepare(&self, config: &ShareConfig) -> bool {
-        let offsets = self.log.offsets();
-        let end = if config.reads_committed { offsets.last_stable } else { offsets.high_watermark };
+        let end = readable_end(&self.log.offsets(), config);
         self.next_read(config, end).is_some() && !self.has_lease(true)
     }
 
@@ -284,6 +283,11 @@ impl SharePartition {
         }
         fetched.acquired.extend(acquired);
     }
+}
+
+/// The offset up to which the group may read, by its isolation level.
+fn readable_end(offsets: &Offsets, config: &ShareConfig) -> Offset {
+    if config.reads_committed { offsets.last_stable } else { offsets.high_watermark }
 }
 
 fn split(read: &ReadBytes) -> (Vec<Batch>, Vec<Bytes>) {

@@ -12,7 +12,7 @@ use chronik_core::metadata::tier::TierOwner;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::setting;
 use chronik_protocol::ids::Uuid;
-use chronik_tier::{Location, owners_key};
+use chronik_tier::{Location, Store, TierError, owners_key};
 use tokio::time::{Instant, sleep};
 
 use super::history::HistoryCheck;
@@ -41,6 +41,15 @@ pub(super) async fn watch(tier: Arc<Tier>) {
     }
 }
 
+/// Whether the store has the empty object with which the cluster has claimed it.
+pub(super) async fn has_owner_object(
+    store: &Store,
+    cluster_id: &str,
+    owner_id: Uuid,
+) -> Result<bool, TierError> {
+    Ok(store.owners(cluster_id).await?.contains(&owner_id.to_string()))
+}
+
 impl Tier {
     /// Whether the store is known to be this cluster's, and not ahead of it. Nothing is written or deleted otherwise.
     pub(super) fn may_write(&self) -> bool {
@@ -65,7 +74,7 @@ impl Tier {
         let Some(owner) = image.tier().owner.filter(|owner| owner.is_stored) else {
             return if self.metadata.leads() { self.claim(&image).await.map(|()| false) } else { Ok(false) };
         };
-        let is_owner = self.store.owners(&self.cluster_id).await?.contains(&owner.id.to_string());
+        let is_owner = has_owner_object(&self.store, &self.cluster_id, owner.id).await?;
         self.is_owner.store(is_owner, Ordering::Relaxed);
         is_owner.then_some(true).ok_or_else(|| {
             Failure::Other(format!(

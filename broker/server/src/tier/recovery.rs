@@ -9,6 +9,7 @@ use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_tier::Store;
 use tokio::time::sleep;
 
+use super::access::has_owner_object;
 use super::history::next_history;
 use crate::quorum::MetadataStore;
 
@@ -35,7 +36,7 @@ async fn catch_up(store: &Store, metadata: &MetadataStore, owner: TierOwner) -> 
     let has_store = store.settings().location.is_some();
     if has_store {
         ensure!(
-            store.owners(image.cluster_id()).await?.contains(&owner.id.to_string()),
+            has_owner_object(store, image.cluster_id(), owner.id).await?,
             "it lacks this cluster's objects"
         );
         let newest = store.newest_backup(image.cluster_id()).await?.map(|(backup, _)| backup);

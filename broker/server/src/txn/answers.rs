@@ -2,11 +2,11 @@
 //! by the next answer to a batch.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chronik_protocol::ids::{BrokerId, Uuid};
-use chronik_storage::BoxFuture;
+use chronik_storage::{BoxFuture, lock};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
@@ -39,7 +39,7 @@ impl Sessions {
         batch: TransactionBatch,
         begin: impl Fn(TransactionRequest) -> BoxFuture<'static, TransactionAnswer>,
     ) -> Result<TransactionAnswers, Unanswered> {
-        let session = self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(from).or_default().clone();
+        let session = lock(&self.0).entry(from).or_default().clone();
         let mut session = session.lock().await;
         if batch.is_first {
             *session = Session { id: batch.session, begun: JoinSet::new() };

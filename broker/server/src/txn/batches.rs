@@ -4,9 +4,10 @@
 //! some are missing, batches follow, even empty ones. So no request waits for another one that takes long.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use chronik_protocol::ids::{BrokerId, Uuid};
+use chronik_storage::lock;
 use tokio::sync::oneshot;
 
 use super::remote::{OtherBrokers, Unanswered};
@@ -49,7 +50,7 @@ impl Batches {
     }
 
     fn asked(&self) -> MutexGuard<'_, HashMap<BrokerId, PeerSession>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.asked)
     }
 
     /// Sends a request. Those to the same broker get there in the order of the calls.

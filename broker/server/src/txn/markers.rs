@@ -2,7 +2,7 @@
 //! retries as long as necessary. Then notifies the coordinator.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use chronik_coordinators::txn::{Call, Markers};
@@ -10,6 +10,7 @@ use chronik_core::log::EndMarker;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::plant;
 use chronik_protocol::ids::LeaderEpoch;
+use chronik_storage::lock;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
@@ -85,7 +86,7 @@ impl Writer {
     }
 
     fn current(&self) -> MutexGuard<'_, CurrentTasks> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.current)
     }
 
     /// Writes the markers for the decisions of the coordinator, which arrive together with the term in which they were made.

@@ -178,10 +178,12 @@ impl PartitionCopy {
         let state = lock(&self.state);
         let is_due =
             state.is_active && state.can_commit && state.retry_at.is_none_or(|at| at <= Instant::now());
-        is_due
-            && state.cursor.is_none()
-            && state.report.is_none()
-            && self.partition.copied_log(self.epoch).is_some_and(|log| log.high_watermark == log.end)
+        is_due && state.cursor.is_none() && state.report.is_none() && self.committed_log().is_some()
+    }
+
+    /// The copy's log, if it is committed up to its end.
+    fn committed_log(&self) -> Option<CopiedLog> {
+        self.partition.copied_log(self.epoch).filter(|log| log.high_watermark == log.end)
     }
 
     pub fn report(&self) -> Option<LinkReport> {
@@ -227,7 +229,7 @@ impl PartitionCopy {
     /// Stops fetching until the metadata has these aborts. They replace earlier ones, so the markers of those must be committed.
     pub fn store_aborts(&self, starts: BTreeSet<Offset>) {
         self.interrupt(None);
-        if self.partition.copied_log(self.epoch).is_some_and(|log| log.high_watermark == log.end) {
+        if self.committed_log().is_some() {
             lock(&self.state).report.get_or_insert(LinkReport::Aborts(starts));
         }
     }
@@ -240,8 +242,7 @@ impl PartitionCopy {
             Some(_) => return self.interrupt(None),
             None => {}
         }
-        let Some(log) = self.partition.copied_log(self.epoch).filter(|log| log.high_watermark == log.end)
-        else {
+        let Some(log) = self.committed_log() else {
             return;
         };
         let last = match self.last_batch(&log).await {
