@@ -70,7 +70,7 @@ impl Access {
         let Some(path) = &self.token_file else {
             return self.objection(caller).map_or(Ok(()), |why| Err(Denied::Forbidden(why)));
         };
-        let expected = read_token(path).map_err(Denied::Unavailable)?;
+        let expected = read_token(path).map_err(|e| Denied::Unavailable(e.to_string()))?;
         let Some(header) = caller.headers.get(header::AUTHORIZATION) else {
             return Err(Denied::Unauthenticated("the header `Authorization: Bearer TOKEN` is missing"));
         };
@@ -112,18 +112,29 @@ impl Access {
     }
 }
 
-/// The token in a file.
-pub fn read_token(path: &Path) -> Result<Vec<u8>, String> {
-    let unusable = |why: String| format!("the token file {} cannot be used: {why}", path.display());
-    let file = std::fs::File::open(path).map_err(|e| unusable(e.to_string()))?;
+/// Why a token file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum TokenError {
+    #[error("the token file {} cannot be used: {error}", path.display())]
+    Unreadable { path: PathBuf, error: std::io::Error },
+    #[error("the token file {} cannot be used: it is longer than {TOKEN_BYTES_MAX} bytes", path.display())]
+    TooLong { path: PathBuf },
+    #[error("the token file {} cannot be used: it is empty", path.display())]
+    Empty { path: PathBuf },
+}
+
+/// Reads the token from a file, without the white space around it.
+pub fn read_token(path: &Path) -> Result<Vec<u8>, TokenError> {
+    let unreadable = |error: std::io::Error| TokenError::Unreadable { path: path.to_owned(), error };
+    let file = std::fs::File::open(path).map_err(unreadable)?;
     let mut token = Vec::new();
-    file.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut token).map_err(|e| unusable(e.to_string()))?;
+    file.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut token).map_err(unreadable)?;
     if token.len() as u64 > TOKEN_BYTES_MAX {
-        return Err(unusable(format!("it is longer than {TOKEN_BYTES_MAX} bytes")));
+        return Err(TokenError::TooLong { path: path.to_owned() });
     }
     let token = token.trim_ascii().to_vec();
     // An empty token would give access to everybody.
-    if token.is_empty() { Err(unusable("it is empty".to_string())) } else { Ok(token) }
+    if token.is_empty() { Err(TokenError::Empty { path: path.to_owned() }) } else { Ok(token) }
 }
 
 /// Compares in constant time, so that the duration does not reveal the position of the first difference.

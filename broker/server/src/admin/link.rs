@@ -18,7 +18,7 @@ use super::audit::Details;
 use super::maintenance::{ask, parse_body};
 use super::{Admin, Failure};
 use crate::broker::Broker;
-use crate::link::LinkService;
+use crate::link::{CheckError, LinkService};
 
 /// Less than the time limit of the connection.
 const PREVIEW_LIMIT: Duration = Duration::from_secs(13);
@@ -88,8 +88,8 @@ pub async fn preview(
     let both =
         async { tokio::try_join!(links.check(&spec), async { Ok(links.preview(&name, &spec).await) }) };
     let late = format!("The source was not read within {} s. Select fewer topics.", PREVIEW_LIMIT.as_secs());
-    let (_, preview) =
-        tokio::time::timeout(PREVIEW_LIMIT, both).await.unwrap_or(Err(late)).map_err(refused)?;
+    let checked = tokio::time::timeout(PREVIEW_LIMIT, both).await.map_err(|_| refused(late))?;
+    let (_, preview) = checked.map_err(|e: CheckError| refused(e.to_string()))?;
     Ok((Extension(Details(json!(spec))), Json(preview.map_err(|e| refused(format!("{e:#}")))?)))
 }
 
@@ -104,7 +104,9 @@ pub async fn put(
     let source_cluster_id =
         match broker.metadata.image().link(&name).filter(|link| link.spec.connects_like(&spec)) {
             Some(link) => link.source_cluster_id.clone(),
-            None => links.check(&spec).await.map_err(|why| Failure::new(StatusCode::CONFLICT, why))?,
+            None => {
+                links.check(&spec).await.map_err(|e| Failure::new(StatusCode::CONFLICT, e.to_string()))?
+            }
         };
     change(broker, &name, LinkChange::Put { spec: Box::new(spec.clone()), source_cluster_id }).await?;
     tracing::info!(link = name, source = spec.source, topics = spec.topics, "a link is defined");

@@ -22,7 +22,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-pub use access::{Access, Caller, Denied, read_token};
+pub use access::{Access, Caller, Denied, TokenError, read_token};
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{ConnectInfo, Path, RawQuery, Request, State};

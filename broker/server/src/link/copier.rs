@@ -208,7 +208,7 @@ async fn find_leaders(copier: &Copier, source: &mut SourceClient, copies: &[&Arc
                 }
                 match topology.leader(topic, copy.source_id(), copy.partition.id.partition) {
                     Ok(leader) => found.push((copy, leader)),
-                    Err(why) => copy.interrupt(Some(why)),
+                    Err(e) => copy.interrupt(Some(e.to_string())),
                 }
             }
             copier.advance_epochs(source, &found).await;

@@ -64,7 +64,7 @@ impl Copier {
             None => BatchHeader::parse(&data.records.unwrap_or_default())
                 .map_err(|_| "The source does not send the copy's last batch.")?,
             Some(ResponseError::OffsetOutOfRange) => return Ok(()),
-            Some(error) => return Err(refusal(error, "Read")),
+            Some(error) => return Err(refusal(error, "Read").to_string()),
         };
         if first.base_offset < end && (first.record_count > 0 || first.has_producer()) {
             return Ok(());
@@ -97,7 +97,7 @@ impl Copier {
                 continue;
             };
             match ends.remove(&(copy.partition.topic.to_string(), id.partition)) {
-                Some(Err(why)) => copy.interrupt(Some(why)),
+                Some(Err(e)) => copy.interrupt(Some(e.to_string())),
                 Some(Ok((_, end))) if (0..log.end).contains(&end) => copy.fail(
                     format_args!("the source was truncated, and has no or other records at offset {end}, while the copy ends at {}", log.end),
                     DIVERGED_ADVICE,

@@ -125,7 +125,7 @@ async fn round(
         match ResponseError::try_from_code(data.error_code) {
             None => written.durable.extend(copy.answered(copier, connection, cursor, data).await?),
             Some(ResponseError::OffsetOutOfRange) => out_of_range.push((copy, cursor)),
-            Some(error) => copy.interrupt(Some(source::refusal(error, "Read"))),
+            Some(error) => copy.interrupt(Some(source::refusal(error, "Read").to_string())),
         }
     }
     if let Some(copy) = unserved {
@@ -140,7 +140,7 @@ async fn round(
         for (copy, cursor) in out_of_range {
             match starts.remove(&(copy.partition.topic.to_string(), copy.partition.id.partition)) {
                 Some(Ok(start)) => copy.out_of_range(cursor, start),
-                other => copy.interrupt(other.and_then(Result::err)),
+                other => copy.interrupt(other.and_then(Result::err).map(|e| e.to_string())),
             }
         }
     }

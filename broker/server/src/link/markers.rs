@@ -118,7 +118,9 @@ async fn removed_at_source(
         if from <= offset {
             let unsent = || "The source does not send the records of an open transaction.".to_owned();
             let error = ResponseError::try_from_code(data.error_code);
-            copy.interrupt(Some(error.map_or_else(unsent, |error| source::refusal(error, "Read"))));
+            copy.interrupt(Some(
+                error.map_or_else(unsent, |error| source::refusal(error, "Read").to_string()),
+            ));
             return Ok(None);
         }
         bytes_max = BYTES_MAX.min(bytes_max * 2);

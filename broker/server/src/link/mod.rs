@@ -45,6 +45,19 @@ use crate::quorum::MetadataStore;
 const CHECK_LIMIT: Duration = Duration::from_secs(5);
 const METADATA_UNAVAILABLE: &str = "The metadata of this cluster cannot be changed at the moment.";
 
+/// Why the brokers cannot use a source. See [`LinkService::check`].
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error("Broker {0} does not answer. Try again.")]
+    NoAnswer(BrokerId),
+    #[error("Broker {broker} cannot use the source: {why}")]
+    Unusable { broker: BrokerId, why: String },
+    #[error("The brokers reach different clusters at {addresses}.")]
+    DifferentClusters { addresses: String },
+    #[error("No broker is running.")]
+    NoBroker,
+}
+
 /// See the module's documentation.
 pub struct LinkService {
     broker_id: BrokerId,
@@ -154,19 +167,19 @@ impl LinkService {
     ///
     /// # Errors
     /// Which broker cannot, and why.
-    pub async fn check(&self, spec: &LinkSpec) -> Result<String, String> {
+    pub async fn check(&self, spec: &LinkSpec) -> Result<String, CheckError> {
         let mut found: Option<String> = None;
         let answers =
             self.ask_all(LinkRequest::Check(Box::new(spec.clone())), CHECK_LIMIT + Duration::from_secs(1));
         for (id, answer) in answers.await {
             let Some(LinkResponse::Checked(checked)) = answer else {
-                return Err(format!("Broker {id} does not answer. Try again."));
+                return Err(CheckError::NoAnswer(id));
             };
-            let cluster_id = checked.map_err(|why| format!("Broker {id} cannot use the source: {why}"))?;
+            let cluster_id = checked.map_err(|why| CheckError::Unusable { broker: id, why })?;
             if found.replace(cluster_id.clone()).is_some_and(|other| other != cluster_id) {
-                return Err(format!("The brokers reach different clusters at {}.", spec.source));
+                return Err(CheckError::DifferentClusters { addresses: spec.source.clone() });
             }
         }
-        found.ok_or_else(|| "No broker is running.".to_owned())
+        found.ok_or(CheckError::NoBroker)
     }
 }

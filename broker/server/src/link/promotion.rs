@@ -11,7 +11,7 @@ use chronik_storage::clock::now_ms;
 use tokio::time::Instant;
 
 use super::LinkService;
-use super::source::{Leader, Position, SourceClient, SourceOffsets, Topology};
+use super::source::{Leader, Position, SourceClient, SourceOffsets, TopicError, Topology};
 use super::status::Progress;
 use crate::peer::message::link::{ControllerReport, GroupOffset};
 
@@ -86,9 +86,10 @@ impl Promotion {
             for (partition, _) in (0..).zip(&topic.partitions) {
                 let (key, id) =
                     ((topic.name.to_string(), partition), TopicIdPartition { topic_id: topic.id, partition });
-                let checked = topology.leader(&topic.name, linked.source_id, partition).and_then(|leader| {
-                    let [stable_end, end] = [&stable_ends, &ends].map(|all| all.get(&key).cloned().unwrap_or(Err("Its end is unknown.".to_owned())));
-                    let (stable_end, end) = (stable_end?, end?);
+                let leader = topology.leader(&topic.name, linked.source_id, partition);
+                let checked = leader.map_err(|e| e.to_string()).and_then(|leader| {
+                    let [stable_end, end] = [&stable_ends, &ends].map(|all| all.get(&key).cloned().unwrap_or(Err(TopicError::UnknownEnd)));
+                    let (stable_end, end) = (stable_end.map_err(|e| e.to_string())?, end.map_err(|e| e.to_string())?);
                     now.leaders.push(leader);
                     now.ends.insert(key, end);
                     match progress.partitions.get(&id) {

@@ -19,8 +19,8 @@ use chronik_protocol::record_batch::BatchHeader;
 use chronik_storage::clock::{now_ms, steady_ms};
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::lock;
-use chronik_storage::partition::Partition;
 use chronik_storage::partition::replica::CopiedLog;
+use chronik_storage::partition::{Partition, ReadError};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use tokio::time::{Instant, timeout};
 
@@ -75,6 +75,17 @@ struct State {
     newest_ms: Option<i64>,
     /// The copy has all tombstones that were written before this.
     up_to_date_ms: Option<i64>,
+}
+
+/// Why the last batch of a copy cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum LastBatchError {
+    #[error("Its last batch cannot be read here: it is missing.")]
+    Missing,
+    #[error("Its last batch cannot be read here: {0}.")]
+    Unreadable(ReadError),
+    #[error("Its last batch cannot be read here: the disk or the tier does not answer.")]
+    TimedOut,
 }
 
 /// Where the next fetch begins.
@@ -247,7 +258,7 @@ impl PartitionCopy {
         };
         let last = match self.last_batch(&log).await {
             Ok(last) => last,
-            Err(why) => return self.interrupt(Some(why)),
+            Err(e) => return self.interrupt(Some(e.to_string())),
         };
         let mut state = lock(&self.state);
         state.last = last;
@@ -269,7 +280,7 @@ impl PartitionCopy {
     }
 
     /// The header of the copy's last batch; `None` if that was deleted. It may be in the tier only.
-    async fn last_batch(&self, log: &CopiedLog) -> Result<Option<BatchHeader>, String> {
+    async fn last_batch(&self, log: &CopiedLog) -> Result<Option<BatchHeader>, LastBatchError> {
         let known = lock(&self.state).last.filter(|last| last.next_offset() == log.end);
         if known.is_some() || log.start >= log.end {
             return Ok(known);
@@ -277,15 +288,13 @@ impl PartitionCopy {
         Ok(BatchHeader::parse(&self.read_last(log.end).await?).ok())
     }
 
-    async fn read_last(&self, end: Offset) -> Result<Bytes, String> {
-        let why =
-            match timeout(READ_LIMIT, PartitionHandle::read(&*self.partition, end - 1, end, 1, true)).await {
-                Ok(Ok(mut read)) if !read.is_empty() => return Ok(read.pieces.swap_remove(0)),
-                Ok(Ok(_)) => "it is missing".to_owned(),
-                Ok(Err(e)) => e.to_string(),
-                Err(_) => "the disk or the tier does not answer".to_owned(),
-            };
-        Err(format!("Its last batch cannot be read here: {why}."))
+    async fn read_last(&self, end: Offset) -> Result<Bytes, LastBatchError> {
+        match timeout(READ_LIMIT, PartitionHandle::read(&*self.partition, end - 1, end, 1, true)).await {
+            Ok(Ok(mut read)) if !read.is_empty() => Ok(read.pieces.swap_remove(0)),
+            Ok(Ok(_)) => Err(LastBatchError::Missing),
+            Ok(Err(e)) => Err(LastBatchError::Unreadable(e)),
+            Err(_) => Err(LastBatchError::TimedOut),
+        }
     }
 
     pub fn set_source_compaction(&self, compaction: SourceCompaction) {

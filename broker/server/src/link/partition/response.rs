@@ -153,7 +153,8 @@ impl PartitionCopy {
         if matches!(selected, Err(Mismatch::Differs(_)))
             && self.partition.copied_log(self.epoch)?.start < cursor.end
         {
-            let last = self.read_last(cursor.end).await.map_err(|why| self.interrupt(Some(why))).ok()?;
+            let last =
+                self.read_last(cursor.end).await.map_err(|e| self.interrupt(Some(e.to_string()))).ok()?;
             if let Some(rest) = spawn_blocking(move || rebuilt::after(&last, &fetched)).await.ok()? {
                 selected =
                     new_batches(&rest, cursor.end, None).map(|new| NewBatches { is_verified: true, ..new });

@@ -36,7 +36,7 @@ const PEEK_BYTES: i32 = 16 << 10;
 const FETCH_BY_ID: i16 = 13;
 
 /// Offsets by topic and partition, or why they are unknown.
-pub(super) type Offsets<T = Offset> = BTreeMap<(String, i32), Result<T, String>>;
+pub(super) type Offsets<T = Offset> = BTreeMap<(String, i32), Result<T, TopicError>>;
 
 /// The leader of a partition of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,18 +73,35 @@ pub(super) fn topic_name(name: &str) -> TopicName {
     TopicName(name.to_owned().into())
 }
 
-/// Describes the error of a topic, with the next step. `right` is what the request needs.
-pub(super) fn refusal(error: ResponseError, right: &str) -> String {
+/// Why a topic or partition of the source cannot be read, with the next step.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum TopicError {
+    #[error("The source refuses it. Allow the link's user {operation} on this topic there.")]
+    NotAuthorized { operation: &'static str },
+    #[error(
+        "The source does not have it. If it was deleted there, delete it here too, or promote it by force."
+    )]
+    Unknown,
+    #[error("It was deleted and created again on the source.")]
+    Recreated,
+    #[error("Partition {0} has no leader on the source.")]
+    NoLeader(i32),
+    #[error("Its end is unknown.")]
+    UnknownEnd,
+    #[error("The source answers {}. The link tries again.", error_name(error.code()))]
+    Other { error: ResponseError },
+}
+
+/// Interprets the source's error for a topic. `operation` is the ACL operation that the request needs.
+pub(super) fn refusal(error: ResponseError, operation: &'static str) -> TopicError {
     match error {
-        ResponseError::TopicAuthorizationFailed => format!("The source refuses it. Allow the link's user {right} on this topic there."),
-        ResponseError::UnknownTopicOrPartition | ResponseError::UnknownTopicId => {
-            "The source does not have it. If it was deleted there, delete it here too, or promote it by force.".to_owned()
-        }
-        error => format!("The source answers {}. The link tries again.", error_name(error.code())),
+        ResponseError::TopicAuthorizationFailed => TopicError::NotAuthorized { operation },
+        ResponseError::UnknownTopicOrPartition | ResponseError::UnknownTopicId => TopicError::Unknown,
+        error => TopicError::Other { error },
     }
 }
 
-fn offset_or_refusal(offset: Offset, code: i16) -> Result<Offset, String> {
+fn offset_or_refusal(offset: Offset, code: i16) -> Result<Offset, TopicError> {
     ResponseError::try_from_code(code).map_or(Ok(offset), |e| Err(refusal(e, "Describe")))
 }
 
@@ -189,15 +206,15 @@ impl Topology {
     }
 
     /// The leader of a partition, if its topic still has this id.
-    pub fn leader(&self, topic: &str, id: Option<Uuid>, partition: i32) -> Result<Leader, String> {
+    pub fn leader(&self, topic: &str, id: Option<Uuid>, partition: i32) -> Result<Leader, TopicError> {
         let unknown = ResponseError::UnknownTopicOrPartition;
         let topic = self.topics.get(topic).map_or(Err(unknown), |it| it.as_ref().map_err(|e| *e));
         let topic = topic.map_err(|error| refusal(error, "Describe"))?;
         if topic.id.zip(id).is_some_and(|(now, then)| now != then) {
-            return Err("It was deleted and created again on the source.".to_owned());
+            return Err(TopicError::Recreated);
         }
         let leader = topic.partitions.get(&partition).ok_or_else(|| refusal(unknown, "Describe"))?;
-        leader.clone().ok_or_else(|| format!("Partition {partition} has no leader on the source."))
+        leader.clone().ok_or(TopicError::NoLeader(partition))
     }
 }
 

@@ -39,7 +39,7 @@ impl SourceClient {
                     id: None,
                     partitions: 0,
                     starts: Vec::new(),
-                    settings: Err(refusal(*error, "Describe")),
+                    settings: Err(refusal(*error, "Describe").to_string()),
                 },
             };
             source.topics.insert(name.clone(), topic);
@@ -146,7 +146,7 @@ impl SourceClient {
                 });
                 let settings = match ResponseError::try_from_code(result.error_code) {
                     None => Ok(settings.collect()),
-                    Some(error) => Err(refusal(error, "DescribeConfigs")),
+                    Some(error) => Err(refusal(error, "DescribeConfigs").to_string()),
                 };
                 found.insert(result.resource_name.to_string(), settings);
             }
@@ -223,7 +223,7 @@ impl SourceClient {
             found.extend(
                 fetched
                     .filter(|(_, data)| data.error_code == denied.code())
-                    .map(|(topic, _)| (topic, refusal(denied, "Read"))),
+                    .map(|(topic, _)| (topic, refusal(denied, "Read").to_string())),
             );
         }
         Ok(found)
