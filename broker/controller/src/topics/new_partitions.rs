@@ -1,0 +1,153 @@
+//! Adds partitions to topics that exist (CreatePartitions).
+
+use chronik_core::internal_topics::SHARE_STATE_TOPIC;
+use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_protocol::ids::BrokerId;
+use kafka_protocol::error::ResponseError;
+
+use super::capacity::Capacity;
+use super::creation::{NewPartition, assigned_partition};
+use super::{Admit, TopicResults, duplicate, reject, repeated};
+use crate::ControllerError;
+use crate::placement::{MAX_PARTITIONS_PER_REQUEST, place};
+
+/// A request to add partitions to a topic (CreatePartitions).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewPartitions {
+    pub name: String,
+    /// The new total.
+    pub count: i32,
+    /// The replicas of each added partition, the preferred leader first.
+    pub assignments: Option<Vec<Vec<BrokerId>>>,
+}
+
+/// Adds partitions to topics; for each topic either all of them or none.
+pub fn create_partitions(
+    image: &MetadataImage,
+    topics: &[NewPartitions],
+    validate_only: bool,
+) -> (Vec<MetadataRecord>, TopicResults<()>) {
+    create_partitions_within(image, topics, validate_only, &|_| Ok(()))
+}
+
+/// Like [`create_partitions`], within a quota.
+pub fn create_partitions_within(
+    image: &MetadataImage,
+    topics: &[NewPartitions],
+    validate_only: bool,
+    admit: Admit<'_>,
+) -> (Vec<MetadataRecord>, TopicResults<()>) {
+    let repeated = repeated(topics.iter().map(|t| t.name.as_str()));
+    let mut capacity = Capacity::of(image);
+    let mut records = Vec::new();
+    let mut answers = Vec::new();
+    for topic in topics {
+        let result = if repeated.contains(topic.name.as_str()) {
+            duplicate()
+        } else if let Some(linked) = image.topic(&topic.name).and_then(|topic| topic.active_link()) {
+            reject(ResponseError::PolicyViolation, linked.refusal())
+        } else {
+            grow_topic(image, topic).and_then(|new| {
+                if records.len() + new.len() > MAX_PARTITIONS_PER_REQUEST {
+                    let message = "Excessively large number of partitions per request.";
+                    return reject(ResponseError::PolicyViolation, message);
+                }
+                let rest = capacity.with(&new)?;
+                admit(new.len())?;
+                capacity = rest;
+                records.extend(new);
+                Ok(())
+            })
+        };
+        answers.push((topic.name.clone(), result));
+    }
+    (if validate_only { Vec::new() } else { records }, answers)
+}
+
+pub(crate) fn grow_topic(
+    image: &MetadataImage,
+    request: &NewPartitions,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let Some(topic) = image.topic(&request.name) else {
+        // The error code is sufficient; Kafka sends no message either.
+        return reject(ResponseError::UnknownTopicOrPartition, "");
+    };
+    let now = topic.partitions.len();
+    let count = usize::try_from(request.count).unwrap_or(0);
+    if count == now {
+        return reject(ResponseError::InvalidPartitions, format!("Topic already has {now} partition(s)."));
+    }
+    if count < now {
+        let message = format!(
+            "The topic {} currently has {now} partition(s); {} would not be an increase.",
+            topic.name, request.count
+        );
+        return reject(ResponseError::InvalidPartitions, message);
+    }
+    if request.name == SHARE_STATE_TOPIC {
+        let message =
+            "With more partitions of this topic, share groups would not find their state, and skip records.";
+        return reject(ResponseError::PolicyViolation, message);
+    }
+    let added = count - now;
+    if added > MAX_PARTITIONS_PER_REQUEST {
+        return reject(ResponseError::PolicyViolation, "Excessively large number of partitions per request.");
+    }
+    let factor = topic.partitions.first().map_or(1, |p| p.target().len());
+    let partitions: Vec<NewPartition> = match &request.assignments {
+        Some(given) if given.len() != added => {
+            let message = format!(
+                "Attempted to add {added} additional partition(s), but only {} assignment(s) were specified.",
+                given.len()
+            );
+            return reject(ResponseError::InvalidReplicaAssignment, message);
+        }
+        Some(given) => {
+            let number = |at: usize| i32::try_from(now + at).unwrap_or(i32::MAX);
+            let mut factor = Some(factor);
+            let each = given.iter().enumerate();
+            each.map(|(at, replicas)| assigned_partition(image, number(at), replicas, &mut factor))
+                .collect::<Result<_, _>>()?
+        }
+        None => {
+            let factor = i16::try_from(factor).unwrap_or(i16::MAX);
+            let placed = place(image, now, added, factor, topic.id.0.as_u128())?;
+            placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas)).collect()
+        }
+    };
+    let numbers = i32::try_from(now).unwrap_or(i32::MAX)..;
+    Ok(numbers.zip(partitions).map(|(number, p)| p.record(topic.id, number)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{apply, cluster, topic, with_topics};
+
+    #[test]
+    fn topics_grow_but_never_shrink() {
+        let image = with_topics(&cluster(&[(1, None)]), &[topic("t", 2)]);
+        let grow = |name: &str, count, given: Option<&[&[i32]]>| {
+            let each = |r: &&[i32]| r.iter().copied().map(BrokerId).collect();
+            let assignments = given.map(|g| g.iter().map(each).collect());
+            let request = [NewPartitions { name: name.to_string(), count, assignments }];
+            let (records, mut answers) = create_partitions(&image, &request, false);
+            answers.remove(0).1.map(|()| records).map_err(|e| (e.code, e.message))
+        };
+        use ResponseError::*;
+        let cases = [
+            (grow("t", 2, None), InvalidPartitions, "Topic already has 2 partition(s)."),
+            (grow("t", -1, None), InvalidPartitions, "has 2 partition(s); -1 would not be an increase."),
+            (grow("u", 3, None), UnknownTopicOrPartition, ""),
+            (grow("t", 4, Some(&[&[1]])), InvalidReplicaAssignment, "only 1 assignment(s)"),
+            (grow("t", 3, Some(&[&[9]])), InvalidReplicaAssignment, "broker 9"),
+            (grow("t", 20_000, None), PolicyViolation, "Excessively large"),
+        ];
+        for (result, code, words) in cases {
+            let (found, why) = result.unwrap_err();
+            assert!(found == code && why.contains(words), "{found:?} {why}");
+        }
+        let grown = apply(&image, &grow("t", 5, None).unwrap());
+        assert_eq!(grown.topic("t").unwrap().partitions.len(), 5);
+    }
+}
