@@ -111,23 +111,9 @@ pub fn register_broker(
     image: &MetadataImage,
     request: &Registration,
 ) -> Result<(Vec<MetadataRecord>, Option<BrokerEpoch>), ControllerError> {
-    let reject = |message: String| ControllerError::new(ResponseError::DuplicateBrokerRegistration, message);
-    if image.cluster_id() != request.cluster_id {
-        return Err(ControllerError::new(
-            ResponseError::InconsistentClusterId,
-            format!("Expected cluster ID {}, but got cluster ID {}", image.cluster_id(), request.cluster_id),
-        ));
-    }
+    check_identity(image, request)?;
     let id = request.broker_id;
     let disks = [request.disk_uuid, request.wal_disk_uuid];
-    if let Some(disk) = disks.into_iter().find(|d| image.is_retired(*d)) {
-        return Err(reject(format!("disk {disk} was replaced or retired and must not be used again")));
-    }
-    for other in image.brokers().values().filter(|b| b.broker_id != id) {
-        if let Some(disk) = disks.into_iter().find(|d| [other.disk_uuid, other.wal_disk_uuid].contains(d)) {
-            return Err(reject(format!("disk {disk} belongs to broker {}, not to {id}", other.broker_id)));
-        }
-    }
 
     let before = image.broker(id);
     if let Some(same) = before.filter(|b| b.incarnation == request.incarnation) {
@@ -140,7 +126,7 @@ pub fn register_broker(
     if let Some(b) = before.filter(|_| disk_lost) {
         let count = count_only_here(image, id);
         if count > 0 {
-            return Err(reject(format!(
+            return Err(duplicate_registration(format!(
                 "broker {id} registers without its disks {} (data) and {} (WAL), which hold the only copy of {count} partitions. Restore them, or run `chronik cluster give-up --broker {id}`",
                 b.disk_uuid, b.wal_disk_uuid
             )));
@@ -186,7 +172,51 @@ pub fn register_broker(
 
     let next = i64::try_from(image.offset()).unwrap_or(i64::MAX).saturating_add(1);
     let broker_epoch = BrokerEpoch(next.max(before.map_or(0, |b| b.broker_epoch.0.saturating_add(1))));
-    records.push(MetadataRecord::RegisterBroker {
+    records.extend(registration_records(image, request, broker_epoch));
+    if alone {
+        records.push(MetadataRecord::UnfenceBroker { broker_id: id, broker_epoch });
+    }
+    Ok((records, Some(broker_epoch)))
+}
+
+fn duplicate_registration(message: String) -> ControllerError {
+    ControllerError::new(ResponseError::DuplicateBrokerRegistration, message)
+}
+
+/// Checks that the broker belongs to this cluster, and that its disks are neither retired nor another broker's.
+fn check_identity(image: &MetadataImage, request: &Registration) -> Result<(), ControllerError> {
+    if image.cluster_id() != request.cluster_id {
+        return Err(ControllerError::new(
+            ResponseError::InconsistentClusterId,
+            format!("Expected cluster ID {}, but got cluster ID {}", image.cluster_id(), request.cluster_id),
+        ));
+    }
+    let id = request.broker_id;
+    let disks = [request.disk_uuid, request.wal_disk_uuid];
+    if let Some(disk) = disks.into_iter().find(|d| image.is_retired(*d)) {
+        return Err(duplicate_registration(format!(
+            "disk {disk} was replaced or retired and must not be used again"
+        )));
+    }
+    for other in image.brokers().values().filter(|b| b.broker_id != id) {
+        if let Some(disk) = disks.into_iter().find(|d| [other.disk_uuid, other.wal_disk_uuid].contains(d)) {
+            return Err(duplicate_registration(format!(
+                "disk {disk} belongs to broker {}, not to {id}",
+                other.broker_id
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The records that describe the broker itself, as far as the feature level allows them.
+fn registration_records(
+    image: &MetadataImage,
+    request: &Registration,
+    broker_epoch: BrokerEpoch,
+) -> Vec<MetadataRecord> {
+    let id = request.broker_id;
+    let mut records = vec![MetadataRecord::RegisterBroker {
         broker_id: id,
         broker_epoch,
         incarnation: request.incarnation,
@@ -194,17 +224,14 @@ pub fn register_broker(
         wal_disk_uuid: request.wal_disk_uuid,
         listeners: request.listeners.clone(),
         rack: request.rack.clone(),
-    });
+    }];
     if let Some(dir) = request.log_dir.clone().filter(|_| image.feature_level() >= MAINTENANCE_LEVEL) {
         records.push(MetadataRecord::LogDir { broker_id: id, broker_epoch, dir });
     }
     if let Some(start) = request.start.filter(|_| image.feature_level() >= INTEGRITY_LEVEL) {
         records.push(MetadataRecord::DiskStart { disk_uuid: request.disk_uuid, start });
     }
-    if alone {
-        records.push(MetadataRecord::UnfenceBroker { broker_id: id, broker_epoch });
-    }
-    Ok((records, Some(broker_epoch)))
+    records
 }
 
 /// Changes the addresses or the rack of a running broker. No epoch changes, nothing is fenced, and no leader moves.
