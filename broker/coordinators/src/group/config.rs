@@ -1,7 +1,7 @@
 //! The settings of the group coordinator. The comments give Kafka's names.
 
 /// The broker's settings. Those that begin with `consumer` apply to the consumer protocol (KIP-848), and groups can
-/// override some of them ([`super::configs`]).
+/// override some of them ([`super::overrides`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupConfig {
     /// `group.min.session.timeout.ms`

@@ -8,7 +8,6 @@
 mod classic;
 mod classic_requests;
 mod config;
-mod configs;
 mod consumer;
 mod context;
 mod describe;
@@ -16,6 +15,7 @@ mod embedded;
 mod expiry;
 pub mod lag;
 mod offsets;
+mod overrides;
 mod record;
 mod share;
 #[cfg(test)]

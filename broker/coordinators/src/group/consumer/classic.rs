@@ -24,7 +24,7 @@ use super::super::context::{Context, own};
 use super::super::embedded::{self, Subscription};
 use super::super::record::{ClassicValue, ConsumerMemberValue, ConsumerRecord, MemberState};
 use super::super::timers::Timer;
-use super::super::{Caller, Group, Groups, MigrationPolicy, configs};
+use super::super::{Caller, Group, Groups, MigrationPolicy, overrides};
 use super::update::{GroupUpdate, MemberUpdate, TargetMode, commit_update};
 use super::{ConsumerGroup, Member, Refusal, STATIC_LEAVE_EPOCH, leave, migrate};
 
@@ -233,7 +233,7 @@ impl ConsumerGroup {
         self.epoch > self.assignment_epoch
             && self.is_assignment_due(
                 ctx.now_ms,
-                configs::assignment_interval_ms(ctx.image, ctx.config, &self.id),
+                overrides::assignment_interval_ms(ctx.image, ctx.config, &self.id),
             )
             && self.members.values().all(cannot_assign)
     }

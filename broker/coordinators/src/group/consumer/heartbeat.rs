@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::super::context::{Context, own};
 use super::super::record::{ConsumerRecord, Partitions};
-use super::super::{Caller, Group, GroupRecord, Groups, configs, record};
+use super::super::{Caller, Group, GroupRecord, Groups, overrides, record};
 use super::member::updated_metadata;
 use super::request::{self, LEAVE_EPOCH};
 use super::update::{GroupUpdate, MemberUpdate, NewGroup, TargetMode, commit_update};
@@ -59,7 +59,7 @@ fn update_member(
     let member = commit_update(ctx, groups, (id, &member_id), created, result)?;
     let response = ConsumerGroupHeartbeatResponse::default()
         .with_member_epoch(member.current.epoch)
-        .with_heartbeat_interval_ms(configs::heartbeat_interval_ms(ctx.image, ctx.config, id))
+        .with_heartbeat_interval_ms(overrides::heartbeat_interval_ms(ctx.image, ctx.config, id))
         .with_assignment(sends_assignment.then(|| request::assignment(&member.current.assigned)));
     Ok(response.with_member_id(Some(member_id)))
 }

@@ -42,7 +42,7 @@ pub(super) use offsets::CommitCheck;
 use super::context::Context;
 use super::record::{ConsumerRecord, EpochValue, MemberState, PartitionEpochs, Partitions, RegexValue};
 use super::timers::Timer;
-use super::{GroupRecord, configs};
+use super::{GroupRecord, overrides};
 
 /// The epoch of a static member that has left temporarily.
 const STATIC_LEAVE_EPOCH: i32 = -2;
@@ -314,7 +314,7 @@ impl ConsumerGroup {
     fn renew_session(&self, ctx: &mut Context<'_>, id: &StrBytes, member: &Member) {
         let timeout_ms = match &member.metadata.classic {
             Some(classic) => classic.session_timeout_ms,
-            None => configs::session_timeout_ms(ctx.image, ctx.config, &self.id),
+            None => overrides::session_timeout_ms(ctx.image, ctx.config, &self.id),
         };
         ctx.schedule(Timer::Session(self.id.clone(), id.clone()), timeout_ms);
     }

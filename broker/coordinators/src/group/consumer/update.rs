@@ -8,7 +8,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, own};
 use super::super::record::{ConsumerMemberValue, ConsumerRecord, CurrentValue, Partitions, RegexValue};
-use super::super::{Caller, Group, GroupConfig, GroupRecord, Groups, configs};
+use super::super::{Caller, Group, GroupConfig, GroupRecord, Groups, overrides};
 use super::heartbeat::not_found;
 use super::reconcile::Reconciling;
 use super::target::{self, Target};
@@ -217,7 +217,7 @@ impl<'a> GroupUpdate<'a, '_> {
         let group = self.group;
         // Evaluated last, so that heartbeats without changes do not look up the setting.
         let is_due =
-            || group.is_assignment_due(*now_ms, configs::assignment_interval_ms(image, config, &group.id));
+            || group.is_assignment_due(*now_ms, overrides::assignment_interval_ms(image, config, &group.id));
         if mode == TargetMode::Refresh && epoch > group.assignment_epoch && is_due() {
             return target::assign(
                 updated,
