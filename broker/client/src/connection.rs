@@ -40,9 +40,9 @@ pub(crate) const CLIENT_ID: &str = "chronik";
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 /// Servers close connections without requests, but none so soon.
-const IDLE: Duration = Duration::from_millis(500);
+const CHECK_AFTER_IDLE: Duration = Duration::from_millis(500);
 /// How long to look for the end of an idle connection.
-const LOOK: Duration = Duration::from_millis(1);
+const CLOSE_CHECK_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// A request that this client supports.
 pub trait RequestVersion: Request {
@@ -186,12 +186,12 @@ impl Connection {
 
     /// Whether the next call needs a new connection, because this one is broken or the server has closed it while it was idle.
     pub(super) async fn has_ended(&mut self) -> bool {
-        self.broken || self.last_call.elapsed() > IDLE && self.is_closed().await
+        self.broken || self.last_call.elapsed() > CHECK_AFTER_IDLE && self.is_closed().await
     }
 
     async fn is_closed(&mut self) -> bool {
         // No response is expected, so whatever can be read is the end, or an error.
-        timeout(LOOK, self.stream.read(&mut [0])).await.is_ok()
+        timeout(CLOSE_CHECK_TIMEOUT, self.stream.read(&mut [0])).await.is_ok()
     }
 
     /// The versions of an API that the server supports.

@@ -50,9 +50,9 @@ pub fn check_assignment(
 /// Running brokers that may get replicas, ordered so that neighbours are in different racks where possible.
 fn candidates(image: &MetadataImage) -> Vec<(BrokerId, Option<&str>)> {
     // Impaired brokers count as stopped ones, unless there are no others.
-    let is_well = |b: &BrokerRegistration| b.is_active() && b.impairment.is_none();
-    let has_well = image.uncordoned().any(is_well);
-    let usable = image.uncordoned().filter(|b| if has_well { is_well(b) } else { b.is_active() });
+    let is_healthy = |b: &BrokerRegistration| b.is_active() && b.impairment.is_none();
+    let has_healthy = image.uncordoned().any(is_healthy);
+    let usable = image.uncordoned().filter(|b| if has_healthy { is_healthy(b) } else { b.is_active() });
     let mut racks: std::collections::BTreeMap<Option<&str>, Vec<BrokerId>> = Default::default();
     for broker in usable {
         racks.entry(broker.rack.as_deref()).or_default().push(broker.broker_id);

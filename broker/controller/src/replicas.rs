@@ -12,7 +12,7 @@ use super::ControllerError;
 
 /// The most partitions that the controller changes by itself in one entry of the log. It must have reached the other voters
 /// before the next heartbeat of the quorum is due.
-pub const PART: usize = 1_000;
+pub const ENTRY_PARTITIONS_MAX: usize = 1_000;
 
 /// The partition with these in-sync replicas. While there are fewer than `min.insync.replicas`, nothing is committed, so
 /// whoever leaves then has all that is, and stays eligible to lead (KIP-966).
@@ -35,7 +35,7 @@ fn with_former(p: &PartitionImage, mut next: PartitionImage) -> PartitionImage {
 }
 
 /// The partition without relying on any record of this replica, which is not in the ISR.
-pub(super) fn without_copy(mut p: PartitionImage, id: BrokerId) -> PartitionImage {
+pub(super) fn without_records_of(mut p: PartitionImage, id: BrokerId) -> PartitionImage {
     p.elr.retain(|other| *other != id);
     p.early_acks.reduce(id, Kept::Nothing);
     p
@@ -165,7 +165,7 @@ pub(super) fn elect_missing(
     image: &MetadataImage,
     may_lead: impl Fn(BrokerId) -> bool,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    partition_changes(all_partitions(image), PART, |(_, _, p)| {
+    partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX, |(_, _, p)| {
         (p.leader == NO_LEADER).then(|| (with_leader(p.clone(), &may_lead), false))
     })
 }

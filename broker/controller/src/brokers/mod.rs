@@ -28,8 +28,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::replicas::{
-    PART, all_partitions, elect_missing, is_active, partition_changes, unclean_election, with_isr,
-    with_leader, without_copy,
+    ENTRY_PARTITIONS_MAX, all_partitions, elect_missing, is_active, partition_changes, unclean_election,
+    with_isr, with_leader, without_records_of,
 };
 
 /// The registration request of a broker that has started and has recovered its logs.
@@ -82,7 +82,7 @@ pub(super) fn check_epoch(
 }
 
 /// How many partitions exist on this broker only, as far as is known.
-fn count_only_here(image: &MetadataImage, id: BrokerId) -> usize {
+fn count_partitions_only_on(image: &MetadataImage, id: BrokerId) -> usize {
     let is_only_here = |p: &PartitionImage| {
         let elsewhere = p.isr.iter().chain(&p.elr).any(|replica| *replica != id);
         p.replicas.contains(&id) && !elsewhere
@@ -96,7 +96,7 @@ fn first_part(
     broker_id: BrokerId,
     mut changes: Vec<MetadataRecord>,
 ) -> Vec<MetadataRecord> {
-    changes.truncate(PART);
+    changes.truncate(ENTRY_PARTITIONS_MAX);
     if let Some(broker) = image.broker(broker_id).filter(|broker| broker.is_active()) {
         changes.insert(0, MetadataRecord::BeginFencing { broker_id, broker_epoch: broker.broker_epoch });
     }
@@ -124,7 +124,7 @@ pub fn register_broker(
     // A lost WAL disk counts as a lost data disk: its records were not all in segments yet.
     let disk_lost = before.is_some_and(|b| [b.disk_uuid, b.wal_disk_uuid] != disks);
     if let Some(b) = before.filter(|_| disk_lost) {
-        let count = count_only_here(image, id);
+        let count = count_partitions_only_on(image, id);
         if count > 0 {
             return Err(duplicate_registration(format!(
                 "broker {id} registers without its disks {} (data) and {} (WAL), which hold the only copy of {count} partitions. Restore them, or run `chronik cluster give-up --broker {id}`",
@@ -138,7 +138,7 @@ pub fn register_broker(
 
     // The only broker is the controller itself, whose metadata is the newest there is.
     let alone = image.brokers().keys().all(|other| *other == id);
-    let limit = if alone { usize::MAX } else { PART + 1 };
+    let limit = if alone { usize::MAX } else { ENTRY_PARTITIONS_MAX + 1 };
     let mut is_clean = before.map(|b| b.incarnation) == request.clean_stop;
     plant!(CrashedReplicaLeads => is_clean = true);
     let mut unclean = Vec::new();
@@ -154,9 +154,10 @@ pub fn register_broker(
         let is_damaged = request.damaged.get(&topic.id).is_some_and(|numbers| numbers.contains(&number));
         let have_others = next.has_candidate_besides(id) || !p.is_candidate(id);
         // Even a replica that was out of sync may have more than a backup.
-        let has_copies = || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
-        if disk_lost || (is_damaged && have_others) || (request.is_restored && has_copies()) {
-            next = without_copy(next, id);
+        let has_other_replicas =
+            || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
+        if disk_lost || (is_damaged && have_others) || (request.is_restored && has_other_replicas()) {
+            next = without_records_of(next, id);
         } else if is_damaged {
             next.early_acks = EarlyAcks::default();
             // Replicas that were out of sync may have what it has lost.
@@ -165,7 +166,7 @@ pub fn register_broker(
         let may_lead = |other| if other == id { alone } else { is_active(image, other) };
         Some((with_leader(next, may_lead), alone && p.leader == id))
     })?;
-    if !alone && changes.len() > PART {
+    if !alone && changes.len() > ENTRY_PARTITIONS_MAX {
         return Ok((first_part(image, id, changes), None));
     }
     records.extend(unclean.into_iter().chain(changes));
@@ -283,7 +284,7 @@ pub fn fence_broker(
     if image.broker(broker_id).is_none_or(|b| b.fenced) {
         return Ok((Vec::new(), true));
     }
-    let mut records = partition_changes(all_partitions(image), PART + 1, |(topic, _, p)| {
+    let mut records = partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX + 1, |(topic, _, p)| {
         if !p.isr.contains(&broker_id) {
             return None;
         }
@@ -291,7 +292,7 @@ pub fn fence_broker(
         let next = with_isr(topic, p, others);
         Some((with_leader(next, |id| !is_gone(&id) && is_active(image, id)), false))
     })?;
-    if records.len() > PART {
+    if records.len() > ENTRY_PARTITIONS_MAX {
         return Ok((first_part(image, broker_id, records), false));
     }
     records.push(MetadataRecord::FenceBroker { broker_id, broker_epoch });
@@ -316,7 +317,7 @@ pub fn unregister_broker(
     if !broker.fenced {
         return refuse(format!("Broker {broker_id} is running. Stop it before you unregister it."));
     }
-    match count_only_here(image, broker_id) {
+    match count_partitions_only_on(image, broker_id) {
         0 => {}
         count => {
             return refuse(format!(
@@ -324,10 +325,10 @@ pub fn unregister_broker(
             ));
         }
     }
-    let mut records = partition_changes(all_partitions(image), PART + 1, |(_, _, p)| {
-        Some((without_copy(p.clone(), broker_id), false))
+    let mut records = partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX + 1, |(_, _, p)| {
+        Some((without_records_of(p.clone(), broker_id), false))
     })?;
-    if records.len() > PART {
+    if records.len() > ENTRY_PARTITIONS_MAX {
         return Ok((first_part(image, broker_id, records), false));
     }
     let disks = BTreeSet::from([broker.disk_uuid, broker.wal_disk_uuid]);

@@ -12,7 +12,7 @@ use super::{Decided, Topic, update, with_state};
 use crate::replicas::partition_change;
 
 /// A part of the warning, by which stored ones are recognized.
-const LATE: &str = "on the source after the promotion";
+const LATE_RECORDS_TEXT: &str = "on the source after the promotion";
 
 /// The partitions that were found to have all records, with their leader epochs and ends then.
 pub(super) type Complete = BTreeMap<TopicIdPartition, (LeaderEpoch, Offset)>;
@@ -92,7 +92,8 @@ pub fn expire_promotions(image: &MetadataImage, name: &str, now_ms: i64) -> Vec<
 
 /// Whether the source is to be watched for records of this topic. One warning is enough until it is dismissed.
 pub fn is_watched(linked: &LinkedTopic) -> bool {
-    linked.state == State::Promoted && !linked.warning.as_ref().is_some_and(|text| text.contains(LATE))
+    linked.state == State::Promoted
+        && !linked.warning.as_ref().is_some_and(|text| text.contains(LATE_RECORDS_TEXT))
 }
 
 /// How far the source of a promoted topic was looked at.
@@ -112,7 +113,7 @@ impl Watched {
         let mut next = LinkedTopic { source_ends: self.ends.clone(), ..linked.clone() };
         if let Some((partition, offset)) = self.late {
             next = next.with_warning(&format!(
-                "There are uncopied records {LATE}, such as offset {offset} of partition {partition}. Stop their producer if it still runs, and write them here again."
+                "There are uncopied records {LATE_RECORDS_TEXT}, such as offset {offset} of partition {partition}. Stop their producer if it still runs, and write them here again."
             ));
         }
         update((topic, linked), next)

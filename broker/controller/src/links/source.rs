@@ -15,7 +15,7 @@ use chronik_protocol::ids::TopicId;
 use super::{fail, follow_access, unprotected};
 use crate::placement::MAX_PARTITIONS_PER_REQUEST;
 use crate::topics::capacity::Capacity;
-use crate::topics::{check_new_name, configs, grow_topic};
+use crate::topics::{added_partitions, check_new_name, configs};
 use crate::{ControllerError, LinkChange, NewPartitions, NewTopic, after, change_link, create_topics};
 
 /// In one decision, so that it does not hold up the controller.
@@ -192,8 +192,10 @@ impl Plan<'_> {
         }
         if found.partitions > topic.partitions.len() {
             let count = i32::try_from(found.partitions).unwrap_or(i32::MAX);
-            let grown =
-                grow_topic(self.image, &NewPartitions { name: name.to_owned(), count, assignments: None });
+            let grown = added_partitions(
+                self.image,
+                &NewPartitions { name: name.to_owned(), count, assignments: None },
+            );
             match grown.and_then(|records| Capacity::of(self.image).with(&records).map(|_| records)) {
                 Ok(records) => self.records.extend(records),
                 Err(e) => self.problem(name, format!("Its new partitions cannot be created: {e}")),

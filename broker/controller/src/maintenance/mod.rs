@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::placement::layout;
-use super::replicas::{PART, all_partitions, is_in_service, partition_changes, with_isr};
+use super::replicas::{ENTRY_PARTITIONS_MAX, all_partitions, is_in_service, partition_changes, with_isr};
 use crate::topics::reassignments::moving_to;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +104,7 @@ pub fn maintain(
                     let is_leaving = p.removing().any(|id| id == broker_id);
                     is_leaving.then(|| (moving_to(topic, p, p.original().to_vec()), false))
                 })?);
-            } else if let Some(why) = lack_of_room(image, broker_id) {
+            } else if let Some(why) = why_replicas_cannot_move(image, broker_id) {
                 return refuse(format!("Broker {broker_id} cannot be decommissioned: {why}."));
             }
             Ok(records)
@@ -113,7 +113,7 @@ pub fn maintain(
 }
 
 /// Why the other brokers cannot take the replicas of this one, even when all of them run.
-fn lack_of_room(image: &MetadataImage, id: BrokerId) -> Option<String> {
+fn why_replicas_cannot_move(image: &MetadataImage, id: BrokerId) -> Option<String> {
     let stays = |other: &BrokerId| *other != id && !image.maintenance(*other).decommissioning;
     let others = || image.brokers().keys().copied().filter(stays);
     if others().next().is_none() {
@@ -138,7 +138,7 @@ pub(super) fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Con
         return Ok(Vec::new());
     }
     let mut planned = None;
-    partition_changes(all_partitions(image), PART, |(topic, _, p)| {
+    partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX, |(topic, _, p)| {
         let leaving = p.target().iter().find(is_leaving)?;
         let target =
             planned.get_or_insert_with(|| layout(image)).replace(&topic.name, p.target(), *leaving)?;
@@ -207,7 +207,7 @@ fn remaining_of_drain(image: &MetadataImage, id: BrokerId) -> Remaining {
 
 fn remaining_of_decommission(image: &MetadataImage, quorum: &Quorum, id: BrokerId) -> Remaining {
     let mut remaining =
-        Remaining { reasons: Vec::from_iter(lack_of_room(image, id)), ..Remaining::default() };
+        Remaining { reasons: Vec::from_iter(why_replicas_cannot_move(image, id)), ..Remaining::default() };
     if quorum.voters.contains(&id) {
         remaining.reasons.push("it has to give up its vote in the metadata quorum".to_string());
     }

@@ -8,7 +8,9 @@ use kafka_protocol::error::ResponseError;
 
 use super::isr::{decide_each, locate, reject};
 use crate::placement::layout;
-use crate::replicas::{Located, PART, is_active, partition_change, unclean_election, without_copy};
+use crate::replicas::{
+    ENTRY_PARTITIONS_MAX, Located, is_active, partition_change, unclean_election, without_records_of,
+};
 use crate::{ControllerError, IsrResults, Layout};
 
 /// The replica that probably lacks least, of those that `may_lead`. One that is only being added has less than one that fell behind.
@@ -59,7 +61,7 @@ fn compare_without(
     if can_compare(image, p) {
         return Ok(Vec::new());
     }
-    let mut next = away.into_iter().fold(p.clone(), without_copy);
+    let mut next = away.into_iter().fold(p.clone(), without_records_of);
     if !next.elr.iter().any(|id| is_active(image, *id)) {
         // No candidate is running, so the other former members become candidates.
         next.elr = next.early_acks.former_with_records().collect();
@@ -90,7 +92,9 @@ pub(crate) fn elect_where_enabled<'a>(
     // A replica that is being added may have next to nothing. Only a person chooses that.
     let best = |p: &PartitionImage| best_replica(p, |id| may_lead(id) && kept_replicas(p).contains(&id));
     let elected = offline.filter_map(|located| Some((located, best(located.2)?)));
-    for (located, leader) in elected.filter(|(located, _)| !can_compare(image, located.2)).take(PART / 2) {
+    for (located, leader) in
+        elected.filter(|(located, _)| !can_compare(image, located.2)).take(ENTRY_PARTITIONS_MAX / 2)
+    {
         records.extend(elect_uncleanly(image, located, located.2.clone(), leader)?);
     }
     Ok(records)
@@ -127,7 +131,7 @@ fn give_up_one<'a>(
     }
     let located = (topic, id.partition, p);
     if let Some(lost) = lost.filter(|lost| !is_active(image, *lost) && p.awaits_comparison()) {
-        let rest = without_copy(p.clone(), lost);
+        let rest = without_records_of(p.clone(), lost);
         if can_compare(image, &rest) {
             return compare_without(image, located, [lost]);
         }

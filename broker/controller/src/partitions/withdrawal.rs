@@ -11,7 +11,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::isr::{decide_each, locate_in_epoch, reject};
 use crate::brokers::check_epoch;
-use crate::replicas::{is_active, partition_change, with_isr, with_leader, without_copy};
+use crate::replicas::{is_active, partition_change, with_isr, with_leader, without_records_of};
 use crate::{ControllerError, IsrResults, Withdrawal};
 
 /// Takes replicas of this broker out of the ISR and the ELR. Withdrawals that are rejected have no effect.
@@ -53,7 +53,7 @@ fn withdraw_one(
         }
         None => {
             let next = with_isr(topic, p, p.isr.iter().copied().filter(|other| *other != id).collect());
-            with_leader(without_copy(next, id), |other| is_active(image, other))
+            with_leader(without_records_of(next, id), |other| is_active(image, other))
         }
     };
     partition_change(topic, number, p, next, true)

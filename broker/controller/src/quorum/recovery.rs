@@ -94,10 +94,10 @@ pub fn recover(
     let (mut partitions, mut hosts) = (BTreeMap::new(), survivors.keys().copied().cycle());
     for (topic, partition, p) in all_partitions(image) {
         let id = TopicIdPartition { topic_id: topic.id, partition };
-        let anew = || {
+        let empty_on_survivor = || {
             Some(RecoveredPartition { survival: Survival::Nothing, eligible: vec![hosts.next()?], end: 0 })
         };
-        let chosen = choose(id, p, survivors, restored).or_else(anew);
+        let chosen = choose(id, p, survivors, restored).or_else(empty_on_survivor);
         partitions.insert(id, chosen.ok_or_else(|| invalid("no broker has survived".to_string()))?);
     }
     let offset = image.offset().saturating_add(SKIPPED_OFFSETS);

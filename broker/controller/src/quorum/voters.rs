@@ -32,16 +32,16 @@ pub struct Member {
     pub is_lost: bool,
 }
 
-fn usual_count(members: &[Member]) -> usize {
+fn default_count(members: &[Member]) -> usize {
     let staying = || members.iter().filter(|m| m.is_staying);
-    let count = usual_voter_count(staying().map(|m| m.rack.as_deref()));
+    let count = default_voter_count(staying().map(|m| m.rack.as_deref()));
     // The vote of a lost broker goes to another one, which must not give that one's rack the majority.
     let present: Vec<Option<&str>> = staying().filter(|m| !m.is_lost).map(|m| m.rack.as_deref()).collect();
-    if present.len() >= count { count.min(usual_voter_count(present)) } else { count }
+    if present.len() >= count { count.min(default_voter_count(present)) } else { count }
 }
 
 /// How many brokers vote, unless an administrator chooses. `racks` has the rack of each broker.
-pub fn usual_voter_count<'a>(racks: impl IntoIterator<Item = Option<&'a str>>) -> usize {
+pub fn default_voter_count<'a>(racks: impl IntoIterator<Item = Option<&'a str>>) -> usize {
     let mut sizes = BTreeMap::<_, usize>::new();
     racks.into_iter().for_each(|rack| *sizes.entry(rack).or_default() += 1);
     let survives_any_rack =
@@ -55,12 +55,12 @@ pub fn usual_voter_count<'a>(racks: impl IntoIterator<Item = Option<&'a str>>) -
 }
 
 /// Whether the cluster would keep these voters by itself, also once all members are fit.
-pub fn is_usual(members: &[Member]) -> bool {
+pub fn has_default_voters(members: &[Member]) -> bool {
     let voters = || members.iter().filter(|m| m.is_voter);
     let in_rack = |member: &Member| voters().filter(|voter| voter.rack == member.rack).count();
     let most = voters().map(in_rack).max().unwrap_or(0);
     let would_spread = |m: &Member| m.is_staying && !m.is_voter && in_rack(m) + 1 < most;
-    voters().count() == usual_count(members) && !members.iter().any(would_spread)
+    voters().count() == default_count(members) && !members.iter().any(would_spread)
 }
 
 fn has_majority(voters: &[&Member]) -> bool {
@@ -71,7 +71,7 @@ fn has_majority(voters: &[&Member]) -> bool {
 /// choice of an administrator. Of members that are equally good, the earlier one is chosen.
 pub fn next_voters(members: &[Member], wanted: Option<&BTreeSet<BrokerId>>) -> Option<BTreeSet<u64>> {
     let staying = || members.iter().filter(|m| m.is_staying);
-    let count = wanted.map_or(usual_count(members), |wanted| wanted.len().min(staying().count()));
+    let count = wanted.map_or(default_count(members), |wanted| wanted.len().min(staying().count()));
     // A change that only improves the racks waits for the end of a restart.
     let may_spread = staying().all(|m| !m.is_voter || m.is_fit || m.is_lost);
     let mut chosen: Vec<&Member> = Vec::new();
@@ -251,7 +251,9 @@ mod tests {
         let wanted = BTreeSet::from([1, 2, 3].map(BrokerId));
         for members in ["VVVl", "VVV."] {
             assert_eq!(next_voters(&quorum(members, "aabc"), Some(&wanted)), None);
-            assert!(!is_usual(&quorum(members, "aabc")) && is_usual(&quorum(members, "abca")));
+            assert!(
+                !has_default_voters(&quorum(members, "aabc")) && has_default_voters(&quorum(members, "abca"))
+            );
         }
     }
 }

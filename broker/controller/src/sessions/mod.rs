@@ -30,8 +30,8 @@ use super::ControllerError;
 use super::brokers::{check_epoch, fence_broker, unfence_broker};
 use super::maintenance::{evacuate, without_drained};
 use super::replicas::{
-    Located, PART, all_partitions, first_eligible, is_active, is_in_service, partition_changes,
-    some_partitions, with_isr, with_leader,
+    ENTRY_PARTITIONS_MAX, Located, all_partitions, first_eligible, is_active, is_in_service,
+    partition_changes, some_partitions, with_isr, with_leader,
 };
 use crate::partitions::unclean::elect_where_enabled;
 use crate::topics::growth::grow;
@@ -193,9 +193,9 @@ impl Sessions {
         let is_news = before.map_or(Phase::Serving, Session::phase) != phase;
         let has_handed_over = !is_news && before.is_some_and(|session| session.has_handed_over);
         let last = before.and_then(|session| session.last.as_ref());
-        let links_changed =
+        let reachability_changed =
             last.map_or(!heartbeat.unreachable.is_empty(), |last| last.unreachable != heartbeat.unreachable);
-        if is_news || links_changed {
+        if is_news || reachability_changed {
             self.unsettled = Unsettled::AllPartitions;
         }
         let recorded = || Fitness::new(image.broker(id).and_then(|broker| broker.impairment));
@@ -254,7 +254,7 @@ impl Sessions {
         Some(last.feature_level)
     }
 
-    /// The brokers whose heartbeats are missing. [`Sessions::asked`] should know whether their ports take connections.
+    /// The brokers whose heartbeats are missing. [`Sessions::connect_attempted`] should know whether their ports take connections.
     pub fn silent(&mut self, image: &MetadataImage, now_ms: i64) -> Vec<BrokerId> {
         self.follow(image, now_ms);
         self.brokers.iter().filter(|(_, session)| session.is_silent(now_ms)).map(|(id, _)| *id).collect()
@@ -276,7 +276,7 @@ impl Sessions {
 
     /// The port of a silent broker has refused a connection, or not. Any other failure says nothing about the broker: only
     /// this controller may be unable to reach it.
-    pub fn asked(&mut self, id: BrokerId, is_refused: bool, now_ms: i64) {
+    pub fn connect_attempted(&mut self, id: BrokerId, is_refused: bool, now_ms: i64) {
         if let Some(session) = self.brokers.get_mut(&id) {
             let first_ms = session.refused_ms.map_or(now_ms, |(first_ms, _)| first_ms);
             session.refused_ms = is_refused.then_some((first_ms, now_ms));
@@ -328,12 +328,12 @@ impl Sessions {
         let gone: Vec<BrokerId> = self.brokers.iter().filter(is_gone).map(|(id, _)| *id).collect();
         // Brokers that fail together are noticed one after the other. If they were fenced one by one, only the last could lead
         // again. So none is fenced until all are noticed.
-        let is_going = |(id, session): (&BrokerId, &Session)| {
+        let is_about_to_expire = |(id, session): (&BrokerId, &Session)| {
             let is_soon_over = self.is_over(session, now_ms.saturating_add(HEARTBEAT_MS as i64));
             let is_fenced = image.broker(*id).is_none_or(|broker| broker.fenced);
             !is_fenced && !gone.contains(id) && (is_soon_over || session.refused_ms.is_some())
         };
-        let may_fence = !self.brokers.iter().any(is_going);
+        let may_fence = !self.brokers.iter().any(is_about_to_expire);
         for broker in image.brokers().values() {
             let (id, epoch) = (broker.broker_id, broker.broker_epoch);
             let Some(session) = self.brokers.get(&id) else { continue };
@@ -372,12 +372,13 @@ impl Sessions {
         if now_ms < self.balance_at_ms || setting!("auto.leader.rebalance.enable").value(image) == "false" {
             return Ok(Vec::new());
         }
-        let balanced = partition_changes(some_partitions(image, &self.moved), PART, |(topic, _, p)| {
-            let preferred = *p.replicas.first().filter(|id| p.isr.contains(id))?;
-            let should_lead =
-                self.should_lead(image, preferred) && !self.is_unreachable(image, topic, p, preferred);
-            should_lead.then(|| (PartitionImage { leader: preferred, ..p.clone() }, false))
-        })?;
+        let balanced =
+            partition_changes(some_partitions(image, &self.moved), ENTRY_PARTITIONS_MAX, |(topic, _, p)| {
+                let preferred = *p.replicas.first().filter(|id| p.isr.contains(id))?;
+                let should_lead =
+                    self.should_lead(image, preferred) && !self.is_unreachable(image, topic, p, preferred);
+                should_lead.then(|| (PartitionImage { leader: preferred, ..p.clone() }, false))
+            })?;
         if balanced.is_empty() {
             self.balance_at_ms = now_ms.saturating_add(BALANCE_MS);
         }
@@ -485,7 +486,7 @@ impl Sessions {
             let next = next.or_else(|| completed(topic, p, serves).filter(|_| is_steady()));
             Some((next.or_else(|| without_drained(image, topic, p, serves))?, false))
         };
-        partition_changes(self.unsettled(image), PART, step)
+        partition_changes(self.unsettled(image), ENTRY_PARTITIONS_MAX, step)
     }
 
     fn unsettled<'a>(&'a self, image: &'a MetadataImage) -> Box<dyn Iterator<Item = Located<'a>> + 'a> {

@@ -282,19 +282,19 @@ fn a_broker_whose_port_refuses_connections_is_fenced_at_once() {
     assert_eq!(sessions.silent(&image, OVERDUE_MS), [BrokerId(2)]);
 
     // It starts again, or only the controller cannot reach it for a moment.
-    sessions.asked(BrokerId(2), true, 600);
-    sessions.asked(BrokerId(2), false, 900);
-    sessions.asked(BrokerId(2), true, 1_000);
+    sessions.connect_attempted(BrokerId(2), true, 600);
+    sessions.connect_attempted(BrokerId(2), false, 900);
+    sessions.connect_attempted(BrokerId(2), true, 1_000);
     let image = settle(&mut sessions, image, 1_000 + REFUSED_MS - 1);
     assert!(!is_fenced(&image, 2));
     beat(&mut sessions, &image, 2, Phase::Serving, 1_200);
     let image = settle(&mut sessions, image, 1_000 + REFUSED_MS);
     assert!(!is_fenced(&image, 2), "whoever sends heartbeats is there");
 
-    sessions.asked(BrokerId(2), true, 2_000);
+    sessions.connect_attempted(BrokerId(2), true, 2_000);
     let image = settle(&mut sessions, image, 2_000 + REFUSED_MS);
     assert!(!is_fenced(&image, 2), "asked only once");
-    sessions.asked(BrokerId(2), true, 2_000 + REFUSED_MS);
+    sessions.connect_attempted(BrokerId(2), true, 2_000 + REFUSED_MS);
     let image = settle(&mut sessions, image, 2_000 + REFUSED_MS);
     assert_eq!((is_fenced(&image, 2), leaders(&image)), (true, vec![1, 3, 3]));
 }
@@ -314,7 +314,7 @@ fn brokers_that_are_lost_together_all_stay_eligible() {
         for now_ms in (600..=7_000).step_by(50) {
             beat(&mut sessions, &image, 4, Phase::Serving, now_ms);
             for id in sessions.silent(&image, now_ms) {
-                sessions.asked(id, is_refused, now_ms);
+                sessions.connect_attempted(id, is_refused, now_ms);
             }
             image = settle(&mut sessions, image, now_ms);
         }

@@ -62,8 +62,9 @@ pub fn create_topics_within(
     fresh_id: &mut dyn FnMut() -> TopicId,
     admit: Admit<'_>,
 ) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
-    let asked = |t: &NewTopic| usize::try_from(t.num_partitions).unwrap_or(0).max(t.assignments.len());
-    let total = topics.iter().map(asked).fold(0usize, usize::saturating_add);
+    let partitions_requested =
+        |t: &NewTopic| usize::try_from(t.num_partitions).unwrap_or(0).max(t.assignments.len());
+    let total = topics.iter().map(partitions_requested).fold(0usize, usize::saturating_add);
     let repeated = repeated(topics.iter().map(|t| t.name.as_str()));
     let (before, mut capacity) = (image, Capacity::of(image));
     let mut image = image.clone();

@@ -16,7 +16,7 @@ use chronik_protocol::ids::{BrokerId, TopicId};
 use super::internal::wanted_factor;
 use super::reassignments::moving_to;
 use crate::placement::layout;
-use crate::replicas::{PART, is_in_service, partition_changes};
+use crate::replicas::{ENTRY_PARTITIONS_MAX, is_in_service, partition_changes};
 use crate::{ControllerError, NewTopic};
 
 /// The record for a new topic that has got `factor` replicas, if it should have more.
@@ -92,12 +92,17 @@ pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
             // The move would wait for ever for a broker that was unregistered.
             Some(_) => p.target().iter().any(|id| is_gone(p, *id)),
         });
-        records.extend(partition_changes(lacking, PART.saturating_sub(records.len()), |(topic, _, p)| {
-            let kept: Vec<BrokerId> = p.target().iter().copied().filter(|id| !is_gone(p, *id)).collect();
-            let layout = planned.get_or_insert_with(|| layout(image));
-            let target = layout.resize(&topic.name, &kept, factor.max(kept.len()).max(p.original().len()))?;
-            Some((moving_to(topic, p, target), false))
-        })?);
+        records.extend(partition_changes(
+            lacking,
+            ENTRY_PARTITIONS_MAX.saturating_sub(records.len()),
+            |(topic, _, p)| {
+                let kept: Vec<BrokerId> = p.target().iter().copied().filter(|id| !is_gone(p, *id)).collect();
+                let layout = planned.get_or_insert_with(|| layout(image));
+                let target =
+                    layout.resize(&topic.name, &kept, factor.max(kept.len()).max(p.original().len()))?;
+                Some((moving_to(topic, p, target), false))
+            },
+        )?);
     }
     Ok(records)
 }

@@ -21,7 +21,7 @@ pub use self::creation::{CreatedTopic, NewTopic, auto_create_topics, create_topi
 pub use self::deletion::{DeletedTopic, TopicRef, delete_topics, delete_topics_within};
 pub(crate) use self::names::check_new_name;
 pub use self::names::check_topic_name;
-pub(crate) use self::new_partitions::grow_topic;
+pub(crate) use self::new_partitions::added_partitions;
 pub use self::new_partitions::{NewPartitions, create_partitions, create_partitions_within};
 use super::ControllerError;
 

@@ -47,7 +47,7 @@ pub fn create_partitions_within(
         } else if let Some(linked) = image.topic(&topic.name).and_then(|topic| topic.active_link()) {
             reject(ResponseError::PolicyViolation, linked.refusal())
         } else {
-            grow_topic(image, topic).and_then(|new| {
+            added_partitions(image, topic).and_then(|new| {
                 if records.len() + new.len() > MAX_PARTITIONS_PER_REQUEST {
                     let message = "Excessively large number of partitions per request.";
                     return reject(ResponseError::PolicyViolation, message);
@@ -64,7 +64,7 @@ pub fn create_partitions_within(
     (if validate_only { Vec::new() } else { records }, answers)
 }
 
-pub(crate) fn grow_topic(
+pub(crate) fn added_partitions(
     image: &MetadataImage,
     request: &NewPartitions,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {

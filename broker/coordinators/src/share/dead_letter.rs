@@ -9,7 +9,7 @@ use super::config::ShareConfig;
 const OVERHEAD_BYTES: usize = 256;
 
 /// A batch of dead letters from one share-partition.
-pub struct Letters<'a> {
+pub struct DeadLetterBatch<'a> {
     group: &'a str,
     topic: &'a str,
     partition: String,
@@ -21,7 +21,7 @@ pub struct Letters<'a> {
     needs_keys: bool,
 }
 
-impl<'a> Letters<'a> {
+impl<'a> DeadLetterBatch<'a> {
     pub fn new(
         group: &'a str,
         (topic, partition): (&'a str, i32),
@@ -29,8 +29,8 @@ impl<'a> Letters<'a> {
         bytes_max: usize,
         needs_keys: bool,
         now_ms: i64,
-    ) -> Letters<'a> {
-        Letters {
+    ) -> DeadLetterBatch<'a> {
+        DeadLetterBatch {
             group,
             topic,
             partition: partition.to_string(),

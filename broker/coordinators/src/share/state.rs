@@ -138,7 +138,7 @@ pub struct Shard {
     states: BTreeMap<ShareKey, Stored>,
     /// The topics that have a state, with how many. After a change of the metadata only these are looked at.
     topics: BTreeMap<TopicId, usize>,
-    with_letters: BTreeSet<ShareKey>,
+    with_dead_letters: BTreeSet<ShareKey>,
     records: Vec<Record>,
 }
 
@@ -149,7 +149,7 @@ impl Default for Shard {
             image,
             states: BTreeMap::new(),
             topics: BTreeMap::new(),
-            with_letters: BTreeSet::new(),
+            with_dead_letters: BTreeSet::new(),
             records: Vec::new(),
         }
     }
@@ -189,8 +189,8 @@ impl Shard {
     }
 
     /// The share-partitions with records that wait for a dead-letter topic.
-    pub fn with_letters(&self) -> Vec<ShareKey> {
-        self.with_letters.iter().cloned().collect()
+    pub fn with_dead_letters(&self) -> Vec<ShareKey> {
+        self.with_dead_letters.iter().cloned().collect()
     }
 
     /// The records of the changes since the last call.
@@ -307,8 +307,8 @@ impl Shard {
             .flat_map(|it| &it.snapshot.ranges)
             .any(|range| range.state == StoredState::Archiving)
         {
-            true => self.with_letters.insert(key.clone()),
-            false => self.with_letters.remove(&key),
+            true => self.with_dead_letters.insert(key.clone()),
+            false => self.with_dead_letters.remove(&key),
         };
         let topic_id = key.partition.topic_id;
         let count = self.topics.entry(topic_id).or_default();

@@ -81,7 +81,7 @@ impl Joining {
 
 impl ClassicGroup {
     pub(crate) fn join(&mut self, ctx: &mut Context<'_>, joining: Joining) {
-        if !self.has_room_for(ctx.config, &joining.member_id) {
+        if !self.is_within_max_size(ctx.config, &joining.member_id) {
             self.remove(ctx, &joining.member_id);
             joining.waiting.reject(ctx, StrBytes::new(), ResponseError::GroupMaxSizeReached);
         } else if !self.supports(&joining.protocol_type, &joining.protocols) {
@@ -95,7 +95,7 @@ impl ClassicGroup {
 
     /// Checks `group.max.size`. During a rebalance only joined members count, so that a group that exceeds the limit
     /// loses the members that join last.
-    fn has_room_for(&self, config: &GroupConfig, member_id: &StrBytes) -> bool {
+    fn is_within_max_size(&self, config: &GroupConfig, member_id: &StrBytes) -> bool {
         let member = self.members.get(member_id);
         match self.state {
             State::Empty => true,

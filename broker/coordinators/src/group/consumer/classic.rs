@@ -46,7 +46,7 @@ pub(in super::super) fn join(
     if ctx.config.consumer_migration_policy == MigrationPolicy::Disabled {
         return Err(ResponseError::InconsistentGroupProtocol);
     }
-    group.has_room(ctx.config, &request.member_id).map_err(error_of)?;
+    group.check_max_size(ctx.config, &request.member_id).map_err(error_of)?;
     if !group.supports(request) {
         return Err(ResponseError::InconsistentGroupProtocol);
     }

@@ -46,7 +46,7 @@ fn update_member(
         (None, Some(Group::Consumer(group))) => group,
         (None, _) => return Err(not_found(id)),
     };
-    group.has_room(ctx.config, &request.member_id)?;
+    group.check_max_size(ctx.config, &request.member_id)?;
     let is_new = request.member_id.is_empty();
     let member_id = if is_new { StrBytes::from_string(random.to_string()) } else { own(&request.member_id) };
     let mut records = Vec::new();

@@ -272,7 +272,7 @@ pub(super) fn commit_update<'g>(
 
 impl ConsumerGroup {
     /// Checks `group.consumer.max.size`.
-    pub(super) fn has_room(&self, config: &GroupConfig, member_id: &StrBytes) -> Result<(), Refusal> {
+    pub(super) fn check_max_size(&self, config: &GroupConfig, member_id: &StrBytes) -> Result<(), Refusal> {
         let max = config.consumer_max_size;
         if self.members.len() < max || self.members.contains_key(member_id) {
             return Ok(());
