@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use chronik_protocol::ids::{BrokerId, TopicId, TopicIdPartition};
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, ProducerId, TopicId, TopicIdPartition};
 
 use super::config::{self, MIN_IN_SYNC, TopicConfig};
 use super::image::{BrokerRegistration, ConfigMap, MetadataImage, NO_LEADER, PartitionImage, TopicImage};
-use super::link::Copied;
-use super::record::{ConfigResource, MetadataError, MetadataRecord};
+use super::link::{Copied, Link, LinkedTopic};
+use super::record::{ConfigResource, Maintenance, MetadataError, MetadataRecord};
 use super::tier::DeletedTopic;
 use crate::feature_level::{FEATURE_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::internal_topics::INTERNAL_TOPICS;
 use crate::link::status::State;
-use crate::wal::profile;
+use crate::security::acl::Acl;
+use crate::security::quota::{Entity, Kind, Rate};
+use crate::tier::TierState;
+use crate::wal::profile::{self, WalProfile};
 
 /// The differences between two images, for components that must react to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,288 +130,94 @@ impl<'a> MetadataDelta<'a> {
 
     /// Applies a record. Effective configurations are resolved by [`MetadataDelta::finish`].
     pub fn replay(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
-        // Older versions could not read it in a snapshot.
-        let keeps_last_leader = self.next.feature_level >= SAFE_DEFAULTS_LEVEL;
+        use MetadataRecord as R;
         match record {
-            MetadataRecord::Cluster { cluster_id } => {
-                if !self.next.cluster_id.is_empty() && *self.next.cluster_id != **cluster_id {
-                    return inconsistent(format!(
-                        "cluster id {cluster_id}, expected {}",
-                        self.next.cluster_id
-                    ));
-                }
-                self.next.cluster_id = Arc::from(cluster_id.as_str());
+            // `MetadataImage::after_batch` has already checked these two.
+            R::DecidedIn { .. } | R::Part { .. } => {}
+
+            // The cluster.
+            R::Cluster { cluster_id } => self.set_cluster_id(cluster_id)?,
+            R::FeatureLevel { level } => self.set_feature_level(*level)?,
+            R::SafeDefaults { expected_brokers } => self.set_safe_defaults(*expected_brokers),
+            R::ProducerIds { next_producer_id, .. } => self.set_next_producer_id(*next_producer_id)?,
+            R::DisruptionLease { lease } => self.next.lease = lease.clone().map(Arc::new),
+            R::Voters { brokers } => self.next.chosen_voters = brokers.clone().map(Arc::new),
+
+            // Brokers and their disks.
+            R::DiskGeneration { disk_uuid, generation } => {
+                self.set_disk_generation(*disk_uuid, *generation)?
             }
-            MetadataRecord::FeatureLevel { level } => {
-                if *level > FEATURE_LEVEL {
-                    return Err(MetadataError::FeatureLevelTooHigh { level: *level });
-                }
-                self.next.feature_level = *level;
-                self.changes.feature_level_changed = true;
-                self.resolve_all = true;
-            }
-            MetadataRecord::SafeDefaults { expected_brokers } => {
-                self.next.expected_brokers = Some(*expected_brokers);
-                self.resolve_all = true;
-            }
-            MetadataRecord::WantedReplicas { topic_id, count } => match count {
-                _ if self.next.topic_by_id(*topic_id).is_none() => {
-                    return inconsistent(format!("there is no topic {topic_id}"));
-                }
-                Some(count) => self.next.wanted_replicas.insert_mut(*topic_id, *count),
-                None => _ = self.next.wanted_replicas.remove_mut(topic_id),
-            },
-            // Whoever applies the batch has checked them.
-            MetadataRecord::DecidedIn { .. } | MetadataRecord::Part { .. } => {}
-            MetadataRecord::DiskGeneration { disk_uuid, generation } => {
-                let known = &self.next.disk_generations;
-                if known.get(disk_uuid) > Some(generation) || known.values().any(|given| given == generation)
-                {
-                    return inconsistent(format!("generation {generation} for disk {disk_uuid}"));
-                }
-                Arc::make_mut(&mut self.next.disk_generations).insert(*disk_uuid, *generation);
-            }
-            MetadataRecord::DiskStart { disk_uuid, start } => {
+            R::DiskStart { disk_uuid, start } => {
                 Arc::make_mut(&mut self.next.disk_starts).insert(*disk_uuid, *start);
             }
-            MetadataRecord::RegisterBroker {
-                broker_id,
-                broker_epoch,
-                incarnation,
-                disk_uuid,
-                wal_disk_uuid,
-                listeners,
-                rack,
-            } => {
-                if let Some(before) = self.next.brokers.get(broker_id)
-                    && before.broker_epoch >= *broker_epoch
-                {
-                    return inconsistent(format!(
-                        "broker {broker_id} epoch {broker_epoch} after {}",
-                        before.broker_epoch
-                    ));
-                }
-                let registration = BrokerRegistration {
-                    broker_id: *broker_id,
-                    broker_epoch: *broker_epoch,
-                    incarnation: *incarnation,
-                    disk_uuid: *disk_uuid,
-                    wal_disk_uuid: *wal_disk_uuid,
-                    listeners: listeners.clone(),
-                    rack: rack.clone(),
-                    fenced: true,
-                    leaving: false,
-                    log_dir: None,
-                    impairment: None,
-                    maintenance: self.next.maintenance(*broker_id),
-                };
-                Arc::make_mut(&mut self.next.brokers).insert(*broker_id, Arc::new(registration));
-                self.changes.brokers_changed.insert(*broker_id);
+            R::RetireDisk { disk_uuid } => self.retire_disk(*disk_uuid),
+            R::RegisterBroker { .. } => self.register_broker(record)?,
+            R::UnregisterBroker { broker_id, broker_epoch } => {
+                self.unregister_broker(*broker_id, *broker_epoch)?
             }
-            MetadataRecord::BeginFencing { broker_id, broker_epoch } => {
+            R::BeginFencing { broker_id, broker_epoch } => {
                 self.edit_broker(*broker_id, *broker_epoch, |broker| broker.leaving = true)?;
             }
-            MetadataRecord::FenceBroker { broker_id, broker_epoch } => {
+            R::FenceBroker { broker_id, broker_epoch } => {
                 self.edit_broker(*broker_id, *broker_epoch, |broker| {
                     (broker.fenced, broker.leaving) = (true, false);
                 })?;
             }
-            MetadataRecord::UnfenceBroker { broker_id, broker_epoch } => {
+            R::UnfenceBroker { broker_id, broker_epoch } => {
                 self.edit_broker(*broker_id, *broker_epoch, |broker| broker.fenced = false)?;
             }
-            MetadataRecord::BrokerRegistrationChange { broker_id, broker_epoch, listeners, rack } => {
+            R::BrokerRegistrationChange { broker_id, broker_epoch, listeners, rack } => {
                 self.edit_broker(*broker_id, *broker_epoch, |broker| {
                     broker.listeners.clone_from(listeners);
                     broker.rack.clone_from(rack);
                 })?;
             }
-            MetadataRecord::UnregisterBroker { broker_id, broker_epoch } => {
-                self.edit_broker(*broker_id, *broker_epoch, |_| {})?;
-                Arc::make_mut(&mut self.next.brokers).remove(broker_id);
-            }
-            MetadataRecord::LogDir { broker_id, broker_epoch, dir } => {
+            R::LogDir { broker_id, broker_epoch, dir } => {
                 self.edit_broker(*broker_id, *broker_epoch, |broker| broker.log_dir = Some(dir.clone()))?;
             }
-            MetadataRecord::Impairment { broker_id, broker_epoch, impairment } => {
+            R::Impairment { broker_id, broker_epoch, impairment } => {
                 self.edit_broker(*broker_id, *broker_epoch, |broker| broker.impairment = *impairment)?;
             }
-            MetadataRecord::Maintenance { broker_id, state } => {
-                let epoch = self.next.broker(*broker_id).map(|broker| broker.broker_epoch);
-                self.edit_broker(*broker_id, epoch.unwrap_or_default(), |broker| {
-                    broker.maintenance = *state
-                })?;
-            }
-            MetadataRecord::Acl { acl, exists } => {
-                self.next.acls.set(acl, *exists);
-                self.next.track_removal(|| Copied::Acl(acl.clone()), *exists);
-                self.changes.acls_changed = true;
-            }
-            MetadataRecord::Quota { entity, kind, rate } => {
-                self.next.quotas.set(entity, *kind, *rate);
-                self.next.track_removal(|| Copied::Quota(entity.clone(), *kind), rate.is_some());
-                self.changes.quotas_changed = true;
-            }
-            MetadataRecord::ScramCredential { user, mechanism, credential } => {
-                self.next.users.set(user, *mechanism, credential.as_ref())
-            }
-            MetadataRecord::DisruptionLease { lease } => self.next.lease = lease.clone().map(Arc::new),
-            MetadataRecord::Voters { brokers } => self.next.chosen_voters = brokers.clone().map(Arc::new),
-            MetadataRecord::RetireDisk { disk_uuid } => {
-                Arc::make_mut(&mut self.next.retired_disks).insert(*disk_uuid);
-                Arc::make_mut(&mut self.next.disk_starts).remove(disk_uuid);
-            }
-            MetadataRecord::Topic { name, topic_id } => self.add_topic(name, *topic_id)?,
-            MetadataRecord::KafkaPlacement { topic_id } => self.edit_topic(*topic_id, |topic| {
-                topic.kafka_placement = true;
-                Ok(())
-            })?,
-            MetadataRecord::RemoveTopic { topic_id } => self.remove_topic(*topic_id)?,
-            MetadataRecord::Partition {
-                topic_id,
-                partition,
-                replicas,
-                reassignment,
-                isr,
-                elr,
-                early_acks,
-                leader,
-                leader_epoch,
-                partition_epoch,
-            } => {
-                let added = PartitionImage {
-                    replicas: replicas.clone(),
-                    reassignment: reassignment.clone(),
-                    isr: isr.clone(),
-                    elr: elr.clone(),
-                    early_acks: early_acks.clone(),
-                    leader: *leader,
-                    last_leader: None,
-                    leader_epoch: *leader_epoch,
-                    partition_epoch: *partition_epoch,
-                    unclean_epoch: None,
-                };
-                self.edit_topic(*topic_id, |topic| {
-                    if usize::try_from(*partition) != Ok(topic.partitions.len()) {
-                        return inconsistent(format!(
-                            "partition {partition} is not the next partition of {}",
-                            topic.name
-                        ));
-                    }
-                    topic.partitions.push(added);
-                    Ok(())
-                })?;
-            }
-            MetadataRecord::PartitionChange {
-                topic_id,
-                partition,
-                replicas,
-                reassignment,
-                isr,
-                elr,
-                early_acks,
-                leader,
-                leader_epoch,
-                partition_epoch,
-            } => self.edit_topic(*topic_id, |topic| {
-                let name = topic.name.clone();
-                let at = usize::try_from(*partition).ok();
-                let Some(p) = at.and_then(|at| topic.partitions.get_mut(at)) else {
-                    return inconsistent(format!("{name} has no partition {partition}"));
-                };
-                let stale = *leader_epoch < p.leader_epoch
-                    || Some(partition_epoch.0) != p.partition_epoch.0.checked_add(1);
-                let same_term = *leader_epoch == p.leader_epoch;
-                if stale || (same_term && leader.is_some_and(|l| l != p.leader)) {
-                    return inconsistent(format!(
-                        "{name}-{partition}: epochs {leader_epoch}/{partition_epoch} after {}/{}",
-                        p.leader_epoch, p.partition_epoch
-                    ));
-                }
-                let set = |to: &mut Vec<BrokerId>, from: &Option<Vec<BrokerId>>| {
-                    if let Some(from) = from {
-                        to.clone_from(from);
-                    }
-                };
-                set(&mut p.replicas, replicas);
-                if replicas.is_some() {
-                    p.reassignment.clone_from(reassignment);
-                }
-                set(&mut p.isr, isr);
-                set(&mut p.elr, elr);
-                if let Some(early_acks) = early_acks {
-                    p.early_acks.clone_from(early_acks);
-                }
-                if let Some(leader) = leader.filter(|leader| *leader != p.leader) {
-                    p.last_leader = (keeps_last_leader && leader == NO_LEADER).then_some(p.leader);
-                    p.leader = leader;
-                }
-                p.leader_epoch = *leader_epoch;
-                p.partition_epoch = *partition_epoch;
-                Ok(())
-            })?,
-            MetadataRecord::UncleanElection { topic_id, partition, leader_epoch } => {
+            R::Maintenance { broker_id, state } => self.set_maintenance(*broker_id, *state)?,
+
+            // Topics and partitions.
+            R::Topic { name, topic_id } => self.add_topic(name, *topic_id)?,
+            R::RemoveTopic { topic_id } => self.remove_topic(*topic_id)?,
+            R::KafkaPlacement { topic_id } => self.set_kafka_placement(*topic_id)?,
+            R::WantedReplicas { topic_id, count } => self.set_wanted_replicas(*topic_id, *count)?,
+            R::Partition { .. } => self.add_partition(record)?,
+            R::PartitionChange { .. } => self.change_partition(record)?,
+            R::UncleanElection { topic_id, partition, leader_epoch } => {
                 self.edit_partition(*topic_id, *partition, |p| p.unclean_epoch = Some(*leader_epoch))?;
             }
-            MetadataRecord::LastLeader { topic_id, partition, broker_id } => {
+            R::LastLeader { topic_id, partition, broker_id } => {
                 self.edit_partition(*topic_id, *partition, |p| p.last_leader = Some(*broker_id))?;
             }
-            MetadataRecord::Config { resource, name, value } => {
-                self.set_config(resource, name, value.as_deref())?;
+
+            // Settings.
+            R::Config { resource, name, value } => self.set_config(resource, name, value.as_deref())?,
+            R::WalProfile { name, definition } => self.set_wal_profile(name, definition.as_ref()),
+
+            // Security.
+            R::Acl { acl, exists } => self.set_acl(acl, *exists),
+            R::Quota { entity, kind, rate } => self.set_quota(entity, *kind, *rate),
+            R::ScramCredential { user, mechanism, credential } => {
+                self.next.users.set(user, *mechanism, credential.as_ref())
             }
-            MetadataRecord::WalProfile { name, definition } => {
-                let profiles = Arc::make_mut(&mut self.next.wal_profiles);
-                let built_in = || profile::built_in().remove(name.as_str()).map(|(p, _)| p);
-                // Removing the override of a built-in profile restores the built-in definition.
-                match definition.clone().or_else(built_in) {
-                    Some(p) => profiles.insert(Arc::from(name.as_str()), Arc::new(p)),
-                    None => profiles.remove(name.as_str()),
-                };
-                self.changes.wal_profiles_changed.insert(name.clone());
-                self.resolve_all = true;
-            }
-            MetadataRecord::Tier { partition, state } => {
-                match state {
-                    Some(state) => self.next.tier.states.insert_mut(*partition, Arc::from(state.clone())),
-                    None => _ = self.next.tier.states.remove_mut(partition),
-                }
-                self.changes.tiers_changed.insert(*partition);
-            }
-            MetadataRecord::TierOwner(owner) => self.next.tier.owner = Some(*owner),
-            MetadataRecord::DeletedTopic { topic_id, topic } => match topic {
-                _ if self.next.topic_by_id(*topic_id).is_some() => {
-                    return inconsistent(format!("topic {topic_id} is not deleted"));
-                }
-                Some(topic) => self.next.tier.deleted_topics.insert_mut(*topic_id, Arc::from(topic.clone())),
-                None => {
-                    self.changes.tiers_changed.extend(self.next.tier.states_of(*topic_id).map(|(id, _)| *id));
-                    self.next.tier.forget_topic(*topic_id);
-                }
-            },
-            MetadataRecord::Restore(restore) => self.next.tier.restore = Some(restore.clone()),
-            MetadataRecord::RestoredEnd { partition, end, earlier } => {
+
+            // The tier.
+            R::Tier { partition, state } => self.set_tier_state(*partition, state.as_deref()),
+            R::TierOwner(owner) => self.next.tier.owner = Some(*owner),
+            R::DeletedTopic { topic_id, topic } => self.set_deleted_topic(*topic_id, topic.as_deref())?,
+            R::Restore(restore) => self.next.tier.restore = Some(restore.clone()),
+            R::RestoredEnd { partition, end, earlier } => {
                 self.next.tier.restored_ends.insert_mut(*partition, [&[*end], &earlier[..]].concat());
             }
-            MetadataRecord::Link { name, link } => {
-                self.next.links.set(name, link.as_deref());
-                self.changes.links_changed = true;
-                self.resolve_all = true;
-            }
-            MetadataRecord::LinkedTopic { topic_id, state } => self.edit_topic(*topic_id, |topic| {
-                topic.link = Some(Arc::from(state.clone()));
-                Ok(())
-            })?,
-            MetadataRecord::Copied { link, item, exists } => {
-                self.next.links.set_copied(link, item.clone(), *exists)
-            }
-            MetadataRecord::ProducerIds { next_producer_id, .. } => {
-                if *next_producer_id < self.next.next_producer_id {
-                    return inconsistent(format!(
-                        "producer id {next_producer_id} after {}",
-                        self.next.next_producer_id
-                    ));
-                }
-                self.next.next_producer_id = *next_producer_id;
-            }
+
+            // Links.
+            R::Link { name, link } => self.set_link(name, link.as_deref()),
+            R::LinkedTopic { topic_id, state } => self.set_linked_topic(*topic_id, state)?,
+            R::Copied { link, item, exists } => self.next.links.set_copied(link, item.clone(), *exists),
         }
         Ok(())
     }
@@ -442,11 +251,113 @@ impl<'a> MetadataDelta<'a> {
         }
         (next, changes)
     }
+}
+
+/// Records about the whole cluster.
+impl MetadataDelta<'_> {
+    fn set_cluster_id(&mut self, cluster_id: &str) -> Result<(), MetadataError> {
+        if !self.next.cluster_id.is_empty() && *self.next.cluster_id != *cluster_id {
+            return inconsistent(format!("cluster id {cluster_id}, expected {}", self.next.cluster_id));
+        }
+        self.next.cluster_id = Arc::from(cluster_id);
+        Ok(())
+    }
+
+    fn set_feature_level(&mut self, level: u16) -> Result<(), MetadataError> {
+        if level > FEATURE_LEVEL {
+            return Err(MetadataError::FeatureLevelTooHigh { level });
+        }
+        self.next.feature_level = level;
+        self.changes.feature_level_changed = true;
+        self.resolve_all = true;
+        Ok(())
+    }
+
+    fn set_safe_defaults(&mut self, expected_brokers: u16) {
+        self.next.expected_brokers = Some(expected_brokers);
+        self.resolve_all = true;
+    }
+
+    fn set_next_producer_id(&mut self, id: ProducerId) -> Result<(), MetadataError> {
+        if id < self.next.next_producer_id {
+            return inconsistent(format!("producer id {id} after {}", self.next.next_producer_id));
+        }
+        self.next.next_producer_id = id;
+        Ok(())
+    }
+}
+
+/// Records about brokers and their disks.
+impl MetadataDelta<'_> {
+    fn set_disk_generation(&mut self, disk_uuid: DiskUuid, generation: u32) -> Result<(), MetadataError> {
+        let known = &self.next.disk_generations;
+        if known.get(&disk_uuid) > Some(&generation) || known.values().any(|given| *given == generation) {
+            return inconsistent(format!("generation {generation} for disk {disk_uuid}"));
+        }
+        Arc::make_mut(&mut self.next.disk_generations).insert(disk_uuid, generation);
+        Ok(())
+    }
+
+    fn retire_disk(&mut self, disk_uuid: DiskUuid) {
+        Arc::make_mut(&mut self.next.retired_disks).insert(disk_uuid);
+        Arc::make_mut(&mut self.next.disk_starts).remove(&disk_uuid);
+    }
+
+    fn register_broker(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
+        let MetadataRecord::RegisterBroker {
+            broker_id,
+            broker_epoch,
+            incarnation,
+            disk_uuid,
+            wal_disk_uuid,
+            listeners,
+            rack,
+        } = record
+        else {
+            unreachable!("called only for RegisterBroker records")
+        };
+        if let Some(before) = self.next.brokers.get(broker_id)
+            && before.broker_epoch >= *broker_epoch
+        {
+            return inconsistent(format!(
+                "broker {broker_id} epoch {broker_epoch} after {}",
+                before.broker_epoch
+            ));
+        }
+        let registration = BrokerRegistration {
+            broker_id: *broker_id,
+            broker_epoch: *broker_epoch,
+            incarnation: *incarnation,
+            disk_uuid: *disk_uuid,
+            wal_disk_uuid: *wal_disk_uuid,
+            listeners: listeners.clone(),
+            rack: rack.clone(),
+            fenced: true,
+            leaving: false,
+            log_dir: None,
+            impairment: None,
+            maintenance: self.next.maintenance(*broker_id),
+        };
+        Arc::make_mut(&mut self.next.brokers).insert(*broker_id, Arc::new(registration));
+        self.changes.brokers_changed.insert(*broker_id);
+        Ok(())
+    }
+
+    fn unregister_broker(&mut self, id: BrokerId, epoch: BrokerEpoch) -> Result<(), MetadataError> {
+        self.edit_broker(id, epoch, |_| {})?;
+        Arc::make_mut(&mut self.next.brokers).remove(&id);
+        Ok(())
+    }
+
+    fn set_maintenance(&mut self, id: BrokerId, state: Maintenance) -> Result<(), MetadataError> {
+        let epoch = self.next.broker(id).map(|broker| broker.broker_epoch);
+        self.edit_broker(id, epoch.unwrap_or_default(), |broker| broker.maintenance = state)
+    }
 
     fn edit_broker(
         &mut self,
         id: BrokerId,
-        epoch: chronik_protocol::ids::BrokerEpoch,
+        epoch: BrokerEpoch,
         edit: impl FnOnce(&mut BrokerRegistration),
     ) -> Result<(), MetadataError> {
         match Arc::make_mut(&mut self.next.brokers).get_mut(&id) {
@@ -458,7 +369,10 @@ impl<'a> MetadataDelta<'a> {
             _ => inconsistent(format!("broker {id} with epoch {epoch} is not registered")),
         }
     }
+}
 
+/// Records about topics and partitions.
+impl MetadataDelta<'_> {
     fn add_topic(&mut self, name: &str, id: TopicId) -> Result<(), MetadataError> {
         if self.next.topic(name).is_some() || self.next.topic_by_id(id).is_some() {
             return inconsistent(format!("topic {name} ({id}) already exists"));
@@ -507,6 +421,121 @@ impl<'a> MetadataDelta<'a> {
         Ok(())
     }
 
+    fn set_kafka_placement(&mut self, id: TopicId) -> Result<(), MetadataError> {
+        self.edit_topic(id, |topic| {
+            topic.kafka_placement = true;
+            Ok(())
+        })
+    }
+
+    fn set_wanted_replicas(&mut self, id: TopicId, count: Option<u16>) -> Result<(), MetadataError> {
+        if self.next.topic_by_id(id).is_none() {
+            return inconsistent(format!("there is no topic {id}"));
+        }
+        match count {
+            Some(count) => self.next.wanted_replicas.insert_mut(id, count),
+            None => _ = self.next.wanted_replicas.remove_mut(&id),
+        }
+        Ok(())
+    }
+
+    fn add_partition(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
+        let MetadataRecord::Partition {
+            topic_id,
+            partition,
+            replicas,
+            reassignment,
+            isr,
+            elr,
+            early_acks,
+            leader,
+            leader_epoch,
+            partition_epoch,
+        } = record
+        else {
+            unreachable!("called only for Partition records")
+        };
+        let added = PartitionImage {
+            replicas: replicas.clone(),
+            reassignment: reassignment.clone(),
+            isr: isr.clone(),
+            elr: elr.clone(),
+            early_acks: early_acks.clone(),
+            leader: *leader,
+            last_leader: None,
+            leader_epoch: *leader_epoch,
+            partition_epoch: *partition_epoch,
+            unclean_epoch: None,
+        };
+        self.edit_topic(*topic_id, |topic| {
+            if usize::try_from(*partition) != Ok(topic.partitions.len()) {
+                return inconsistent(format!(
+                    "partition {partition} is not the next partition of {}",
+                    topic.name
+                ));
+            }
+            topic.partitions.push(added);
+            Ok(())
+        })
+    }
+
+    fn change_partition(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
+        let MetadataRecord::PartitionChange {
+            topic_id,
+            partition,
+            replicas,
+            reassignment,
+            isr,
+            elr,
+            early_acks,
+            leader,
+            leader_epoch,
+            partition_epoch,
+        } = record
+        else {
+            unreachable!("called only for PartitionChange records")
+        };
+        // Older versions could not read a last leader in a snapshot.
+        let keeps_last_leader = self.next.feature_level >= SAFE_DEFAULTS_LEVEL;
+        self.edit_topic(*topic_id, |topic| {
+            let name = topic.name.clone();
+            let at = usize::try_from(*partition).ok();
+            let Some(p) = at.and_then(|at| topic.partitions.get_mut(at)) else {
+                return inconsistent(format!("{name} has no partition {partition}"));
+            };
+            let stale = *leader_epoch < p.leader_epoch
+                || Some(partition_epoch.0) != p.partition_epoch.0.checked_add(1);
+            let same_term = *leader_epoch == p.leader_epoch;
+            if stale || (same_term && leader.is_some_and(|l| l != p.leader)) {
+                return inconsistent(format!(
+                    "{name}-{partition}: epochs {leader_epoch}/{partition_epoch} after {}/{}",
+                    p.leader_epoch, p.partition_epoch
+                ));
+            }
+            let set = |to: &mut Vec<BrokerId>, from: &Option<Vec<BrokerId>>| {
+                if let Some(from) = from {
+                    to.clone_from(from);
+                }
+            };
+            set(&mut p.replicas, replicas);
+            if replicas.is_some() {
+                p.reassignment.clone_from(reassignment);
+            }
+            set(&mut p.isr, isr);
+            set(&mut p.elr, elr);
+            if let Some(early_acks) = early_acks {
+                p.early_acks.clone_from(early_acks);
+            }
+            if let Some(leader) = leader.filter(|leader| *leader != p.leader) {
+                p.last_leader = (keeps_last_leader && leader == NO_LEADER).then_some(p.leader);
+                p.leader = leader;
+            }
+            p.leader_epoch = *leader_epoch;
+            p.partition_epoch = *partition_epoch;
+            Ok(())
+        })
+    }
+
     fn edit_topic(
         &mut self,
         id: TopicId,
@@ -536,7 +565,10 @@ impl<'a> MetadataDelta<'a> {
             Ok(())
         })
     }
+}
 
+/// Records about settings.
+impl MetadataDelta<'_> {
     fn set_config(
         &mut self,
         resource: &ConfigResource,
@@ -593,5 +625,77 @@ impl<'a> MetadataDelta<'a> {
             }
         }
         Ok(())
+    }
+
+    fn set_wal_profile(&mut self, name: &str, definition: Option<&WalProfile>) {
+        let profiles = Arc::make_mut(&mut self.next.wal_profiles);
+        let built_in = || profile::built_in().remove(name).map(|(p, _)| p);
+        // Removing the override of a built-in profile restores the built-in definition.
+        match definition.cloned().or_else(built_in) {
+            Some(p) => profiles.insert(Arc::from(name), Arc::new(p)),
+            None => profiles.remove(name),
+        };
+        self.changes.wal_profiles_changed.insert(name.to_owned());
+        self.resolve_all = true;
+    }
+}
+
+/// Records about ACLs and quotas.
+impl MetadataDelta<'_> {
+    fn set_acl(&mut self, acl: &Acl, exists: bool) {
+        self.next.acls.set(acl, exists);
+        self.next.track_removal(|| Copied::Acl(acl.clone()), exists);
+        self.changes.acls_changed = true;
+    }
+
+    fn set_quota(&mut self, entity: &Entity, kind: Kind, rate: Option<Rate>) {
+        self.next.quotas.set(entity, kind, rate);
+        self.next.track_removal(|| Copied::Quota(entity.clone(), kind), rate.is_some());
+        self.changes.quotas_changed = true;
+    }
+}
+
+/// Records about the tier.
+impl MetadataDelta<'_> {
+    fn set_tier_state(&mut self, partition: TopicIdPartition, state: Option<&TierState>) {
+        match state {
+            Some(state) => self.next.tier.states.insert_mut(partition, Arc::new(state.clone())),
+            None => _ = self.next.tier.states.remove_mut(&partition),
+        }
+        self.changes.tiers_changed.insert(partition);
+    }
+
+    fn set_deleted_topic(
+        &mut self,
+        topic_id: TopicId,
+        topic: Option<&DeletedTopic>,
+    ) -> Result<(), MetadataError> {
+        if self.next.topic_by_id(topic_id).is_some() {
+            return inconsistent(format!("topic {topic_id} is not deleted"));
+        }
+        match topic {
+            Some(topic) => self.next.tier.deleted_topics.insert_mut(topic_id, Arc::new(topic.clone())),
+            None => {
+                self.changes.tiers_changed.extend(self.next.tier.states_of(topic_id).map(|(id, _)| *id));
+                self.next.tier.forget_topic(topic_id);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Records about links.
+impl MetadataDelta<'_> {
+    fn set_link(&mut self, name: &str, link: Option<&Link>) {
+        self.next.links.set(name, link);
+        self.changes.links_changed = true;
+        self.resolve_all = true;
+    }
+
+    fn set_linked_topic(&mut self, id: TopicId, state: &LinkedTopic) -> Result<(), MetadataError> {
+        self.edit_topic(id, |topic| {
+            topic.link = Some(Arc::new(state.clone()));
+            Ok(())
+        })
     }
 }

@@ -418,6 +418,35 @@ impl MetadataImage {
         records.extend(
             self.expected_brokers.map(|expected_brokers| MetadataRecord::SafeDefaults { expected_brokers }),
         );
+        self.push_disk_records(&mut records);
+        self.push_broker_records(&mut records);
+        if self.lease.is_some() {
+            records.push(MetadataRecord::DisruptionLease { lease: self.lease().cloned() });
+        }
+        self.push_security_records(&mut records);
+        if self.chosen_voters.is_some() {
+            records.push(MetadataRecord::Voters { brokers: self.chosen_voters().cloned() });
+        }
+        self.push_wal_profile_records(&mut records);
+        self.push_topic_records(&mut records);
+        // Before the partitions: `min.insync.replicas` determines who is eligible to lead them.
+        self.push_config_records(&mut records);
+        self.push_partition_records(&mut records);
+        records.extend(self.tier.to_records());
+        records.extend(self.links.to_records());
+        if self.next_producer_id > ProducerId(0) {
+            records.push(MetadataRecord::ProducerIds {
+                broker_id: BrokerId(-1),
+                broker_epoch: BrokerEpoch(-1),
+                next_producer_id: self.next_producer_id,
+            });
+        }
+        // Everything from the first `DecidedIn` on has no effect yet.
+        records.extend(self.unfinished.iter().flat_map(Unfinished::records).cloned());
+        records
+    }
+
+    fn push_disk_records(&self, records: &mut Vec<MetadataRecord>) {
         let retired = self.retired_disks.iter();
         records.extend(retired.map(|&disk_uuid| MetadataRecord::RetireDisk { disk_uuid }));
         let generations = self.disk_generations.iter();
@@ -427,6 +456,9 @@ impl MetadataImage {
         );
         let starts = self.disk_starts.iter();
         records.extend(starts.map(|(&disk_uuid, &start)| MetadataRecord::DiskStart { disk_uuid, start }));
+    }
+
+    fn push_broker_records(&self, records: &mut Vec<MetadataRecord>) {
         for b in self.brokers.values() {
             records.push(MetadataRecord::RegisterBroker {
                 broker_id: b.broker_id,
@@ -458,9 +490,9 @@ impl MetadataImage {
                 records.push(MetadataRecord::Maintenance { broker_id, state: b.maintenance });
             }
         }
-        if self.lease.is_some() {
-            records.push(MetadataRecord::DisruptionLease { lease: self.lease().cloned() });
-        }
+    }
+
+    fn push_security_records(&self, records: &mut Vec<MetadataRecord>) {
         records.extend(self.acls.iter().map(|acl| MetadataRecord::Acl { acl: acl.clone(), exists: true }));
         for (entity, rates) in self.quotas.iter() {
             records.extend(rates.iter().map(|(kind, rate)| MetadataRecord::Quota {
@@ -476,9 +508,9 @@ impl MetadataImage {
                 credential: Some(credential.clone()),
             }
         }));
-        if self.chosen_voters.is_some() {
-            records.push(MetadataRecord::Voters { brokers: self.chosen_voters().cloned() });
-        }
+    }
+
+    fn push_wal_profile_records(&self, records: &mut Vec<MetadataRecord>) {
         let built_in = profile::built_in();
         for (name, definition) in self.wal_profiles.iter() {
             if built_in.get(&**name).map(|(p, _)| p) != Some(&**definition) {
@@ -486,6 +518,9 @@ impl MetadataImage {
                 records.push(MetadataRecord::WalProfile { name: name.to_string(), definition });
             }
         }
+    }
+
+    fn push_topic_records(&self, records: &mut Vec<MetadataRecord>) {
         for topic in self.topics.values() {
             records.push(MetadataRecord::Topic { name: topic.name.to_string(), topic_id: topic.id });
             if topic.kafka_placement {
@@ -496,7 +531,9 @@ impl MetadataImage {
                 records.push(MetadataRecord::WantedReplicas { topic_id: topic.id, count: Some(*count) });
             }
         }
-        // Before the partitions: `min.insync.replicas` determines who is eligible to lead them.
+    }
+
+    fn push_config_records(&self, records: &mut Vec<MetadataRecord>) {
         for (resource, settings) in self.configs.iter() {
             for (name, value) in settings.iter() {
                 records.push(MetadataRecord::Config {
@@ -506,6 +543,9 @@ impl MetadataImage {
                 });
             }
         }
+    }
+
+    fn push_partition_records(&self, records: &mut Vec<MetadataRecord>) {
         for topic in self.topics.values() {
             for (number, p) in topic.partitions.iter().enumerate() {
                 let (topic_id, partition) = (topic.id, i32::try_from(number).unwrap_or(i32::MAX));
@@ -529,18 +569,6 @@ impl MetadataImage {
                 }
             }
         }
-        records.extend(self.tier.to_records());
-        records.extend(self.links.to_records());
-        if self.next_producer_id > ProducerId(0) {
-            records.push(MetadataRecord::ProducerIds {
-                broker_id: BrokerId(-1),
-                broker_epoch: BrokerEpoch(-1),
-                next_producer_id: self.next_producer_id,
-            });
-        }
-        // Everything from the first `DecidedIn` on has no effect yet.
-        records.extend(self.unfinished.iter().flat_map(Unfinished::records).cloned());
-        records
     }
 
     /// The image that results from applying `records` to an empty one. `offset` is the index of the last record.
