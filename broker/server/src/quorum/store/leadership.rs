@@ -1,0 +1,145 @@
+//! Which broker is the active controller, which brokers vote, and how far their logs are.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use chronik_controller::{ControllerError, Quorum};
+use chronik_protocol::ids::{BrokerId, DiskUuid};
+use openraft::error::Fatal;
+use openraft::{RaftMetrics, ServerState};
+use tokio::time::timeout;
+
+use super::{MetadataStore, VOTERS_LIMIT, elsewhere, is_former, stopping, storage_error};
+use crate::peer::message::raft::{LogId, NodeId, Voter, broker_id as broker_id_of};
+use crate::peer::{PeerRequest, PeerResponse};
+use crate::quorum::election;
+use crate::quorum::state::QuorumState;
+
+/// A voter counts as caught up if it gets the committed entries within this time.
+const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
+
+impl MetadataStore {
+    /// Whether this broker is the active controller.
+    pub fn leads(&self) -> bool {
+        self.is_leading(&self.raft.metrics().borrow())
+    }
+
+    fn is_leading(&self, metrics: &RaftMetrics<NodeId, Voter>) -> bool {
+        leads(metrics) && !self.resignation.is_silent() && self.newer_leader(metrics).is_none()
+    }
+
+    fn newer_leader(&self, metrics: &RaftMetrics<NodeId, Voter>) -> Option<NodeId> {
+        let sender = (*self.last_sender.lock().unwrap_or_else(PoisonError::into_inner))?.leader_id;
+        (sender.term > metrics.current_term).then_some(sender.node_id)
+    }
+
+    /// Lets the other voters elect another controller, unless this one has done so too recently. Returns whether it does.
+    pub fn resign(&self) -> bool {
+        self.resignation.begin()
+    }
+
+    /// The term in which this broker is the active controller; `None` if it is not.
+    pub fn leading_term(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        self.is_leading(&metrics).then_some(metrics.current_term)
+    }
+
+    /// Resolves when another broker than `known` has become the active controller.
+    pub async fn deposed(&self, known: BrokerId) {
+        let mut metrics = self.raft.metrics();
+        let other = |leader: NodeId| broker_id_of(leader) != known;
+        if metrics.wait_for(|m| m.current_leader.is_some_and(other)).await.is_err() {
+            // The quorum has stopped, and there will not be another.
+            std::future::pending().await
+        }
+    }
+
+    pub(super) fn check_leads(&self) -> Result<(), ControllerError> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        match &metrics.running_state {
+            Err(Fatal::Stopped) => Err(stopping()),
+            Err(e) => Err(storage_error(format!("The metadata could not be written: {e}"))),
+            Ok(()) if self.is_leading(&metrics) => Ok(()),
+            Ok(()) => Err(elsewhere(metrics.current_leader.filter(|leader| *leader != self.me))),
+        }
+    }
+
+    /// The active controller, if one is known.
+    pub fn leader(&self) -> Option<BrokerId> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let leader = metrics.current_leader.filter(|leader| *leader != self.me || self.is_leading(&metrics));
+        self.newer_leader(&metrics).or(leader).map(broker_id_of)
+    }
+
+    /// The voters, and those of them that have all committed entries, as the active controller knows. Without one, nothing is
+    /// known of other voters.
+    pub async fn quorum(&self) -> Quorum {
+        if let (false, Some(peers), Some(controller)) = (self.leads(), &self.peers, self.leader())
+            && let Ok(PeerResponse::Voters(quorum)) =
+                peers.call_within(VOTERS_LIMIT, controller, PeerRequest::Voters).await
+        {
+            return quorum;
+        }
+        self.settled_quorum().await
+    }
+
+    /// Like [`MetadataStore::known_quorum`], but gives the voters a moment. An entry is committed as soon as a majority has it,
+    /// so the others are behind after each change.
+    pub async fn settled_quorum(&self) -> Quorum {
+        let mut metrics = self.raft.metrics();
+        let committed = metrics.borrow().last_applied;
+        let settled = metrics.wait_for(|metrics| {
+            let quorum = quorum_at(metrics, committed);
+            !leads(metrics) || quorum.caught_up == quorum.voters
+        });
+        // Those that take longer are not caught up.
+        drop(timeout(CATCH_UP_LIMIT, settled).await);
+        quorum_at(&metrics.borrow(), committed)
+    }
+
+    /// What this broker itself knows of the voters. Only the leader knows which others have all entries.
+    pub fn known_quorum(&self) -> Quorum {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        quorum_at(&metrics, metrics.last_applied)
+    }
+
+    /// Whether this disk votes, as far as this broker knows. A disk does not inherit the vote of the one that it replaces.
+    pub fn votes(&self, disk_uuid: DiskUuid) -> bool {
+        let config = self.raft.metrics().borrow().membership_config.clone();
+        let membership = config.membership();
+        let image = self.image();
+        let is_it = |id, voter: &Voter| voter.disk_uuid == disk_uuid && !is_former(&image, id, voter);
+        membership.voter_ids().any(|id| membership.get_node(&id).is_some_and(|voter| is_it(id, voter)))
+    }
+
+    /// The log ends of all replicas; `None` if this broker is not the leader.
+    pub fn quorum_state(&self) -> Option<QuorumState> {
+        if !self.leads() {
+            return None;
+        }
+        QuorumState::of(&self.raft.metrics().borrow(), self.applied_offset())
+    }
+}
+
+/// The voters, and those of them that are known to have the entry `committed`.
+fn quorum_at(metrics: &RaftMetrics<NodeId, Voter>, committed: Option<LogId>) -> Quorum {
+    let matched = |voter: &NodeId| {
+        let matched = metrics.replication.as_ref().and_then(|all| all.get(voter).copied().flatten());
+        *voter == metrics.id || matched.is_some_and(|log| Some(log) >= committed)
+    };
+    let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
+    let caught_up = voters.iter().copied().filter(matched).map(broker_id_of).collect();
+    Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up }
+}
+
+/// Whether these are the metrics of a leader that still reaches a majority. openraft's own answer does not change until the
+/// leader hears of another.
+fn leads(metrics: &RaftMetrics<NodeId, Voter>) -> bool {
+    let is_alone = metrics.membership_config.membership().voter_ids().count() <= 1;
+    let is_cut_off = metrics.millis_since_quorum_ack.is_some_and(|ms| ms > 2 * election::LEASE_MS);
+    metrics.state == ServerState::Leader && (is_alone || !is_cut_off)
+}
