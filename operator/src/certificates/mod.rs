@@ -53,7 +53,7 @@ pub fn brokers_secret(cluster: &str) -> String {
 }
 
 /// The file there with the `ca.crt` of a listener's own Secret. It goes with the certificate that the brokers have accepted.
-pub fn given_trust_file(listener: &Listener) -> String {
+pub fn provided_trust_file(listener: &Listener) -> String {
     format!("listener-{}.crt", listener.name)
 }
 
@@ -75,7 +75,7 @@ pub async fn listener_trust(
 ) -> Result<Option<String>, kube::Error> {
     let Some(tls) = &listener.tls else { return Ok(Some(String::new())) };
     let (name, key) = match tls.secret_name {
-        Some(_) => (brokers_secret(&cluster.name_any()), given_trust_file(listener)),
+        Some(_) => (brokers_secret(&cluster.name_any()), provided_trust_file(listener)),
         None => (trust_secret(&cluster.name_any()), CA_CERTIFICATE.to_string()),
     };
     let found = read(client, cluster, &name).await?.and_then(|secret| secret.data?.remove(&key));

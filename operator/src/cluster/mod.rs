@@ -21,5 +21,5 @@ mod watch;
 
 pub(crate) use apply::annotate;
 pub(crate) use observed::fetch::running_brokers;
-pub(crate) use observed::nodes::how_to_give_up;
+pub(crate) use observed::nodes::unready_node_advice;
 pub use watch::run;

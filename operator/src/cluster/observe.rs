@@ -81,7 +81,7 @@ impl Observed<'_> {
             all.insert(*id, Broker { leaving: true, retired: true, ..self.broker(pool, *id) });
         }
         if let Some(admin) = self.admin() {
-            join_all(all.values_mut().map(|broker| ask_about(&admin, broker))).await;
+            join_all(all.values_mut().map(|broker| fetch_progress_and_safety(&admin, broker))).await;
         }
         all.into_values().collect()
     }
@@ -105,7 +105,7 @@ impl Observed<'_> {
         let lost = nodes::lost(names, facts, pool, id).map(|name| LostNode {
             name,
             since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
-            no_room: nodes::no_room(names, facts, pool, id),
+            why_no_other_node: nodes::why_no_other_node(names, facts, pool, id),
         });
         let pod = facts.pods.get(&pod_name).map(PodFacts::of);
         let node = pod.as_ref().and_then(|pod| facts.nodes.get(pod.node.as_ref()?));
@@ -119,7 +119,7 @@ impl Observed<'_> {
             will_share_node: facts
                 .pods
                 .get(&pod_name)
-                .is_some_and(|pod| nodes::blocks_needlessly(names, pool, pod)),
+                .is_some_and(|pod| nodes::has_obsolete_anti_affinity(names, pool, pod)),
             pod,
             pod_name,
             controller: facts.view().is_some_and(|view| view.controller_id == Some(id)),
@@ -193,7 +193,7 @@ impl Observed<'_> {
     }
 }
 
-async fn ask_about(admin: &Admin, broker: &mut Broker) {
+async fn fetch_progress_and_safety(admin: &Admin, broker: &mut Broker) {
     let decommission = broker.is_decommissioning().then_some(Maintenance::Decommission);
     if let Some(what) = decommission.or(broker.is_draining().then_some(Maintenance::Drain)) {
         broker.progress = Some(admin.progress(broker.id, what).await.map_err(|e| e.to_string()));

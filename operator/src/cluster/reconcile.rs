@@ -106,7 +106,7 @@ pub async fn reconcile(ctx: &Context, namespace: &str, name: &str) -> Result<Req
     }
     let names = Names::of(&cluster, &ctx.options.cluster_domain);
     let reconciled = match scale_request::patch(&cluster) {
-        Some(patch) => scale_request::take_up(&clusters, name, &patch)
+        Some(patch) => scale_request::carry_out(&clusters, name, &patch)
             .await
             .map(|()| Requeue::After(POLL_INTERVAL))
             .map_err(Into::into),

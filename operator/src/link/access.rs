@@ -48,7 +48,7 @@ impl<'a> Access<'a> {
             return Err(Verdict::new(Reason::RestartNeeded, why).into());
         }
         if self.set_file(Some(ByteString(properties.clone()))).await? {
-            self.hurry(pods).await?;
+            self.trigger_reload(pods).await?;
         }
         Ok(Some(self.path()))
     }
@@ -59,11 +59,11 @@ impl<'a> Access<'a> {
     }
 
     /// Whether a refusal says that a broker does not have the file yet.
-    pub fn is_awaited(&self, refusal: &str) -> bool {
+    pub fn is_file_missing(&self, refusal: &str) -> bool {
         refusal.contains(&self.path()) && refusal.contains("(os error 2)")
     }
 
-    pub async fn hurry(&self, pods: &[Pod]) -> Result<Verdict, kube::Error> {
+    pub async fn trigger_reload(&self, pods: &[Pod]) -> Result<Verdict, kube::Error> {
         let (api, mark) = (self.api::<Pod>(), json!({RELOAD: Timestamp::now().to_string()}));
         for pod in pods {
             annotate(&api, &pod.name_any(), &pod.uid().unwrap_or_default(), mark.clone()).await?;

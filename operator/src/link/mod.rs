@@ -169,8 +169,8 @@ async fn sync(
         Some(link) if link.spec == wanted => link,
         _ => match links.put(&name, &wanted).await {
             Ok(defined) => link.insert(defined),
-            Err(AdminError::Refused { text, .. }) if access.is_awaited(&text) => {
-                return Ok(access.hurry(&pods).await?);
+            Err(AdminError::Refused { text, .. }) if access.is_file_missing(&text) => {
+                return Ok(access.trigger_reload(&pods).await?);
             }
             Err(error) => return Err(error.into()),
         },

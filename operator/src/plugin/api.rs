@@ -12,7 +12,7 @@ use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Config, Resource, ResourceExt as _};
 use serde_json::Value;
 
-use super::output::{complain, list};
+use super::output::{list, print_to_stderr};
 use super::show;
 use crate::crd::{ChronikCluster, ChronikTopic};
 
@@ -91,7 +91,7 @@ impl Target {
             }
         };
         if let Some(why) = show::outdated(&cluster) {
-            complain(&format!("Warning: {why}"));
+            print_to_stderr(&format!("Warning: {why}"));
         }
         Ok(ClusterHandle { client, cluster, now })
     }

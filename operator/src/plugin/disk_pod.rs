@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::api::{ClusterHandle, explain};
-use super::output::complain;
+use super::output::print_to_stderr;
 use crate::cluster::desired::settings::{DATA_DIR, wal_dir};
 use crate::cluster::names::{CONTAINER, DATA, WAL};
 use crate::crd::cluster::Pool;
@@ -65,7 +65,10 @@ impl Disk<'_> {
             removed = removed.and(self.remove::<ConfigMap>(name).await);
         }
         if let Err(error) = removed {
-            complain(&format!("Warning: cannot remove pod {} or its ConfigMaps: {error:#}", self.name()));
+            print_to_stderr(&format!(
+                "Warning: cannot remove pod {} or its ConfigMaps: {error:#}",
+                self.name()
+            ));
         }
         printed
     }

@@ -17,7 +17,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 use api::{ClusterHandle, Target};
-use output::{complain, print};
+use output::{print, print_to_stderr};
 
 /// Show and operate Chronik clusters.
 #[derive(Parser)]
@@ -55,7 +55,7 @@ impl Command {
 
 pub async fn run(command: Command) -> ExitCode {
     let Err(error) = execute(command).await else { return ExitCode::SUCCESS };
-    complain(&format!("Error: {error:#}"));
+    print_to_stderr(&format!("Error: {error:#}"));
     ExitCode::FAILURE
 }
 

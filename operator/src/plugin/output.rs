@@ -13,7 +13,7 @@ pub fn print(text: &str) -> Result<()> {
     }
 }
 
-pub fn complain(line: &str) {
+pub fn print_to_stderr(line: &str) {
     let _ = writeln!(stderr(), "{}", printable(line));
 }
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::api::{ClusterHandle, Target, explain, manager};
 use super::disk_pod::Disk;
-use super::output::{complain, list, print};
+use super::output::{list, print, print_to_stderr};
 use super::show;
 use crate::cluster::names::{DATA, DISK_UUID, Names, RECOVERING};
 use crate::crd::ChronikCluster;
@@ -63,7 +63,7 @@ pub async fn run(args: &Args) -> Result<()> {
     let resumed =
         annotate(&found, Value::Null).await.context("the brokers stay stopped until this is run again");
     if found.cluster.spec.paused {
-        complain(&format!("Warning: {}", show::PAUSED));
+        print_to_stderr(&format!("Warning: {}", show::PAUSED));
     }
     result.and(resumed)?;
     print("The operator starts the brokers. `kubectl chronik status` shows the progress.\n")
@@ -89,7 +89,7 @@ pub fn to_inspect<'a>(cluster: &'a ChronikCluster, lost: &[i32]) -> Result<Vec<&
     }
     let reachable: Vec<&BrokerStatus> = all.iter().filter(|broker| broker.node_lost_at.is_none()).collect();
     if let Some(broker) = reachable.iter().find(|broker| broker.phase == "Unreachable") {
-        let how = crate::cluster::how_to_give_up(broker.node.as_deref().unwrap_or("NODE"));
+        let how = crate::cluster::unready_node_advice(broker.node.as_deref().unwrap_or("NODE"));
         bail!("broker {} is unreachable, but its node may come back: {how}", broker.id);
     }
     ensure!(

@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::api::{ClusterHandle, Target, explain};
-use super::output::{complain, list, print};
+use super::output::{list, print, print_to_stderr};
 use super::show;
 use crate::cluster::names;
 use crate::crd::ChronikCluster;
@@ -44,10 +44,10 @@ pub async fn run(args: &Args) -> Result<()> {
     print(&format!("Requested a {}restart of {whom}.\n", if args.force { "forced " } else { "" }))?;
     let operation = found.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
     if operation.is_some_and(|operation| operation.kind == OperationKind::Restart) {
-        complain("Warning: this replaces an earlier request that was not finished");
+        print_to_stderr("Warning: this replaces an earlier request that was not finished");
     }
     if requested.spec.paused {
-        complain(&format!("Warning: {}", show::PAUSED));
+        print_to_stderr(&format!("Warning: {}", show::PAUSED));
     }
     if !args.wait {
         return Ok(());

@@ -91,7 +91,9 @@ pub fn plan(
     let mut blocked = false;
     if let Some(brokers) = after(Role::Broker) {
         text += &format!("Brokers that will share the partitions: {brokers}\n");
-        for (what, needed) in needs(cluster, topics).into_iter().filter(|(_, needed)| *needed > brokers) {
+        for (what, needed) in
+            required_broker_counts(cluster, topics).into_iter().filter(|(_, needed)| *needed > brokers)
+        {
             text += &format!("  too few for {what}, which needs {needed}\n");
             blocked = shrinks;
         }
@@ -153,7 +155,7 @@ fn changes(cluster: &ChronikCluster, pool: &Pool, replicas: i32) -> String {
 }
 
 /// The settings and topics that need a number of brokers.
-fn needs(cluster: &ChronikCluster, topics: &[ChronikTopic]) -> Vec<(String, i32)> {
+fn required_broker_counts(cluster: &ChronikCluster, topics: &[ChronikTopic]) -> Vec<(String, i32)> {
     let settings = ["default.replication.factor", "min.insync.replicas"]
         .into_iter()
         .filter_map(|key| Some((key.to_string(), cluster.spec.config.get(key)?.trim().parse().ok()?)));

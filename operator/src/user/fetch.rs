@@ -24,14 +24,14 @@ pub struct Observation {
 pub async fn observe(scope: &Scope, object: &ChronikUser) -> Result<Observation, ReconcileError> {
     let deletes = is_being_deleted(object) && has_finalizer(object);
     let cluster = scope.cluster(object).await?;
-    let unasked = Verdict::new(Reason::ClusterNotReady, "the brokers were not queried");
-    let mut kafka = Err(unasked.clone());
+    let not_queried = Verdict::new(Reason::ClusterNotReady, "the brokers were not queried");
+    let mut kafka = Err(not_queried.clone());
     let mut facts = Facts {
         now: Timestamp::now(),
         cluster: cluster.as_ref().map_or(ClusterFacts::Missing, ClusterView::of),
         conflicting_object: scope.conflict(object, deletes).await?,
         parent_deletion: if deletes { scope.parent_deletion(object).await } else { None },
-        account: Err(unasked),
+        account: Err(not_queried),
         secret: None,
     };
     // Without the first condition, each user of a cluster that is down would run into a timeout.

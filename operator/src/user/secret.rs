@@ -58,15 +58,17 @@ pub fn revision(secret: &Secret) -> String {
 
 /// `None`: the Secret is as it should be.
 pub fn difference(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Option<Cause> {
-    match kept(object, facts, now) {
-        Ok(credential) => (facts.stored != Some(with(object, facts, &credential))).then_some(Cause::Outdated),
+    match reusable_credential(object, facts, now) {
+        Ok(credential) => {
+            (facts.stored != Some(with_credential(object, facts, &credential))).then_some(Cause::Outdated)
+        }
         Err(cause) => Some(cause),
     }
 }
 
 /// The Secret as it should be, if necessary with a new credential.
 pub fn next(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result<Secret> {
-    let credential = match (kept(object, facts, now), &facts.source) {
+    let credential = match (reusable_credential(object, facts, now), &facts.source) {
         (Ok(credential), _) => credential,
         (_, Source::RandomPassword) => Credential::Password(random_text()?),
         (_, Source::GivenPassword(password)) => Credential::Password(password.clone()),
@@ -77,7 +79,7 @@ pub fn next(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result
             now,
         )?),
     };
-    Ok(with(object, facts, &credential))
+    Ok(with_credential(object, facts, &credential))
 }
 
 /// It stays the same, so that setting a password again fails no login that is under way. In base 36, it looks like the salts that
@@ -103,7 +105,11 @@ fn base36(bytes: [u8; 16]) -> String {
 }
 
 /// The stored credential, or why it cannot stay.
-fn kept(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result<Credential, Cause> {
+fn reusable_credential(
+    object: &ChronikUser,
+    facts: &SecretFacts,
+    now: Timestamp,
+) -> Result<Credential, Cause> {
     let stored = facts.stored.as_ref().ok_or(Cause::NoCredential)?;
     let value = |key| text(stored, key).map(str::to_string).ok_or(Cause::NoCredential);
     let request = object.annotations().get(RENEW);
@@ -137,7 +143,7 @@ fn bootstrap(facts: &SecretFacts) -> Option<&str> {
 }
 
 /// Keeps the labels and annotations of others, and the `resourceVersion`: a write fails if the Secret has changed since.
-fn with(object: &ChronikUser, facts: &SecretFacts, credential: &Credential) -> Secret {
+fn with_credential(object: &ChronikUser, facts: &SecretFacts, credential: &Credential) -> Secret {
     let mut secret = facts.stored.clone().unwrap_or_default();
     secret.metadata.name = Some(object.name_any());
     if secret.owner_references().is_empty() {

@@ -31,7 +31,7 @@ pub struct Step {
 pub enum Outcome {
     /// No broker is ready.
     #[default]
-    NotAsked,
+    NotAttempted,
     Applied {
         /// The settings that have just been changed.
         altered: Vec<String>,
@@ -49,7 +49,7 @@ impl Outcome {
     pub fn altered(&self) -> &[String] {
         match self {
             Outcome::Applied { altered } | Outcome::Refused { altered, .. } => altered,
-            Outcome::NotAsked | Outcome::Unreachable(_) => &[],
+            Outcome::NotAttempted | Outcome::Unreachable(_) => &[],
         }
     }
 }
@@ -126,7 +126,7 @@ pub async fn apply(
     cluster_id: &str,
     wanted: &Live,
 ) -> Outcome {
-    let Some((address, tls)) = bootstrap_servers(cluster, names, facts) else { return Outcome::NotAsked };
+    let Some((address, tls)) = bootstrap_servers(cluster, names, facts) else { return Outcome::NotAttempted };
     let result = async {
         let mut kafka = Kafka::connect(&ctx.metrics, &address, Some(cluster_id), tls).await?;
         let found = kafka.settings(&Resource::ClusterDefault).await?;

@@ -19,7 +19,7 @@ pub fn patch(cluster: &ChronikCluster) -> Option<Value> {
     ]))
 }
 
-pub async fn take_up(clusters: &Api<ChronikCluster>, name: &str, patch: &Value) -> Result<(), kube::Error> {
+pub async fn carry_out(clusters: &Api<ChronikCluster>, name: &str, patch: &Value) -> Result<(), kube::Error> {
     let patch = Patch::<()>::Json(serde_json::from_value(patch.clone()).map_err(kube::Error::SerdeError)?);
     clusters.patch(name, &merge_params(), &patch).await.map(drop)
 }

@@ -26,7 +26,7 @@ use crate::cluster::observed::fetch;
 use crate::cluster::observed::peer_tls::{PeerTls, uses_operator_listener};
 use crate::cluster::security::files;
 use crate::cluster::security::files::{ADMIN, Files, issuer_file, listener_file};
-use crate::cluster::security::keys::{KEY_TRUSTED, Keys, Moment, RENEWED};
+use crate::cluster::security::keys::{KEY_TRUSTED, Keys, RENEWED, StepInput};
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Authentication, DeletionPolicy, SecurityStatus};
@@ -133,11 +133,11 @@ impl Secrets<'_> {
             apply::annotate(&clusters, &names.cluster, &cluster.uid().unwrap_or_default(), removal).await?;
         }
         self.status.key_replacement =
-            cluster_keys.next_step(self.moment()).or(clients_keys.next_step(self.moment()));
+            cluster_keys.next_step(self.step_input()).or(clients_keys.next_step(self.step_input()));
         let (name, trust) =
             (trust_secret(&names.cluster), [(CA_CERTIFICATE.into(), cluster_keys.trust())].into());
         self.write(&name, self.read(&name).await?.as_ref(), &trust, false).await?;
-        let given = self.given(before).await;
+        let given = self.provided_files(before).await;
         let files = files::Input { cluster, names, facts, cluster_keys, clients_keys, before, now }
             .complete(given)?;
         let name = brokers_secret(&names.cluster);
@@ -177,7 +177,7 @@ impl Secrets<'_> {
         let Stored { purpose, secret, keys } = authority;
         let is_loaded = mounted.get(&purpose.file()) == Some(&keys.trust())
             && self.status.loaded_revision == files::revision(mounted);
-        let step = keys.advance(Moment { is_loaded, ..self.moment() })?;
+        let step = keys.advance(StepInput { is_loaded, ..self.step_input() })?;
         self.write(&purpose.secret(&self.names.cluster), secret.as_ref(), &keys.files(), true).await?;
         if let Some((reason, note)) = step {
             self.event(reason, format!("the {} authority {note}", purpose.name())).await;
@@ -186,7 +186,7 @@ impl Secrets<'_> {
     }
 
     /// The files from the user's Secrets. They are copied, so that a bad or deleted one keeps no broker from starting.
-    async fn given(&mut self, before: &Files) -> Files {
+    async fn provided_files(&mut self, before: &Files) -> Files {
         let mut files = Files::new();
         for listener in &self.cluster.spec.listeners {
             let own = listener.tls.as_ref().and_then(|tls| tls.secret_name.as_ref());
@@ -195,7 +195,7 @@ impl Secrets<'_> {
                 [(own, listener_file(listener), Role::Server), (issuer, issuer_file(listener), Role::Client)]
             {
                 let Some(name) = name else { continue };
-                let trust_file = (role == Role::Server).then(|| certificates::given_trust_file(listener));
+                let trust_file = (role == Role::Server).then(|| certificates::provided_trust_file(listener));
                 match self.read(name).await.and_then(|found| Ok((checked(found.as_ref(), role)?, found))) {
                     Ok((text, found)) => {
                         let trust =
@@ -297,9 +297,9 @@ impl Secrets<'_> {
         self.cluster.annotations().get(annotation).is_some_and(|value| value == "true")
     }
 
-    fn moment(&self) -> Moment {
+    fn step_input(&self) -> StepInput {
         let spec = &self.cluster.spec;
-        Moment {
+        StepInput {
             now: self.now,
             overlap: SignedDuration::from_secs(
                 spec.certificates.unwrap_or_default().key_overlap_seconds.into(),

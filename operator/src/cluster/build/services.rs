@@ -68,7 +68,7 @@ fn bootstrap(input: &Input<'_>) -> Service {
 fn outside_bootstrap(input: &Input<'_>, listener: &Listener) -> Service {
     let name = input.names.listener_bootstrap(&listener.name);
     service(
-        input.names.annotated(name, marked(listener, listener.bootstrap_annotations.clone())),
+        input.names.annotated(name, with_exposed_by(listener, listener.bootstrap_annotations.clone())),
         ServiceSpec {
             selector: Some(input.names.selector()),
             ..outside(listener, listener.bootstrap_node_port)
@@ -80,7 +80,7 @@ fn outside_bootstrap(input: &Input<'_>, listener: &Listener) -> Service {
 fn outside_broker(input: &Input<'_>, listener: &Listener, broker: i32, pod: &str) -> Service {
     let mut selector = input.names.selector();
     selector.insert("statefulset.kubernetes.io/pod-name".to_string(), pod.to_string());
-    let annotations = marked(listener, broker_annotations(listener, broker));
+    let annotations = with_exposed_by(listener, broker_annotations(listener, broker));
     service(
         input.names.annotated(input.names.listener_broker(&listener.name, broker), annotations),
         ServiceSpec {
@@ -104,7 +104,10 @@ pub fn broker_annotations(listener: &Listener, broker: i32) -> BTreeMap<String, 
     annotations
 }
 
-fn marked(listener: &Listener, mut annotations: BTreeMap<String, String>) -> BTreeMap<String, String> {
+fn with_exposed_by(
+    listener: &Listener,
+    mut annotations: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
     let kind = match listener.kind {
         ListenerType::Ingress => "Ingress",
         ListenerType::Route => "Route",

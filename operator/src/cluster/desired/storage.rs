@@ -180,14 +180,17 @@ pub fn growing(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<St
         .flat_map(|(broker, pool)| names.claims(pool, broker).into_iter().zip(volumes(pool)));
     let growing = names.filter_map(|(name, (_, volume))| {
         let claim = facts.claims.get(&name)?;
-        let (asked, has, status) = (request(claim)?, capacity(claim)?, claim.status.as_ref()?);
-        if millis(has)? >= millis(asked)?.min(millis(&volume.size)?) {
+        let (requested, has, status) = (request(claim)?, capacity(claim)?, claim.status.as_ref()?);
+        if millis(has)? >= millis(requested)?.min(millis(&volume.size)?) {
             return None;
         }
         let conditions = status.conditions.iter().flatten().filter_map(|condition| condition.message.clone());
         let said: String =
             conditions.filter(|said| !said.is_empty()).map(|said| format!(": {said}")).collect();
-        Some(format!("PersistentVolumeClaim {name} has {} of the {} that it asks for{said}", has.0, asked.0))
+        Some(format!(
+            "PersistentVolumeClaim {name} has {} of the {} that it asks for{said}",
+            has.0, requested.0
+        ))
     });
     growing.collect()
 }
@@ -233,11 +236,11 @@ pub fn surplus<'a>(
 
 fn growth(facts: &Facts, claim: &PersistentVolumeClaim, volume: &Volume) -> Result<Option<Grow>, String> {
     let name = claim.name_any();
-    let asked = request(claim).and_then(millis).unwrap_or(0);
+    let requested = request(claim).and_then(millis).unwrap_or(0);
     let wanted = millis(&volume.size).ok_or_else(|| format!("{} is not a valid size", volume.size.0))?;
     // Kubernetes lets a request be lowered as long as it stays above the size of the volume.
-    let is_lowered = wanted < asked && capacity(claim).and_then(millis).is_some_and(|has| has < wanted);
-    if (wanted <= asked && !is_lowered) || claim.metadata.deletion_timestamp.is_some() {
+    let is_lowered = wanted < requested && capacity(claim).and_then(millis).is_some_and(|has| has < wanted);
+    if (wanted <= requested && !is_lowered) || claim.metadata.deletion_timestamp.is_some() {
         return Ok(None);
     }
     let class = claim.spec.as_ref().and_then(|s| s.storage_class_name.as_deref()).unwrap_or_default();
@@ -350,9 +353,9 @@ mod tests {
         );
     }
 
-    fn with_claim(asked: &str, status: serde_json::Value) -> Facts {
+    fn with_claim(requested: &str, status: serde_json::Value) -> Facts {
         let claim = json!({"metadata": {"name": "data-demo-main-0", "labels": {CLUSTER_LABEL: "demo"}}, "status": status,
-            "spec": {"storageClassName": "local", "resources": {"requests": {"storage": asked}}}});
+            "spec": {"storageClassName": "local", "resources": {"requests": {"storage": requested}}}});
         let claims = [("data-demo-main-0".into(), serde_json::from_value(claim).unwrap())].into();
         Facts { claims, ..facts(true, "Retain") }
     }
@@ -374,7 +377,7 @@ mod tests {
 
     #[test]
     fn only_a_claim_that_never_had_a_volume_is_replaced() {
-        let pending = |asked: &str| with_claim(asked, json!({"phase": "Pending"}));
+        let pending = |requested: &str| with_claim(requested, json!({"phase": "Pending"}));
         assert_eq!(planned(&small(), &pending("100Ti")).replace, ["data-demo-main-0"]);
         assert_eq!(planned(&small(), &pending("10Gi")), Plan::default());
         let early = planned(&grown(), &pending("100Ti"));

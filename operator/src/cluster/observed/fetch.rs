@@ -155,11 +155,11 @@ pub async fn ask_brokers(
     names: &Names,
     facts: &Facts,
 ) -> BTreeMap<i32, Answers> {
-    let asked = names::brokers(cluster).into_iter().filter_map(|(broker, pool)| {
+    let calls = names::brokers(cluster).into_iter().filter_map(|(broker, pool)| {
         let admin = admin(metrics, facts.pods.get(&names.pod(&pool.name, broker))?, facts)?;
         Some(async move { (broker, ask_broker(&admin, broker).await) })
     });
-    let mut answers: BTreeMap<i32, Answers> = join_all(asked).await.into_iter().collect();
+    let mut answers: BTreeMap<i32, Answers> = join_all(calls).await.into_iter().collect();
     // For a broker that does not respond, ask another one whether it may be restarted.
     let other = names::brokers(cluster).into_iter().find_map(|(broker, pool)| {
         answers.get(&broker)?.identity.as_ref()?;

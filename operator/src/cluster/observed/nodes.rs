@@ -21,7 +21,7 @@ use crate::crd::cluster::{AntiAffinity, Pool};
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// The next step for a node that is not ready.
-pub fn how_to_give_up(node: &str) -> String {
+pub fn unready_node_advice(node: &str) -> String {
     format!(
         "start the node again or, if it is shut down permanently, delete its Node object or run: kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute"
     )
@@ -100,7 +100,7 @@ pub fn displaced_by(
 }
 
 /// Whether a pod keeps other brokers from its node, although its pool now lets them share nodes.
-pub fn blocks_needlessly(names: &Names, pool: &Pool, pod: &Pod) -> bool {
+pub fn has_obsolete_anti_affinity(names: &Names, pool: &Pool, pod: &Pod) -> bool {
     let apart = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.pod_anti_affinity.as_ref());
     let mut rules = apart
         .into_iter()
@@ -112,7 +112,7 @@ pub fn blocks_needlessly(names: &Names, pool: &Pool, pod: &Pod) -> bool {
 }
 
 /// Why no node can take a broker with new volumes. Free processors and memory are not checked.
-pub fn no_room(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
+pub fn why_no_other_node(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
     let occupied: Vec<String> = facts.pods.values().filter_map(|pod| PodFacts::of(pod).node).collect();
     let is_free = |node: &Node| {
         pool.anti_affinity == Some(AntiAffinity::Preferred) || !occupied.contains(&node.name_any())
@@ -287,7 +287,7 @@ mod tests {
     fn room_is_a_node_that_fits_and_has_a_volume() {
         let cluster = small();
         let (names, mut pool) = (Names::of(&cluster, "cluster.local"), cluster.spec.pools[0].clone());
-        let why = |facts: &Facts, pool: &Pool| no_room(&names, facts, pool, 0).unwrap_or_default();
+        let why = |facts: &Facts, pool: &Pool| why_no_other_node(&names, facts, pool, 0).unwrap_or_default();
         let mut facts = facts(volume(HOST, "gone", "10Gi"), Some(node("True", Some("dedicated"))));
         assert!(why(&facts, &pool).contains("no other node"));
         pool.tolerations = from_value(json!([{"key": "dedicated", "operator": "Exists"}])).unwrap();

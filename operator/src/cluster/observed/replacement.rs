@@ -39,10 +39,10 @@ pub async fn refusals(
         let Some(live) = facts.stateful_sets.get(&set.name_any()) else { continue };
         for broker in names::broker_ids(pool) {
             let name = names.pod(&pool.name, broker);
-            let mut why = ask(client, names, &pod(set, live, &name), facts.pods.get(&name)).await?;
+            let mut why = try_create(client, names, &pod(set, live, &name), facts.pods.get(&name)).await?;
             for claim in missing_claims(set, &name, facts) {
                 if why.is_none() {
-                    why = ask(client, names, &claim, None).await?;
+                    why = try_create(client, names, &claim, None).await?;
                 }
             }
             refused.extend(why.map(|why| (broker, why)));
@@ -109,7 +109,7 @@ fn missing_claims(set: &StatefulSet, pod: &str, facts: &Facts) -> Vec<Persistent
 }
 
 /// Creates an object by a dry run. Returns why that is refused, if it is. `replaced` is the pod that it would replace.
-async fn ask<K>(
+async fn try_create<K>(
     client: &Client,
     names: &Names,
     object: &K,
@@ -127,9 +127,9 @@ where
     match api.create(&dry_run, object).await {
         Ok(_) => Ok(None),
         Err(Error::Api(status)) => match refusal(status.code, &status.message, replaced) {
-            Answer::Accepted => Ok(None),
-            Answer::Refused => Ok(Some(status.message.clone())),
-            Answer::None => Err(Error::Api(status)),
+            DryRun::Accepted => Ok(None),
+            DryRun::Refused => Ok(Some(status.message.clone())),
+            DryRun::Inconclusive => Err(Error::Api(status)),
         },
         Err(e) => Err(e),
     }
@@ -137,26 +137,26 @@ where
 
 /// What an error in response to a dry run says about the object.
 #[derive(Debug, PartialEq, Eq)]
-enum Answer {
+enum DryRun {
     /// Nothing speaks against it that the API server can check in advance.
     Accepted,
     Refused,
     /// The API server could not answer.
-    None,
+    Inconclusive,
 }
 
-fn refusal(code: u16, message: &str, replaced: Option<&Pod>) -> Answer {
+fn refusal(code: u16, message: &str, replaced: Option<&Pod>) -> DryRun {
     // An installation with its own RBAC rules may not allow dry runs, and some admission webhooks do not support them.
     let cannot_ask =
         message.contains("cannot create resource") || message.contains("does not support dry run");
     match code {
         // The object that is to be replaced still exists. This is checked last.
-        409 => Answer::Accepted,
-        400 | 403 | 422 if cannot_ask => Answer::Accepted,
-        403 if replaced.is_some_and(|pod| fits_without(message, pod)) => Answer::Accepted,
+        409 => DryRun::Accepted,
+        400 | 403 | 422 if cannot_ask => DryRun::Accepted,
+        403 if replaced.is_some_and(|pod| fits_without(message, pod)) => DryRun::Accepted,
         // 500 is the response if an admission webhook fails.
-        400 | 403 | 422 | 500 => Answer::Refused,
-        _ => Answer::None,
+        400 | 403 | 422 | 500 => DryRun::Refused,
+        _ => DryRun::Inconclusive,
     }
 }
 
@@ -169,9 +169,9 @@ fn fits_without(message: &str, gone: &Pod) -> bool {
         Some([requested, used, limited].map(amounts))
     };
     let Some([requested, used, limited]) = numbers() else { return false };
-    let fits = |(resource, asked): (&&str, &i128)| {
+    let fits = |(resource, amount_requested): (&&str, &i128)| {
         let used = used.get(resource).copied().unwrap_or(0) - counted(gone, resource);
-        limited.get(resource).is_some_and(|limit| used + asked <= *limit)
+        limited.get(resource).is_some_and(|limit| used + amount_requested <= *limit)
     };
     !requested.is_empty() && requested.iter().all(fits)
 }
@@ -253,15 +253,15 @@ mod tests {
             "exceeded quota: team, requested: pods=1, used: pods=4, limited: pods=4",
             "violates PodSecurity \"restricted:latest\"",
         ] {
-            assert_eq!(forbidden(why), Answer::Refused, "{why}");
+            assert_eq!(forbidden(why), DryRun::Refused, "{why}");
         }
-        assert_eq!(refusal(500, "failed calling webhook \"policy\"", None), Answer::Refused);
+        assert_eq!(refusal(500, "failed calling webhook \"policy\"", None), DryRun::Refused);
         // The pod itself exists, or the operator may not ask.
-        assert_eq!(refusal(409, "pods \"demo-main-0\" already exists", None), Answer::Accepted);
-        assert_eq!(forbidden("User \"op\" cannot create resource \"pods\""), Answer::Accepted);
+        assert_eq!(refusal(409, "pods \"demo-main-0\" already exists", None), DryRun::Accepted);
+        assert_eq!(forbidden("User \"op\" cannot create resource \"pods\""), DryRun::Accepted);
         let webhook = "admission webhook \"old\" does not support dry run";
-        assert_eq!(refusal(400, webhook, None), Answer::Accepted);
-        assert_eq!(refusal(503, "try again", None), Answer::None);
+        assert_eq!(refusal(400, webhook, None), DryRun::Accepted);
+        assert_eq!(refusal(503, "try again", None), DryRun::Inconclusive);
     }
 
     /// A quota still counts the pod that is to be replaced.
@@ -274,8 +274,8 @@ mod tests {
         let same =
             exceeded("limits.memory=6Gi,pods=1", "limits.memory=6Gi,pods=1", "limits.memory=8Gi,pods=1");
         assert!(fits_without(&same, &old));
-        assert_eq!(refusal(403, &same, Some(&old)), Answer::Accepted);
-        assert_eq!(refusal(403, &same, None), Answer::Refused);
+        assert_eq!(refusal(403, &same, Some(&old)), DryRun::Accepted);
+        assert_eq!(refusal(403, &same, None), DryRun::Refused);
         assert!(fits_without(&exceeded("requests.cpu=1", "requests.cpu=3500m", "requests.cpu=4"), &old));
         assert!(!fits_without(&exceeded("requests.cpu=2", "requests.cpu=3500m", "requests.cpu=4"), &old));
         let more = exceeded("requests.memory=9Gi", "requests.memory=6Gi", "requests.memory=8Gi");

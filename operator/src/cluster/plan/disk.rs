@@ -64,9 +64,9 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
         return wait(Step::Blocked, NO_MAJORITY);
     }
     // A recovery or a person has removed it from the cluster, which never takes its disk back.
-    let is_given_up = input.has_quorum && broker.has_disk && broker.member.is_none();
+    let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
     match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
-        Ok(due) if due <= input.now || is_given_up => (),
+        Ok(due) if due <= input.now || is_unregistered => (),
         Ok(due) => {
             return wait(Step::Pending, &format!("it has until {due:.0} to come back (onNodeLost.after)"));
         }
@@ -75,7 +75,7 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
     if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some()) {
         return wait(Step::Pending, &format!("Kubernetes has not removed pod {} from it yet", pod.name));
     }
-    if let Some(why) = lost.no_room.as_ref().or(broker.refused.as_ref()) {
+    if let Some(why) = lost.why_no_other_node.as_ref().or(broker.refused.as_ref()) {
         return wait(Step::Blocked, why);
     }
     let is_busy = |other: &&Broker| {
@@ -87,7 +87,7 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
     if let Some(other) = input.brokers.iter().filter(is_busy).find_map(|other| unsettled(input, other)) {
         return Err((Step::Pending, other.waits_for));
     }
-    if is_alone || is_given_up || (broker.joining && input.feature_level.is_some()) {
+    if is_alone || is_unregistered || (broker.joining && input.feature_level.is_some()) {
         return Ok(());
     }
     if input.feature_level.is_none() {

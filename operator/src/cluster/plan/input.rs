@@ -100,7 +100,7 @@ pub struct LostNode {
     pub name: String,
     pub since: Timestamp,
     /// Why no other node can take the broker.
-    pub no_room: Option<String>,
+    pub why_no_other_node: Option<String>,
 }
 
 /// The disruption lease of the metadata quorum.

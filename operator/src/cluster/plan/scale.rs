@@ -6,10 +6,10 @@
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use k8s_openapi::jiff::SignedDuration;
 
-use super::waiting::{left, objections, pending, unsettled};
+use super::waiting::{describe_remaining, objections, pending, unsettled};
 use super::{Action, Broker, Claim, Decision, Delete, Input};
 use crate::broker::admin::Maintenance;
-use crate::cluster::observed::nodes::how_to_give_up;
+use crate::cluster::observed::nodes::unready_node_advice;
 use crate::crd::cluster::{OperationKind, Step};
 use crate::restart_cause::Cause;
 
@@ -43,7 +43,7 @@ pub fn up(input: &Input<'_>) -> Decision {
     if let Some(leaving) = input.brokers.iter().find(|b| b.leaving) {
         return wait(vec![format!("broker {} is being removed", leaving.id)]);
     }
-    if let Some(why) = disturbed(input) {
+    if let Some(why) = why_not_all_in_service(input) {
         return wait(why);
     }
     match &input.spread {
@@ -53,7 +53,7 @@ pub fn up(input: &Input<'_>) -> Decision {
             OperationKind::ScaleUp,
             id,
             Step::Rebalancing,
-            vec![left(spread.moving, spread.bytes_left)],
+            vec![describe_remaining(spread.moving, spread.bytes_left)],
         ),
         Some(Ok(spread)) if spread.moves.is_empty() => {
             let claims = new().filter_map(|b| b.claims.first().cloned()).collect();
@@ -66,7 +66,7 @@ pub fn up(input: &Input<'_>) -> Decision {
 }
 
 /// Why not all brokers that stay are in service, apart from those that wait for the node of one that leaves.
-pub fn disturbed(input: &Input<'_>) -> Option<Vec<String>> {
+pub fn why_not_all_in_service(input: &Input<'_>) -> Option<Vec<String>> {
     let drained = input.brokers.iter().find(|b| b.is_draining() && b.is_ready());
     let mut staying = input.brokers.iter().filter(|b| !b.leaving && !input.is_displaced(b));
     let down = staying.find_map(|b| unsettled(input, b));
@@ -107,11 +107,11 @@ pub fn down(input: &Input<'_>) -> Decision {
     }
     if let Some(moving) = leaving().find(|b| !is_empty(b)) {
         let mut why = pending(moving).unwrap_or_default();
-        why.extend(moving.is_fenced().then(|| how_to_empty(input, moving)));
+        why.extend(moving.is_fenced().then(|| stopped_broker_advice(input, moving)));
         let wait = || input.wait(OperationKind::ScaleDown, moving.id, Step::Decommissioning, why);
         return leaving().find_map(|broker| evict(input, broker)).unwrap_or_else(wait);
     }
-    match (disturbed(input).filter(|_| last.is_ready()), last.claims.first()) {
+    match (why_not_all_in_service(input).filter(|_| last.is_ready()), last.claims.first()) {
         (Some(why), _) => input.wait(OperationKind::ScaleDown, last.id, Step::Pending, why),
         (None, Some(claim)) => {
             input.act(OperationKind::ScaleDown, last.id, Step::Stopping, Action::Retire(claim.clone()))
@@ -126,7 +126,7 @@ pub fn down(input: &Input<'_>) -> Decision {
 }
 
 /// The next step for a broker that leaves and does not run.
-fn how_to_empty(input: &Input<'_>, broker: &Broker) -> String {
+fn stopped_broker_advice(input: &Input<'_>, broker: &Broker) -> String {
     let running = input.brokers.iter().find(|b| b.is_ready() && !b.is_fenced());
     let (id, pod) = (broker.id, running.map_or("POD", |b| &b.pod_name));
     format!(
@@ -145,7 +145,7 @@ fn evict(input: &Input<'_>, broker: &Broker) -> Option<Decision> {
         && objections(answer).is_none()
         && answer.unavoidable.is_empty()
         && input.brokers.iter().all(is_known)
-        && disturbed(input).is_none();
+        && why_not_all_in_service(input).is_none();
     free_node(input, broker, OperationKind::ScaleDown, Cause::Evicted).filter(|_| is_safe)
 }
 
@@ -184,7 +184,7 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
     let is_cordoned = |b: &Broker| b.member.as_ref().is_some_and(|member| member.cordoned);
     let staying =
         input.brokers.iter().filter(|b| !b.leaving && b.holds_partitions && !is_cordoned(b)).count();
-    match (&input.widest_topic, disturbed(input)) {
+    match (&input.widest_topic, why_not_all_in_service(input)) {
         (Some(Ok(Some((topic, factor)))), _) if *factor > staying => wait(
             Step::Blocked,
             format!(
@@ -218,7 +218,7 @@ fn remove(input: &Input<'_>, broker: &Broker) -> Decision {
     if let Some(pod) = &broker.pod {
         let node = pod.node.as_ref().map(|node| format!(" on node {node}")).unwrap_or_default();
         let mut why = vec![format!("pod {}{node} has not ended yet", pod.name)];
-        why.extend(pod.node.as_deref().filter(|_| broker.is_node_down).map(how_to_give_up));
+        why.extend(pod.node.as_deref().filter(|_| broker.is_node_down).map(unready_node_advice));
         return input.wait(OperationKind::ScaleDown, broker.id, Step::Stopping, why);
     }
     // The data claim goes last, since it records that the broker is retired.

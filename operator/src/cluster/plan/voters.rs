@@ -13,7 +13,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     let is_promoting =
         input.brokers.iter().all(|b| b.may_vote) && input.brokers.iter().any(|b| b.needs_share);
     let are_known = input.brokers.iter().any(Broker::is_voter);
-    if !are_known || is_promoting || is_changing || scale::disturbed(input).is_some() {
+    if !are_known || is_promoting || is_changing || scale::why_not_all_in_service(input).is_some() {
         return Decision::Nothing;
     }
     let (voters, spare): (Vec<&Broker>, Vec<&Broker>) =

@@ -29,13 +29,13 @@ pub fn pending(broker: &Broker) -> Option<Vec<String>> {
     };
     let mut reasons = progress.reasons.clone();
     if progress.pending_count > 0 || reasons.is_empty() {
-        reasons.insert(0, left(progress.pending_count, progress.bytes_left));
+        reasons.insert(0, describe_remaining(progress.pending_count, progress.bytes_left));
     }
     reasons.extend(list_partitions(&progress.pending, progress.pending_count));
     Some(reasons)
 }
 
-pub fn left(partitions: u64, bytes: u64) -> String {
+pub fn describe_remaining(partitions: u64, bytes: u64) -> String {
     let noun = if partitions == 1 { "partition" } else { "partitions" };
     match bytes {
         0 => format!("{partitions} {noun} left"),

@@ -29,7 +29,7 @@ pub struct Keys {
 
 /// What the next step depends on.
 #[derive(Clone, Copy, Default)]
-pub struct Moment {
+pub struct StepInput {
     pub now: Timestamp,
     pub overlap: SignedDuration,
     pub renewal_requested: bool,
@@ -72,7 +72,7 @@ impl Keys {
     }
 
     /// Takes the step that is due, and returns reason and note of its Event.
-    pub fn advance(&mut self, at: Moment) -> Result<Option<(&'static str, &'static str)>> {
+    pub fn advance(&mut self, at: StepInput) -> Result<Option<(&'static str, &'static str)>> {
         let is_replacing = self.next.is_some() || !self.old.is_empty();
         let is_step_due = at.is_loaded && self.step_at(at.overlap).is_some_and(|time| time <= at.now);
         let event = if self.signer.is_none() && !is_replacing {
@@ -108,7 +108,7 @@ impl Keys {
     }
 
     /// What comes next, while the key is replaced.
-    pub fn next_step(&self, at: Moment) -> Option<String> {
+    pub fn next_step(&self, at: StepInput) -> Option<String> {
         let step = match (&self.next, self.old.is_empty()) {
             (Some(_), _) => "the new key begins to sign",
             (None, false) => "the old key is dropped",

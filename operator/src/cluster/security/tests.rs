@@ -6,7 +6,7 @@ use serde_json::{from_value, json};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::files::{ADMIN, Files, Input, PEER};
-use super::keys::{Keys, Moment};
+use super::keys::{Keys, StepInput};
 use super::settings;
 use crate::certificates::{Authority, OPERATOR_FILE, Purpose, Usage, covers, expiry};
 use crate::cluster::apply::secrets;
@@ -28,14 +28,18 @@ struct World {
     files: Files,
     /// From the Secrets of the user.
     given: Files,
-    at: Moment,
+    at: StepInput,
 }
 
 impl World {
     /// It was created this many days ago.
     fn new(days: i32) -> World {
-        let at =
-            Moment { now: Timestamp::now() - DAY * days, overlap: DAY, is_loaded: true, ..Moment::default() };
+        let at = StepInput {
+            now: Timestamp::now() - DAY * days,
+            overlap: DAY,
+            is_loaded: true,
+            ..StepInput::default()
+        };
         let mut world = World {
             cluster: secured(),
             facts: Facts::default(),

@@ -271,7 +271,7 @@ fn progressing(input: &Input<'_>) -> (bool, (String, String)) {
 
 /// Whether a user has to do something.
 fn degraded(problems: &[Problem]) -> (bool, Why) {
-    let mut found = problems.iter().filter(|problem| problem.action).peekable();
+    let mut found = problems.iter().filter(|problem| problem.needs_action).peekable();
     let Some(reason) = found.peek().map(|problem| problem.reason) else {
         return (false, ("AsExpected", "no action is needed".to_string()));
     };
@@ -289,10 +289,10 @@ fn config_applied(input: &Input<'_>) -> (bool, Why) {
             (false, (reason, all.join("; ")))
         }
         live::Outcome::Unreachable(why) => (false, ("BrokerUnreachable", why.clone())),
-        live::Outcome::NotAsked if input.cluster.spec.paused => {
+        live::Outcome::NotAttempted if input.cluster.spec.paused => {
             (false, ("Paused", "not applied while the cluster is paused".to_string()))
         }
-        live::Outcome::NotAsked => (false, ("NoBroker", "no broker is ready".to_string())),
+        live::Outcome::NotAttempted => (false, ("NoBroker", "no broker is ready".to_string())),
     }
 }
 

@@ -25,23 +25,23 @@ pub struct Problem {
     /// Whether the cluster is not Ready because of it.
     pub unready: bool,
     /// Whether a user has to do something. Then it is part of the condition Degraded.
-    pub action: bool,
+    pub needs_action: bool,
 }
 
 impl Problem {
     /// Passes by itself.
-    fn passing(reason: &'static str, message: impl Into<String>) -> Problem {
-        Problem { reason, message: message.into(), unready: true, action: false }
+    fn transient(reason: &'static str, message: impl Into<String>) -> Problem {
+        Problem { reason, message: message.into(), unready: true, needs_action: false }
     }
 
     /// Keeps the cluster from being ready until a user does something.
     fn severe(reason: &'static str, message: impl Into<String>) -> Problem {
-        Problem { reason, message: message.into(), unready: true, action: true }
+        Problem { reason, message: message.into(), unready: true, needs_action: true }
     }
 
     /// The cluster is ready, but a user has to do something.
     fn latent(reason: &'static str, message: impl Into<String>) -> Problem {
-        Problem { reason, message: message.into(), unready: false, action: true }
+        Problem { reason, message: message.into(), unready: false, needs_action: true }
     }
 }
 
@@ -55,7 +55,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
             | "ClusterIdUnknown"
             | "ImageTooOld"
             | "SecretUnusable" => Problem::severe(reason, message),
-            _ => Problem::passing(reason, message),
+            _ => Problem::transient(reason, message),
         });
     }
     if let ConfigVerdict::Invalid(errors) = input.config_verdict {
@@ -87,7 +87,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
             let message = format!("pod {name} {effect}: {why}{}", replacement::next_step(why));
             // A running pod that matches the spec serves as long as nothing stops it.
             let unready = pod.is_none() || input.template_withheld;
-            problems.push(Problem { reason: POD_REFUSED, message, unready, action: true });
+            problems.push(Problem { reason: POD_REFUSED, message, unready, needs_action: true });
         }
     }
     if !input.applied.refused.is_empty() {
@@ -98,7 +98,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
         problems.push(Problem::severe("ApplyRefused", why));
     }
     problems.extend(producers_rejected(input).map(|why| Problem::latent("ProducersRejected", why)));
-    problems.extend(records(input));
+    problems.extend(record_losses(input));
     problems.extend(not_grown(input).map(|why| Problem::latent("VolumeCannotGrow", why)));
     if let live::Outcome::Refused { removals, .. } = input.live
         && !removals.is_empty()
@@ -110,7 +110,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
 }
 
 /// Records that are lost, or that would be lost at the next restart.
-fn records(input: &Input<'_>) -> Vec<Problem> {
+fn record_losses(input: &Input<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (id, pool) in names::brokers(input.cluster) {
         let at_risk = storage::at_risk(input.names, input.facts, pool, id);
@@ -173,33 +173,34 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
             _ if operation.is_scaling() => "Scaling",
             _ => "Rolling",
         };
-        return Some(Problem::passing(reason, describe(operation)));
+        return Some(Problem::transient(reason, describe(operation)));
     }
     if !input.applied.waiting.is_empty() {
         let why = format!("waiting to apply {}", input.applied.waiting.join("; "));
-        return Some(Problem::passing("Applying", why));
+        return Some(Problem::transient("Applying", why));
     }
     if let Some(broker) = brokers.iter().find(|b| b.phase != "Ready") {
         let why = broker.message.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
         let what = format!("broker {} is {}{why}", broker.id, broker.phase.to_lowercase());
         let reason = if broker.phase == "Unreachable" { "BrokerUnreachable" } else { "Starting" };
-        return Some(Problem::passing(reason, what));
+        return Some(Problem::transient(reason, what));
     }
     if input.revision_unknown || input.applied.sets_changed {
         let why = "waiting for the StatefulSet controller to report which pods are outdated";
-        return Some(Problem::passing("Rolling", why));
+        return Some(Problem::transient("Rolling", why));
     }
     if let ConfigVerdict::Unknown(why) = input.config_verdict {
         let why = format!("the new configuration could not be checked: {why}");
-        return Some(Problem::passing("Rolling", why));
+        return Some(Problem::transient("Rolling", why));
     }
     match input.live {
-        live::Outcome::NotAsked if !input.cluster.spec.paused => {
-            Some(Problem::passing("Starting", "the live settings and WAL profiles have not been applied yet"))
-        }
+        live::Outcome::NotAttempted if !input.cluster.spec.paused => Some(Problem::transient(
+            "Starting",
+            "the live settings and WAL profiles have not been applied yet",
+        )),
         live::Outcome::Unreachable(why) => {
             let why = format!("the live settings and WAL profiles could not be applied: {why}");
-            Some(Problem::passing("Starting", why))
+            Some(Problem::transient("Starting", why))
         }
         _ => None,
     }
@@ -215,7 +216,7 @@ pub fn describe(operation: &crate::crd::cluster::Operation) -> String {
 fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem> {
     let name = &pod.name;
     if let Some(why) = why_node_down(input, pod) {
-        let next_step = nodes::how_to_give_up(pod.node.as_ref()?);
+        let next_step = nodes::unready_node_advice(pod.node.as_ref()?);
         return Some(Problem::severe("NodeNotReady", format!("{name}: {why}; {next_step}")));
     }
     let not_running = pod.not_running.as_ref().filter(|_| !pod.terminating)?;
@@ -223,7 +224,7 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         let (reason, why) = why_volume_pending(input, id)?;
         Some(match reason {
             "StorageClassMissing" => Problem::severe(reason, why),
-            _ => Problem::passing(reason, why),
+            _ => Problem::transient(reason, why),
         })
     };
     match not_running {

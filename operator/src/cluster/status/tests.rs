@@ -110,7 +110,7 @@ impl Scenario {
         let mut scenario = healthy();
         scenario.facts.pods.insert("demo-main-0".into(), pod(container(state)));
         scenario.facts.answers.clear();
-        scenario.live = live::Outcome::NotAsked;
+        scenario.live = live::Outcome::NotAttempted;
         scenario
     }
 
@@ -224,7 +224,7 @@ fn the_reason_for_a_broker_not_being_ready_is_reported() {
     let reasons = vec!["log-recovered: 1 of 2".to_string()];
     let answers = Answers { readiness: Some(Readiness { ready: false, reasons }), ..Answers::default() };
     scenario.facts.answers.insert(0, answers);
-    scenario.live = live::Outcome::NotAsked;
+    scenario.live = live::Outcome::NotAttempted;
     let status = scenario.status();
     assert_eq!(reason(&status, "Ready"), ("False", "Starting"));
     assert!(condition(&status, "Ready").2.contains("log-recovered"));
@@ -349,7 +349,7 @@ fn a_blocker_takes_precedence() {
 fn a_paused_cluster_can_be_ready() {
     let mut scenario = healthy();
     scenario.cluster.spec.paused = true;
-    scenario.live = live::Outcome::NotAsked;
+    scenario.live = live::Outcome::NotAttempted;
     let status = scenario.status();
     assert_eq!(reason(&status, "Paused"), ("True", "Paused"));
     assert_eq!(reason(&status, "Ready"), ("True", "Ready"));

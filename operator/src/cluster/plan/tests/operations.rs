@@ -86,13 +86,13 @@ fn a_cluster_does_not_shrink_below_a_replication_factor() {
 
 #[test]
 fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
-    let lost = |minutes: i64, no_room: Option<&str>| Broker {
+    let lost = |minutes: i64, why_no_other_node: Option<&str>| Broker {
         pod: None,
         claims: vec![Claim::default()],
         lost: Some(LostNode {
             name: "n7".into(),
             since: now() - SignedDuration::from_mins(minutes),
-            no_room: no_room.map(Into::into),
+            why_no_other_node: why_no_other_node.map(Into::into),
         }),
         disk_loss: Some(Ok(safe())),
         ..broker(0)

@@ -264,7 +264,7 @@ impl World {
             lost: slot.lost.filter(|_| slot.phase == Phase::Unscheduled).map(|since| LostNode {
                 name: "n".into(),
                 since,
-                no_room: None,
+                why_no_other_node: None,
             }),
             ..usual
         }
