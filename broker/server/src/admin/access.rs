@@ -68,7 +68,7 @@ impl Access {
     /// Checks a request. Reads a file, so it must not be called on an async thread.
     pub fn check(&self, caller: &Caller) -> Result<(), Denied> {
         let Some(path) = &self.token_file else {
-            return self.objection(caller).map_or(Ok(()), |why| Err(Denied::Forbidden(why)));
+            return self.denial_without_token(caller).map_or(Ok(()), |why| Err(Denied::Forbidden(why)));
         };
         let expected = read_token(path).map_err(|e| Denied::Unavailable(e.to_string()))?;
         let Some(header) = caller.headers.get(header::AUTHORIZATION) else {
@@ -86,14 +86,14 @@ impl Access {
     }
 
     /// What stands against a request if no token is configured.
-    fn objection(&self, Caller { address, method, headers }: &Caller) -> Option<&'static str> {
+    fn denial_without_token(&self, Caller { address, method, headers }: &Caller) -> Option<&'static str> {
         if !self.bound_to_loopback {
             Some("/v1 is served only when chronik.admin.listen is a loopback address")
         } else if !address.to_canonical().is_loopback() {
             Some("/v1 is served to this machine only")
         } else if headers.contains_key(header::ORIGIN) {
             Some("/v1 is not served to web pages (the request has an Origin header)")
-        } else if !headers.get_all(header::HOST).iter().all(|host| self.is_own(host.as_bytes())) {
+        } else if !headers.get_all(header::HOST).iter().all(|host| self.is_own_host(host.as_bytes())) {
             Some("the Host header must be localhost, an IP address, or a host in the broker's configuration")
         } else if self.is_secured && !method.is_safe() {
             Some("a broker with authentication or ACLs accepts only GET requests")
@@ -103,7 +103,7 @@ impl Access {
     }
 
     /// A web page can make its own name resolve to this machine (DNS rebinding). The browser then sends that name as the host.
-    fn is_own(&self, host: &[u8]) -> bool {
+    fn is_own_host(&self, host: &[u8]) -> bool {
         let Ok(authority) = Authority::try_from(host) else { return false };
         let host = authority.host();
         let mut names = self.hosts.iter().map(String::as_str).chain(["localhost"]);

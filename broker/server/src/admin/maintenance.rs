@@ -80,12 +80,12 @@ pub struct Progress {
 /// Asks the active controller. Afterwards, this broker's metadata is at least as new as the answer.
 pub async fn ask(broker: &Broker, request: BrokerRequest) -> Result<BrokerAnswer, Failure> {
     let answer = tokio::time::timeout(CONTROLLER_LIMIT, broker.metadata.request(request)).await;
-    let silent = |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "no active controller answers");
-    Ok(answer.map_err(silent)??)
+    let timed_out = |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "no active controller answers");
+    Ok(answer.map_err(timed_out)??)
 }
 
 /// The broker, once all others understand these requests, too.
-fn capable(admin: &Admin) -> Result<&Broker, Failure> {
+fn require_maintenance_level(admin: &Admin) -> Result<&Broker, Failure> {
     let broker = admin.started()?;
     require_level(&broker.metadata.image(), MAINTENANCE_LEVEL, "Taking brokers out of service")?;
     Ok(broker)
@@ -118,7 +118,7 @@ pub async fn acquire_lease(
 ) -> Result<(Extension<Details>, Json<LeaseResponse>), Failure> {
     let LeaseHolder { cluster_uid, operation_id, ttl } = parse_body(&body, "a request for the lease")?;
     let request = LeaseRequest { cluster_uid, operation_id, ttl_ms: i64::from(ttl) * 1000 };
-    match ask(capable(&admin)?, BrokerRequest::AcquireLease(request)).await? {
+    match ask(require_maintenance_level(&admin)?, BrokerRequest::AcquireLease(request)).await? {
         BrokerAnswer::Lease(lease) => {
             let response = LeaseResponse::of(Some(&lease));
             Ok((Extension(Details(serde_json::json!(response.0))), response))
@@ -131,7 +131,8 @@ pub async fn release_lease(
     State(admin): State<Arc<Admin>>,
     uri: Uri,
 ) -> Result<Json<LeaseResponse>, Failure> {
-    ask(capable(&admin)?, BrokerRequest::ReleaseLease { number: lease_number(&uri)? }).await?;
+    ask(require_maintenance_level(&admin)?, BrokerRequest::ReleaseLease { number: lease_number(&uri)? })
+        .await?;
     Ok(LeaseResponse::of(None))
 }
 
@@ -140,7 +141,7 @@ pub async fn operate(
     operation: Operation,
     (State(admin), Path(id), method, uri): (State<Arc<Admin>>, Path<String>, Method, Uri),
 ) -> Result<Json<Progress>, Failure> {
-    let broker = capable(&admin)?;
+    let broker = require_maintenance_level(&admin)?;
     let broker_id = BrokerId(id.parse().map_err(|_| Failure::no_broker(&id))?);
     if method.is_safe() {
         ask(broker, BrokerRequest::CatchUp).await?;

@@ -152,9 +152,9 @@ async fn livez(State(admin): State<Arc<Admin>>) -> Response {
 /// With `?wait`, a broker that is about to be ready responds when it is. A prober that asks once a second would otherwise
 /// notice it that much later.
 async fn readyz(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Response {
-    let asked = Instant::now();
+    let began = Instant::now();
     let mut reasons = admin.health.waiting_for();
-    while query.as_deref() == Some("wait") && !reasons.is_empty() && asked.elapsed() < READY_WAIT {
+    while query.as_deref() == Some("wait") && !reasons.is_empty() && began.elapsed() < READY_WAIT {
         tokio::time::sleep(Duration::from_millis(20)).await;
         reasons = admin.health.waiting_for();
     }
@@ -186,9 +186,9 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
         metrics.replica_lag.set(broker.logs.replica_lag());
         metrics.partitions_fenced.set(broker.logs.partitions_fenced() as i64);
         admin.metrics.active_controller.set(i64::from(broker.metadata.leads()));
-        broker.metrics.groups.set(&broker.groups.look(group::Shard::counts));
+        broker.metrics.groups.set(&broker.groups.inspect(group::Shard::counts));
         broker.metrics.shares.sessions.set(broker.shares.sessions().count() as i64);
-        let transactions = broker.txn.coordinator().look(txn::Shard::counts);
+        let transactions = broker.txn.coordinator().inspect(txn::Shard::counts);
         broker.metrics.transactions.set(&transactions);
     }
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -33,8 +33,8 @@ pub async fn recopy(
     let found = image.topic(&name).zip(index.parse().ok());
     let id = found.and_then(|(topic, index)| broker.local_replica(topic, index).ok()).ok_or_else(missing)?.id;
     if method == Method::POST {
-        let copied = broker.logs.partition(id).ok_or_else(missing)?.resynchronize();
-        copied.map_err(|why| Failure::new(StatusCode::CONFLICT, why.to_string()))?;
+        let started = broker.logs.partition(id).ok_or_else(missing)?.resynchronize();
+        started.map_err(|why| Failure::new(StatusCode::CONFLICT, why.to_string()))?;
         tracing::warn!("the replica of {name}-{index} is copied anew at an administrator's request");
     }
     let log = broker.logs.partition(id).ok_or_else(missing)?;

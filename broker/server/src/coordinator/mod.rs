@@ -151,14 +151,14 @@ impl<M: Machine> Coordinator<M> {
         self.shards.load().get(&self.partition_of(key)?)?.verification(id, epoch)
     }
 
-    /// Calls `look` with every loaded machine.
-    pub fn look<T>(&self, look: impl Fn(&M) -> T) -> Vec<T> {
-        self.shards.load().values().filter_map(|shard| shard.look(&look)).collect()
+    /// Calls `inspect` with every loaded machine.
+    pub fn inspect<T>(&self, inspect: impl Fn(&M) -> T) -> Vec<T> {
+        self.shards.load().values().filter_map(|shard| shard.inspect(&inspect)).collect()
     }
 
-    /// Calls `look` with the machine of this term, if it is loaded.
-    pub fn look_in<T>(&self, term: Term, look: impl Fn(&M) -> T) -> Option<T> {
-        self.shards.load().get(&term.partition).filter(|shard| shard.epoch == term.epoch)?.look(look)
+    /// Calls `inspect` with the machine of this term, if it is loaded.
+    pub fn inspect_in<T>(&self, term: Term, inspect: impl Fn(&M) -> T) -> Option<T> {
+        self.shards.load().get(&term.partition).filter(|shard| shard.epoch == term.epoch)?.inspect(inspect)
     }
 
     /// Passes a request to the shard of a partition, unless this term is over.

@@ -210,7 +210,7 @@ impl<M: Machine> Slot<M> {
             State::Loading(loading) if !is_answered_at_once => {
                 let until = Instant::now() + self.parts.commit_limit;
                 loading.calls.push_back((until, call, sender));
-                tokio::spawn(self.clone().refuse_late(until));
+                tokio::spawn(self.clone().refuse_timed_out(until));
                 return;
             }
             State::Loading(_) => Some(ResponseError::CoordinatorLoadInProgress),
@@ -243,7 +243,7 @@ impl<M: Machine> Slot<M> {
     }
 
     /// Refuses the requests that have waited until then for the machine to be loaded.
-    async fn refuse_late(self: Arc<Self>, until: Instant) {
+    async fn refuse_timed_out(self: Arc<Self>, until: Instant) {
         tokio::time::sleep_until(until.into()).await;
         let mut state = self.state();
         let State::Loading(loading) = &mut *state else { return };
@@ -376,10 +376,10 @@ impl<M: Machine> Slot<M> {
         }
     }
 
-    /// Calls `look` with the machine, if it is loaded.
-    pub fn look<T>(&self, look: impl Fn(&M) -> T) -> Option<T> {
+    /// Calls `inspect` with the machine, if it is loaded.
+    pub fn inspect<T>(&self, inspect: impl Fn(&M) -> T) -> Option<T> {
         match &*self.state() {
-            State::Active(active) => Some(look(&active.machine)),
+            State::Active(active) => Some(inspect(&active.machine)),
             State::Loading(_) | State::Closed => None,
         }
     }

@@ -49,7 +49,7 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
     };
     let (mut known, mut log_at) = (link, None::<Instant>);
     loop {
-        rounds.expire().await;
+        rounds.cancel_expired_promotions().await;
         changed.mark_unchanged();
         let (image, began) = (service.metadata.image(), Instant::now());
         if let Some(link) = image.link(&name).filter(|link| **link != known) {
@@ -66,7 +66,7 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
             notes: Vec::new(),
             waiting_for: Vec::new(),
         };
-        let result = if is_active { rounds.next(is_promoting, &mut report).await } else { Ok(()) };
+        let result = if is_active { rounds.run_round(is_promoting, &mut report).await } else { Ok(()) };
         // After a promotion, the source may be gone.
         match service.watch_promoted(&name, &mut rounds.source).await {
             Ok(note) => report.notes.extend(note),
@@ -108,7 +108,7 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
 
 impl Rounds {
     /// Whoever has asked for a promotion may not be there to cancel it.
-    async fn expire(&self) {
+    async fn cancel_expired_promotions(&self) {
         let (metadata, decide) =
             (&self.service.metadata, |image: &MetadataImage| expire_promotions(image, &self.name, now_ms()));
         if !decide(&metadata.image()).is_empty()
@@ -118,7 +118,7 @@ impl Rounds {
         }
     }
 
-    async fn next(&mut self, is_promoting: bool, report: &mut ControllerReport) -> Result<()> {
+    async fn run_round(&mut self, is_promoting: bool, report: &mut ControllerReport) -> Result<()> {
         let (service, name) = (self.service.clone(), self.name.as_str());
         let filters = self.source.spec.check().map_err(anyhow::Error::msg)?;
         let (topology, image) = (self.source.topology(None).await?, service.metadata.image());

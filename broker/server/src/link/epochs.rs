@@ -86,11 +86,11 @@ impl Copier {
         leader: i32,
         copies: &[(&PartitionCopy, i32, i32)],
     ) -> Result<(), String> {
-        let mut asked = Vec::new();
+        let mut queries = Vec::new();
         for (copy, stored, current) in copies.iter().filter(|(_, stored, _)| *stored >= 0) {
-            asked.push((&*copy.partition.topic, copy.partition.id.partition, *stored, *current));
+            queries.push((&*copy.partition.topic, copy.partition.id.partition, *stored, *current));
         }
-        let ends = source.epoch_ends(leader, &asked).await;
+        let ends = source.epoch_ends(leader, &queries).await;
         let (mut ends, mut checked) = (ends.map_err(|e| source.failed(&e))?, Vec::new());
         for (copy, stored, current) in copies {
             let (id, Some(log)) = (copy.partition.id, copy.partition.copied_log(copy.epoch)) else {

@@ -9,7 +9,7 @@ const WAIT_MAX: Duration = Duration::from_secs(8);
 /// Each halves the bytes, and doubles the time.
 const STEPS_MAX: u32 = 7;
 /// After this many responses with records, a step is taken back.
-const RECOVERY: u32 = 32;
+const SUCCESSES_PER_STEP: u32 = 32;
 
 #[derive(Default)]
 pub(super) struct FetchLimits {
@@ -20,8 +20,8 @@ pub(super) struct FetchLimits {
 }
 
 impl FetchLimits {
-    pub fn partition_bytes(&self, of_response: i32) -> i32 {
-        (of_response >> self.steps).max(1)
+    pub fn partition_bytes(&self, response_bytes: i32) -> i32 {
+        (response_bytes >> self.steps).max(1)
     }
 
     pub fn wait(&self) -> Duration {
@@ -33,7 +33,7 @@ impl FetchLimits {
         self.has_backlog = is_served.is_some();
         (self.steps, self.successes) = match is_served {
             Some(false) => ((self.steps + 1).min(STEPS_MAX), 0),
-            _ if self.successes >= RECOVERY => (self.steps.saturating_sub(1), 0),
+            _ if self.successes >= SUCCESSES_PER_STEP => (self.steps.saturating_sub(1), 0),
             _ => (self.steps, self.successes + 1),
         };
     }

@@ -22,7 +22,7 @@ use super::partition::{Cursor, PartitionCopy};
 use super::source::{self, Position};
 
 /// The responses that all fetchers of a link ask for at once.
-const BYTES_OF_ALL: usize = 32 << 20;
+const LINK_BYTES_MAX: usize = 32 << 20;
 const BYTES_MIN: usize = 1 << 20;
 const BYTES_MAX: usize = 8 << 20;
 /// After a response with little in it. A request names all partitions, so the more there are, the fewer are sent.
@@ -32,7 +32,7 @@ const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// As for replicas that catch up: the pacer's pause is as long as the work before it.
 const PRESSURE: Pressure = Pressure(1.0 / 3.0);
 
-type Asked = (Arc<PartitionCopy>, Cursor);
+type Requested = (Arc<PartitionCopy>, Cursor);
 
 /// What was appended and may not be durable yet.
 #[derive(Default)]
@@ -43,7 +43,7 @@ struct Written {
 }
 
 impl Written {
-    async fn settle(self) {
+    async fn wait_until_durable(self) {
         for durable in self.durable {
             // Whoever leads next continues at the end of its own log.
             let _ = durable.await;
@@ -60,31 +60,31 @@ pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
     let (mut connection, mut written, mut limits) = (None, Written::default(), FetchLimits::default());
     loop {
         let cursors = copier.partitions().into_iter().filter_map(|copy| Some((copy.cursor()?, copy)));
-        let mut asked: Vec<Asked> = cursors
+        let mut requested: Vec<Requested> = cursors
             .filter(|(cursor, _)| cursor.leader.address == address)
             .map(|(cursor, copy)| (copy, cursor))
             .collect();
-        if asked.is_empty() {
+        if requested.is_empty() {
             sleep(LINGER * 4).await;
             continue;
         }
-        asked.sort_by_key(|(_, cursor)| cursor.served);
+        requested.sort_by_key(|(_, cursor)| cursor.served);
         let fetched = async {
             let open = match &mut connection {
                 Some(open) => open,
                 None => connection.insert(source::connect(&copier.spec, &address).await?),
             };
-            round(&copier, open, &asked, &mut limits, std::mem::take(&mut written)).await
+            round(&copier, open, &requested, &mut limits, std::mem::take(&mut written)).await
         };
         match fetched.await {
             Ok(next) => written = next,
             Err(e) => {
                 connection = None;
-                let why = source::unreachable(&e);
-                asked.iter().for_each(|(copy, _)| copy.interrupt(Some(why.clone())));
+                let why = source::describe_failure(&e);
+                requested.iter().for_each(|(copy, _)| copy.interrupt(Some(why.clone())));
             }
         }
-        if asked.iter().any(|(copy, _)| copy.is_waiting()) {
+        if requested.iter().any(|(copy, _)| copy.is_waiting()) {
             copier.interrupted.notify_one();
         }
     }
@@ -93,20 +93,20 @@ pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
 async fn round(
     copier: &Copier,
     connection: &mut Connection,
-    asked: &[Asked],
+    requested: &[Requested],
     limits: &mut FetchLimits,
     before: Written,
 ) -> Result<Written> {
-    let share = (BYTES_OF_ALL / copier.fetchers.load(Ordering::Relaxed).max(1)).clamp(BYTES_MIN, BYTES_MAX);
+    let share = (LINK_BYTES_MAX / copier.fetchers.load(Ordering::Relaxed).max(1)).clamp(BYTES_MIN, BYTES_MAX);
     let bytes_max =
         copier.spec.throttle.map_or(share, |rate| share.min(usize::try_from(rate / 4).unwrap_or(share)));
-    let have_ids = asked.iter().all(|(copy, _)| copy.source_id().is_some());
-    let (versions, request) = (source::fetch_versions(have_ids), request(asked, bytes_max, limits));
-    let (response, ()) = tokio::join!(connection.call_in(versions, &request), before.settle());
+    let have_ids = requested.iter().all(|(copy, _)| copy.source_id().is_some());
+    let (versions, request) = (source::fetch_versions(have_ids), request(requested, bytes_max, limits));
+    let (response, ()) = tokio::join!(connection.call_in(versions, &request), before.wait_until_durable());
     let response = response?;
     ensure!(response.error_code == 0, "it answers Fetch with {}", error_name(response.error_code));
     let throttle = Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0)).min(THROTTLE_MAX);
-    let answers = match_answers(asked, response);
+    let answers = match_answers(requested, response);
     let bytes: usize =
         answers.iter().filter_map(|(_, data)| data.records.as_ref()).map(|records| records.len()).sum();
     // Only the first one is sure to have room in the response.
@@ -123,13 +123,13 @@ async fn round(
     let (began, mut written, mut out_of_range) = (Instant::now(), Written::default(), Vec::new());
     for ((copy, cursor), data) in answers {
         match ResponseError::try_from_code(data.error_code) {
-            None => written.durable.extend(copy.answered(copier, connection, cursor, data).await?),
+            None => written.durable.extend(copy.handle_response(copier, connection, cursor, data).await?),
             Some(ResponseError::OffsetOutOfRange) => out_of_range.push((copy, cursor)),
             Some(error) => copy.interrupt(Some(source::refusal(error, "Read").to_string())),
         }
     }
     if let Some(copy) = unserved {
-        copy.unserved();
+        copy.note_empty_response();
     }
     if !out_of_range.is_empty() {
         let partitions = out_of_range
@@ -145,41 +145,43 @@ async fn round(
         }
     }
     let is_backlog = bytes >= bytes_max / 2;
-    written.paced = asked.first().filter(|_| is_backlog).map(|(copy, _)| (began, copy.clone()));
-    let linger = if is_backlog { Duration::ZERO } else { LINGER + LINGER_PER_PARTITION * asked.len() as u32 };
+    written.paced = requested.first().filter(|_| is_backlog).map(|(copy, _)| (began, copy.clone()));
+    let linger =
+        if is_backlog { Duration::ZERO } else { LINGER + LINGER_PER_PARTITION * requested.len() as u32 };
     if !throttle.max(linger).is_zero() {
         sleep(throttle.max(linger)).await;
     }
     Ok(written)
 }
 
-fn request(asked: &[Asked], bytes_max: usize, limits: &FetchLimits) -> FetchRequest {
+fn request(requested: &[Requested], bytes_max: usize, limits: &FetchLimits) -> FetchRequest {
     let bytes_max = i32::try_from(bytes_max).unwrap_or(i32::MAX);
-    let topics =
-        asked.chunk_by(|(one, _), (next, _)| one.partition.topic == next.partition.topic).map(|of_topic| {
+    let topics = requested.chunk_by(|(one, _), (next, _)| one.partition.topic == next.partition.topic).map(
+        |of_topic| {
             let partition_bytes = limits.partition_bytes(bytes_max);
             let partitions =
                 of_topic.iter().map(|(copy, cursor)| copy.fetch_partition(cursor, partition_bytes));
             of_topic[0].0.fetch_topic(partitions.collect())
-        });
+        },
+    );
     source::fetch_request(topics.collect(), bytes_max, limits.wait())
 }
 
 /// A response has either the names of topics or their ids.
-fn match_answers(asked: &[Asked], response: FetchResponse) -> Vec<(&Asked, PartitionData)> {
+fn match_answers(requested: &[Requested], response: FetchResponse) -> Vec<(&Requested, PartitionData)> {
     let mut answers: HashMap<(String, Uuid), HashMap<i32, PartitionData>> = HashMap::new();
     for topic in response.responses {
         let of_topic = answers.entry((topic.topic.to_string(), topic.topic_id)).or_default();
         of_topic.extend(topic.partitions.into_iter().map(|data| (data.partition_index, data)));
     }
     let by_id = answers.keys().any(|(_, id)| !id.is_nil());
-    let answered = asked.iter().filter_map(|asked @ (copy, _)| {
+    let answered = requested.iter().filter_map(|requested @ (copy, _)| {
         let key = if by_id {
             (String::new(), copy.source_id()?)
         } else {
             (copy.partition.topic.to_string(), Uuid::nil())
         };
-        Some((asked, answers.get_mut(&key)?.remove(&copy.partition.id.partition)?))
+        Some((requested, answers.get_mut(&key)?.remove(&copy.partition.id.partition)?))
     });
     answered.collect()
 }

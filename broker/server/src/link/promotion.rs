@@ -16,9 +16,9 @@ use super::status::Progress;
 use crate::peer::message::link::{ControllerReport, GroupOffset};
 
 /// For this long, neither the ends of the source's partitions nor its groups' offsets may change.
-const STILL_FOR: Duration = Duration::from_secs(1);
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// The same if consumers may still read on the source. By default, they commit every 5 s.
-const STILL_WITH_MEMBERS_FOR: Duration = Duration::from_secs(6);
+const QUIET_PERIOD_WITH_MEMBERS: Duration = Duration::from_secs(6);
 /// The reasons to wait that are reported.
 const REASONS_MAX: usize = 20;
 
@@ -62,12 +62,12 @@ impl Promotion {
             image.topics_of_link(name).partition(|(_, it)| it.state == State::Promoting);
         let names: Vec<&str> = topics.iter().map(|(topic, _)| &*topic.name).collect();
         let is_promoted = |topic: &str| names.binary_search(&topic).is_ok();
-        let is_whole = report.link.state == State::Promoting;
+        let is_whole_link = report.link.state == State::Promoting;
 
         let mut waiting = report.problems.clone();
-        let problems = report.topic_problems.iter().filter(|(topic, _)| is_whole || is_promoted(topic));
+        let problems = report.topic_problems.iter().filter(|(topic, _)| is_whole_link || is_promoted(topic));
         waiting.extend(problems.map(|(topic, why)| format!("Topic {topic}: {why}")));
-        let left_behind = others.iter().filter(|(topic, _)| is_whole && topic.active_link().is_some());
+        let left_behind = others.iter().filter(|(topic, _)| is_whole_link && topic.active_link().is_some());
         waiting.extend(left_behind.map(|(topic, it)| {
             format!("Topic {} is {}, and has to be promoted with the others.", topic.name, it.state.name())
         }));
@@ -124,9 +124,9 @@ impl Promotion {
             .filter(|(group, of_group)| offsets.in_use.contains(*group) && of_group.iter().any(is_unread));
         let reading = some_of(reading.map(|(group, _)| group.as_str()));
         let (time, check) = match reading.is_empty() {
-            true => (STILL_FOR, "Checking that the source stands still.".to_owned()),
+            true => (QUIET_PERIOD, "Checking that the source stands still.".to_owned()),
             false => (
-                STILL_WITH_MEMBERS_FOR,
+                QUIET_PERIOD_WITH_MEMBERS,
                 format!("Checking that the members of {reading} on the source have stopped."),
             ),
         };
@@ -134,7 +134,7 @@ impl Promotion {
         // has not seen a truncation, after which the source may have grown to the same end.
         let lag_ms = complete.keys().filter_map(|id| Some(progress.partitions.get(id)?.lag.ms)).max();
         let response_age = Duration::from_millis(lag_ms.unwrap_or(0)) + (began - progress_requested);
-        if !self.stands_still(now, began, time.max(response_age)) {
+        if !self.is_quiet(now, began, time.max(response_age)) {
             waiting.splice(0..0, self.activity.clone());
             waiting.extend(waiting.is_empty().then_some(check));
         }
@@ -154,7 +154,7 @@ impl Promotion {
     }
 
     /// Whether the source has been the same for this `time` when the last look at it `began`.
-    fn stands_still(&mut self, now: Snapshot, began: Instant, time: Duration) -> bool {
+    fn is_quiet(&mut self, now: Snapshot, began: Instant, time: Duration) -> bool {
         match &self.seen {
             Some((before, since)) if *before == now => {
                 return began.saturating_duration_since(*since) >= time;

@@ -22,7 +22,7 @@ pub(super) struct Progress {
     /// Of their current leaders.
     pub partitions: BTreeMap<TopicIdPartition, PartitionProgress>,
     controller: Option<Box<ControllerReport>>,
-    silent: Vec<BrokerId>,
+    unresponsive: Vec<BrokerId>,
 }
 
 impl LinkService {
@@ -32,7 +32,7 @@ impl LinkService {
         let request = LinkRequest::Progress { link: name.to_owned(), offset: image.offset() };
         for (id, answer) in self.ask_all(request, ANSWER_LIMIT).await {
             let Some(LinkResponse::Progress(partitions, report)) = answer else {
-                all.silent.push(id);
+                all.unresponsive.push(id);
                 continue;
             };
             let is_current = |it: &PartitionProgress| {
@@ -52,7 +52,7 @@ impl LinkService {
     pub async fn status(&self, name: &str) -> Option<LinkStatus> {
         let image = self.metadata.image();
         let link = image.link(name)?;
-        let Progress { partitions, controller, silent } = self.progress(name).await;
+        let Progress { partitions, controller, unresponsive } = self.progress(name).await;
         let report = controller.filter(|report| report.link == **link);
         let is_current = report.is_some() || link.state == State::Promoted;
         let (mut problems, mut of_topics, notes, waiting_for) =
@@ -63,7 +63,7 @@ impl LinkService {
         let topics: Vec<TopicStatus> = topics.collect();
         problems.extend(of_topics.iter().map(|(topic, why)| format!("Topic {topic} is not copied: {why}")));
         problems.extend(
-            silent
+            unresponsive
                 .iter()
                 .map(|id| format!("Broker {id} does not answer, so its partitions are not counted.")),
         );

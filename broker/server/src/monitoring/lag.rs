@@ -75,7 +75,7 @@ async fn committed(broker: &Broker, image: &MetadataImage) -> (Vec<GroupLag>, us
     let left = setting!("chronik.metrics.lag.series.max").value(image).parse().unwrap_or(0);
     let (mut groups, mut budget) = {
         let budget = RefCell::new(SeriesBudget { left, omitted: 0 });
-        let groups = broker.groups.look(|shard| shard.lags(&mut budget.borrow_mut()));
+        let groups = broker.groups.inspect(|shard| shard.lags(&mut budget.borrow_mut()));
         (Vec::from_iter(groups.into_iter().flatten()), budget.into_inner())
     };
     let shared = groups.iter().filter(|group| group.is_share_group);

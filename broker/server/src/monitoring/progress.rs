@@ -50,9 +50,9 @@ pub async fn bytes_left(
     }
     let left = |(id, p): (TopicIdPartition, &PartitionImage)| {
         let size = |of: BrokerId| known.get(&(id, of)).copied().unwrap_or(0);
-        let copying = p.adding().filter(|new| !p.isr.contains(new));
+        let catching_up = p.adding().filter(|new| !p.isr.contains(new));
         let not_begun = if p.target().contains(&leaving) { size(p.leader) } else { 0 };
-        (id, not_begun + copying.map(|new| size(p.leader).saturating_sub(size(new))).sum::<u64>())
+        (id, not_begun + catching_up.map(|new| size(p.leader).saturating_sub(size(new))).sum::<u64>())
     };
     moving.into_iter().map(left).collect()
 }

@@ -29,7 +29,7 @@ const MESSAGES_MAX: usize = 2;
 /// Of a message, and of its answer.
 const MESSAGE_BYTES: usize = 16 << 20;
 /// After this time, the other broker has probably lost its power.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
+const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 const UNAVAILABLE: ResponseError = ResponseError::CoordinatorNotAvailable;
 
 /// All state of a group is in one partition of `__share_group_state`.
@@ -140,7 +140,7 @@ impl StateStore {
             let Some((peers, leader)) = self.metadata.peers().zip(self.leader(partition)) else { continue };
             let request = PeerRequest::Share(ShareRequest::State(partition, requests));
             if let Ok(PeerResponse::Share(Ok(responses))) =
-                peers.call_within(ANSWERED_WITHIN, leader, request).await
+                peers.call_within(ANSWER_LIMIT, leader, request).await
             {
                 // Fails if the request was cancelled.
                 senders.into_iter().zip(responses).for_each(|(sender, response)| _ = sender.send(response));

@@ -44,7 +44,7 @@ pub(super) async fn run(shares: Arc<Shares>, partition: Arc<SharePartition>) {
     };
     tokio::select! {
         () = work => {}
-        () = end_locks(&shares, &partition) => {}
+        () = expire_locks(&shares, &partition) => {}
     }
     shares.remove(&partition);
     partition.state().window = None;
@@ -204,7 +204,7 @@ async fn write(
 }
 
 /// Releases records whose locks have expired. Ends when the share-partition is not needed any more.
-async fn end_locks(shares: &Shares, partition: &SharePartition) {
+async fn expire_locks(shares: &Shares, partition: &SharePartition) {
     while shares.led(partition.key.partition).is_ok_and(|led| led.leader_epoch == partition.epoch) {
         let (now_ms, stored) = (steady_ms(), *partition.stored.borrow());
         let (expiry_ms, is_idle) = {

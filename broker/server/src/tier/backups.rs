@@ -37,7 +37,7 @@ impl NewestBackup {
 
 /// What one backup passes on to the next.
 #[derive(Default)]
-struct Chain {
+struct BackupChain {
     points: Option<RecoveryPoints>,
     /// The offset of the backup that has these points.
     offset: u64,
@@ -53,7 +53,7 @@ impl Tier {
 
     /// Runs until it is dropped.
     pub(super) async fn back_up_regularly(&self) {
-        let (mut retry, mut last, mut chain) = (Retry::new(), None::<Instant>, Chain::default());
+        let (mut retry, mut last, mut chain) = (Retry::new(), None::<Instant>, BackupChain::default());
         loop {
             sleep(TICK).await;
             if !self.metadata.leads() {
@@ -75,7 +75,11 @@ impl Tier {
         }
     }
 
-    async fn update_points(&self, chain: &mut Chain, newest: Option<&BackupKey>) -> Result<(), Failure> {
+    async fn update_points(
+        &self,
+        chain: &mut BackupChain,
+        newest: Option<&BackupKey>,
+    ) -> Result<(), Failure> {
         if let Some(newest) = newest.filter(|it| it.offset > chain.offset) {
             // Another controller has written it.
             chain.points = match self.store.backup(&newest.key).await {
@@ -84,10 +88,10 @@ impl Tier {
             };
             chain.offset = newest.offset;
         }
-        let Survey { asked_ms, image, lags_ms, .. } = self.survey(None, false).await?;
+        let Survey { started_ms, image, lags_ms, .. } = self.survey(None, false).await?;
         chain.points = Some(RecoveryPoints::new(
             &image,
-            asked_ms,
+            started_ms,
             &lags_ms,
             millis(self.lag_max()),
             chain.points.as_ref(),
@@ -96,7 +100,7 @@ impl Tier {
         Ok(())
     }
 
-    async fn back_up(&self, chain: &mut Chain) -> Result<(), Failure> {
+    async fn back_up(&self, chain: &mut BackupChain) -> Result<(), Failure> {
         self.check_mounted().await?;
         let earlier = self.own_backups().await?;
         // Before the image is taken, which then has all commits that the brokers know.

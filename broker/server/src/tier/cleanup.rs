@@ -11,13 +11,13 @@ use chronik_tier::Garbage;
 use tokio::time::{Instant, sleep};
 
 use super::Failure;
-use super::leaders::Led;
+use super::leaders::PartitionLeader;
 
 /// The first check happens at most this long after the election, and the interval is read again as often.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
-impl Led {
+impl PartitionLeader {
     /// Runs until it is dropped.
     pub(super) async fn clean_up(&self) {
         let (mut oldest, mut checked, mut adopted) = (None, None::<Instant>, Vec::new());
@@ -118,7 +118,7 @@ impl Led {
             while let Some(keys) = garbage.next_page().await? {
                 if !keys.is_empty()
                     && !std::mem::replace(&mut is_backed_up, true)
-                    && !tier.are_backups_from(mark.offset).await?
+                    && !tier.are_all_backups_since(mark.offset).await?
                 {
                     return Err(Failure::Stale("a backup of the metadata may refer to them".to_string()));
                 }

@@ -21,7 +21,7 @@ const TOPICS_MAX: usize = 100;
 /// Runs until it is aborted.
 pub(super) async fn run(tier: Arc<Tier>) {
     tier.restore().await;
-    tokio::join!(tier.back_up_regularly(), tier.end_deleted_topics(), tier.clean_up_adopted());
+    tokio::join!(tier.back_up_regularly(), tier.purge_deleted_topics(), tier.clean_up_adopted());
 }
 
 impl Tier {
@@ -32,7 +32,7 @@ impl Tier {
         }
     }
 
-    async fn end_deleted_topics(&self) {
+    async fn purge_deleted_topics(&self) {
         let mut retry = Retry::new();
         loop {
             self.wait_until_active().await;

@@ -6,12 +6,12 @@ use chronik_core::tier::{CopiedObjects, Entry, TierOp};
 use chronik_tier::{Directory, TierError, copies_key};
 use futures::{StreamExt, future};
 
-use super::leaders::Led;
+use super::leaders::PartitionLeader;
 use super::{Failure, Retry};
 
 const COPIES_AHEAD: usize = 8;
 
-impl Led {
+impl PartitionLeader {
     /// Returns when there is nothing to copy.
     pub(super) async fn copy_objects(&self) {
         let (mut retry, what) = (Retry::new(), format!("copy the objects of {}", self.partition.name()));

@@ -10,19 +10,19 @@ use super::{Tier, lock};
 /// wait for the records that have arrived during their upload.
 const ROUNDS: [u64; 3] = [0, 2, 5];
 /// For a while after each round, the brokers look for work as often as with this upload interval.
-const INTERVAL: Duration = Duration::from_secs(1);
-const LASTS: Duration = Duration::from_secs(4);
+const SHORT_INTERVAL: Duration = Duration::from_secs(1);
+const SHORT_INTERVAL_LASTS: Duration = Duration::from_secs(4);
 const POLL: Duration = Duration::from_millis(100);
 
 impl Tier {
     /// The upload interval, or less during a flush. Pauses are parts of it.
     pub(super) fn current_interval(&self) -> Duration {
-        let is_flushing = lock(&self.flush_requested).is_some_and(|at| at.elapsed() < LASTS);
-        self.upload_interval().min(if is_flushing { INTERVAL } else { Duration::MAX })
+        let is_flushing = lock(&self.flush_requested).is_some_and(|at| at.elapsed() < SHORT_INTERVAL_LASTS);
+        self.upload_interval().min(if is_flushing { SHORT_INTERVAL } else { Duration::MAX })
     }
 
     /// Whether a flush has asked for a record of this age.
-    pub(super) fn is_flushed_at(&self, age: Duration) -> bool {
+    pub(super) fn is_flush_requested_for(&self, age: Duration) -> bool {
         lock(&self.flush_requested).is_some_and(|at| at.elapsed() <= age)
     }
 
@@ -37,7 +37,7 @@ impl Tier {
                 let mut ages_ms = survey.settings.values().filter_map(|it| it.recovery_point_age_ms);
                 // During an upgrade, the cluster stays anyway.
                 if survey.has_older_brokers
-                    || ages_ms.any(|ms| u128::from(ms) < (survey.asked - since).as_millis())
+                    || ages_ms.any(|ms| u128::from(ms) < (survey.started - since).as_millis())
                 {
                     return true;
                 }

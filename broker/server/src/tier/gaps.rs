@@ -9,9 +9,9 @@ use chronik_protocol::ids::Offset;
 use chronik_storage::partition::tier::Uploadable;
 
 use super::Failure;
-use super::leaders::Led;
+use super::leaders::PartitionLeader;
 
-impl Led {
+impl PartitionLeader {
     /// Lets uploads continue after the records at `base`, if these are damaged.
     pub(super) async fn skip_damage(&self, base: Offset) -> Result<bool, Failure> {
         let Some(damaged) = self.partition.damaged_offsets().await?.into_iter().find(|it| it.contains(&base))

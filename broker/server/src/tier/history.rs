@@ -63,7 +63,7 @@ impl Tier {
     }
 
     /// Whether all backups are of this offset of the metadata, or later. Sweeps that follow each other share a listing.
-    pub(super) async fn are_backups_from(&self, offset: u64) -> Result<bool, Failure> {
+    pub(super) async fn are_all_backups_since(&self, offset: u64) -> Result<bool, Failure> {
         let mut oldest = self.oldest_backup.lock().await;
         if oldest.is_none_or(|(listed, _)| listed.elapsed() >= self.survey_pause()) {
             *oldest = self.own_backups().await?.first().map(|it| (Instant::now(), it.offset));

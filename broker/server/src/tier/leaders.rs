@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A partition in one leader epoch.
-pub(super) struct Led {
+pub(super) struct PartitionLeader {
     pub tier: Arc<Tier>,
     pub partition: Arc<Partition>,
     pub epoch: LeaderEpoch,
@@ -84,7 +84,7 @@ pub(super) async fn supervise(tier: Arc<Tier>) {
         for (id, (epoch, uploads)) in wanted {
             let Some(partition) = tier.logs.get(id).filter(|_| !running.contains_key(&id)) else { continue };
             let (lag, eligible_end) = (Mutex::new(Lag::new(Instant::now())), AtomicI64::new(Offset::MAX));
-            let led = Arc::new(Led {
+            let led = Arc::new(PartitionLeader {
                 tier: tier.clone(),
                 partition,
                 epoch,
@@ -103,7 +103,7 @@ pub(super) async fn supervise(tier: Arc<Tier>) {
     }
 }
 
-impl Led {
+impl PartitionLeader {
     async fn run(self: Arc<Self>) {
         tokio::join!(self.lead(), self.copy_objects());
     }
@@ -122,7 +122,7 @@ impl Led {
     }
 
     /// Whether it has the positions of groups or share groups.
-    pub fn has_positions(&self) -> bool {
+    pub fn has_group_offsets(&self) -> bool {
         INTERNAL_TOPICS.contains(&&*self.partition.topic)
     }
 
@@ -142,7 +142,7 @@ impl Led {
         state.map_or(0, TierState::end).max(log.start).max(self.skipped_end.load(Ordering::Relaxed))
     }
 
-    /// Whether [`Led::lag`] covers all records.
+    /// Whether [`PartitionLeader::lag`] covers all records.
     pub fn knows_lag(&self) -> bool {
         self.partition.uploadable(self.epoch).is_some_and(|log| {
             let uploaded = self.upload_start(self.partition.tier().as_deref(), &log);

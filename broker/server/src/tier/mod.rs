@@ -10,10 +10,10 @@ mod controller;
 mod copies;
 mod flush;
 mod gaps;
+mod group_offsets;
 mod history;
 mod lag;
 mod leaders;
-mod positions;
 mod reading;
 mod recovery;
 mod report;
@@ -47,7 +47,7 @@ use tokio::time::Instant;
 use self::backups::NewestBackup;
 use self::commits::Commit;
 use self::history::HistoryCheck;
-use self::leaders::Led;
+use self::leaders::PartitionLeader;
 pub use self::recovery::finish_recovery;
 pub use self::restore_source::{Choice, RestoreSettings, backup_at, choose_source};
 use self::survey::Survey;
@@ -134,7 +134,7 @@ pub struct Tier {
     sweeps: Semaphore,
     upload_rate: RateLimit,
     commits: mpsc::UnboundedSender<Commit>,
-    led: Mutex<BTreeMap<TopicIdPartition, Arc<Led>>>,
+    led: Mutex<BTreeMap<TopicIdPartition, Arc<PartitionLeader>>>,
     /// With the time of its end. The lock makes partitions wait for one survey together.
     last_survey: tokio::sync::Mutex<Option<(Arc<Survey>, Instant)>>,
     failures: Mutex<Failures>,
@@ -301,8 +301,8 @@ impl Retry {
         };
         tier.failed(what, &failure);
         tokio::time::sleep(self.0).await;
-        let is_passing = matches!(failure, Failure::Stale(_));
-        self.0 = (self.0 * 2).min(if is_passing { Retry::FIRST * 8 } else { Retry::LONGEST });
+        let is_transient = matches!(failure, Failure::Stale(_));
+        self.0 = (self.0 * 2).min(if is_transient { Retry::FIRST * 8 } else { Retry::LONGEST });
         None
     }
 }

@@ -11,7 +11,7 @@ use chronik_tier::{Directory, TierError};
 use super::Tier;
 
 /// Where the records of a log are.
-fn place(log: &TieredLog) -> Result<(Directory, &Entry), ReadError> {
+fn newest_page(log: &TieredLog) -> Result<(Directory, &Entry), ReadError> {
     Ok((
         Directory::of(&log.state, log.partition),
         &log.state.head.as_ref().ok_or(ReadError::TierUnavailable)?.page,
@@ -20,7 +20,7 @@ fn place(log: &TieredLog) -> Result<(Directory, &Entry), ReadError> {
 
 impl Tier {
     /// Reports a failure. A store that fails must not look like a log that is gone.
-    async fn reported<T>(&self, log: &TieredLog, result: Result<T, TierError>) -> Result<T, ReadError> {
+    async fn report_failure<T>(&self, log: &TieredLog, result: Result<T, TierError>) -> Result<T, ReadError> {
         let e = match result {
             Ok(value) => return Ok(value),
             Err(e) => e,
@@ -66,8 +66,8 @@ impl chronik_storage::partition::tier::Tier for Tier {
         reads_ahead: bool,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
         Box::pin(async move {
-            let (dir, page) = place(&log)?;
-            self.reported(&log, self.read_chunk(&dir, page, from, reads_ahead).await).await
+            let (dir, page) = newest_page(&log)?;
+            self.report_failure(&log, self.read_chunk(&dir, page, from, reads_ahead).await).await
         })
     }
 
@@ -78,16 +78,16 @@ impl chronik_storage::partition::tier::Tier for Tier {
         from: Offset,
     ) -> BoxFuture<'_, Result<Option<Offset>, ReadError>> {
         Box::pin(async move {
-            let (dir, page) = place(&log)?;
-            self.reported(&log, self.reader.find_time(&dir, page, timestamp, from).await).await
+            let (dir, page) = newest_page(&log)?;
+            self.report_failure(&log, self.reader.find_time(&dir, page, timestamp, from).await).await
         })
     }
 
     fn latest_timestamp(&self, log: TieredLog) -> BoxFuture<'_, Result<LatestTimestamp, ReadError>> {
         Box::pin(async move {
-            let (dir, page) = place(&log)?;
+            let (dir, page) = newest_page(&log)?;
             let found = self.reader.latest_timestamp(&dir, page, log.state.start).await;
-            let (known_from, timestamp) = self.reported(&log, found).await?;
+            let (known_from, timestamp) = self.report_failure(&log, found).await?;
             Ok(LatestTimestamp { known_from, timestamp })
         })
     }

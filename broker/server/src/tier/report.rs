@@ -23,7 +23,7 @@ impl Tier {
         };
         for led in led {
             let (mut age, bytes) = led.lag();
-            if led.has_positions() {
+            if led.has_group_offsets() {
                 // They wait that long for the other topics when all is well.
                 age = age.saturating_sub(self.upload_interval());
             }

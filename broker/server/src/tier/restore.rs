@@ -39,7 +39,7 @@ impl Tier {
             let Some(source) = image.tier().restoring_from() else { return };
             if self.metadata.leads() && brokers_awaited(&image) == 0 {
                 retry
-                    .check(self, format!("restore cluster {source}"), self.copy_metadata(source).await)
+                    .check(self, format!("restore cluster {source}"), self.restore_metadata(source).await)
                     .await;
             }
             sleep(TICK).await;
@@ -72,7 +72,7 @@ impl Tier {
         })
     }
 
-    async fn copy_metadata(&self, source: &str) -> Result<(), Failure> {
+    async fn restore_metadata(&self, source: &str) -> Result<(), Failure> {
         let other = |why: &dyn std::fmt::Display| Failure::Other(why.to_string());
         let backup = self.chosen_backup(source).await?;
         let source = backup.image().map_err(|e| other(&e))?;

@@ -20,13 +20,13 @@ use crate::peer::{PeerRequest, PeerResponse};
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 /// How often a survey is repeated within the upload interval while partitions wait for it, and the bounds of the pause.
-const SURVEYS: u32 = 4;
+const SURVEYS_PER_INTERVAL: u32 = 4;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Survey {
-    pub asked: Instant,
-    pub asked_ms: i64,
+    pub started: Instant,
+    pub started_ms: i64,
     /// It has the commits of all uploads that the brokers have reported.
     pub image: Arc<MetadataImage>,
     /// For each topic that counts, the age of its oldest record that is not uploaded; `None` if that is unknown.
@@ -98,7 +98,7 @@ pub(super) async fn compare_settings(tier: Arc<Tier>) {
 
 impl Tier {
     pub(super) fn survey_pause(&self) -> Duration {
-        (self.current_interval() / SURVEYS).clamp(PAUSE_MIN, PAUSE_MAX)
+        (self.current_interval() / SURVEYS_PER_INTERVAL).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 
     /// A survey that has ended less than a [pause](Tier::survey_pause) ago. All partitions share it.
@@ -114,7 +114,7 @@ impl Tier {
 
     /// With `flush`, the brokers upload at once what they have.
     pub(super) async fn survey(&self, earlier: Option<&Survey>, flush: bool) -> Result<Survey, Failure> {
-        let (before, asked, asked_ms) = (self.metadata.image(), Instant::now(), now_ms());
+        let (before, started, started_ms) = (self.metadata.image(), Instant::now(), now_ms());
         let ids = Vec::from_iter(before.brokers().values().filter(|it| !it.fenced).map(|it| it.broker_id));
         let answers = join_all(ids.iter().map(|id| self.upload_lag_of(*id, before.offset(), flush))).await;
         let answers =
@@ -138,14 +138,14 @@ impl Tier {
             .topics()
             .filter(|topic| topic.config.tier.has_recovery_point() || counted.contains(&topic.id));
         let lags_ms = BTreeMap::from_iter(topics.map(|topic| (topic.id, lag_ms(topic))));
-        let grown = |id: &TopicId| Some(*earlier?.waited.get(id)? + (asked - earlier?.asked));
+        let grown = |id: &TopicId| Some(*earlier?.waited.get(id)? + (started - earlier?.started));
         let waited = lags_ms
             .iter()
             .map(|(id, ms)| (*id, ms.map(Duration::from_millis).or(grown(id)).unwrap_or_default()))
             .collect();
         let has_older_brokers = answers.values().any(|lag| lag.by_topic.is_none());
         let settings = answers.into_iter().filter_map(|(id, lag)| Some((id, lag.by_topic?))).collect();
-        Ok(Survey { asked, asked_ms, image, lags_ms, waited, settings, has_older_brokers })
+        Ok(Survey { started, started_ms, image, lags_ms, waited, settings, has_older_brokers })
     }
 
     async fn upload_lag_of(&self, id: BrokerId, offset: u64, flush: bool) -> Option<UploadLag> {

@@ -9,12 +9,12 @@ use chronik_tier::TierError;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::Failure;
-use super::leaders::Led;
+use super::leaders::PartitionLeader;
 
 /// The footers, and the chunks, of one partition that are downloaded at the same time.
 const DOWNLOADS_AHEAD: usize = 16;
 
-impl Led {
+impl PartitionLeader {
     /// Takes all steps. After a failure or a crash, it begins again.
     pub(super) async fn take_over(&self) -> Result<(), Failure> {
         let Some(state) = self.partition.tier() else { return Ok(()) };

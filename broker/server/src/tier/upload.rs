@@ -18,11 +18,11 @@ use chronik_storage::partition::tier::Uploadable;
 use chronik_tier::TierError;
 use tokio::time::{Instant, sleep};
 
-use super::leaders::Led;
+use super::leaders::PartitionLeader;
 use super::{Failure, Retry, lock};
 
 /// How often a leader looks at its log within the upload interval, and the bounds of the pause.
-const LOOKS: u32 = 8;
+const CHECKS_PER_INTERVAL: u32 = 8;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A backup is replaced when it has this many times the size of its log.
@@ -48,7 +48,7 @@ struct Progress {
 }
 
 /// The next object.
-struct Next {
+struct NextObject {
     base: Offset,
     position: u64,
     earlier: Manifest,
@@ -56,11 +56,11 @@ struct Next {
     is_backup: bool,
 }
 
-impl Next {
+impl NextObject {
     /// The object that follows this uncommitted one, in a log that begins at `start`.
-    fn after(id: &ObjectId, footer: &Footer, start: Offset) -> Next {
+    fn after(id: &ObjectId, footer: &Footer, start: Offset) -> NextObject {
         let (position, earlier) = (footer.extent.end_position, footer.manifest(id).continued(start));
-        Next { base: id.end, position, earlier, generation: id.generation, is_backup: footer.is_backup }
+        NextObject { base: id.end, position, earlier, generation: id.generation, is_backup: footer.is_backup }
     }
 }
 
@@ -68,7 +68,7 @@ fn stale(why: &str) -> Failure {
     Failure::Stale(why.to_string())
 }
 
-impl Led {
+impl PartitionLeader {
     /// Runs until it is dropped.
     pub(super) async fn upload(&self) {
         let (mut retry, mut progress) = (Retry::new(), Progress::default());
@@ -81,7 +81,7 @@ impl Led {
     }
 
     fn pause(&self) -> Duration {
-        (self.tier.current_interval() / LOOKS).clamp(PAUSE_MIN, PAUSE_MAX)
+        (self.tier.current_interval() / CHECKS_PER_INTERVAL).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 
     fn log(&self) -> Result<Uploadable, Failure> {
@@ -138,7 +138,7 @@ impl Led {
         let is_due = limit > base
             && (!progress.has_caught_up
                 || age + self.pause() >= self.tier.upload_interval()
-                || self.tier.is_flushed_at(age)
+                || self.tier.is_flush_requested_for(age)
                 || bytes >= self.tier.object_bytes_max as u64);
         if self.tier.store.settings().location.is_none() && is_due {
             return Err(TierError::NoStore.into());
@@ -147,8 +147,8 @@ impl Led {
             return Ok(false);
         }
         let is_backup = config.cleanup.compact && state.readable().is_none();
-        let end = if self.needs_copy(progress, &state, &log, is_backup, is_due).await? {
-            self.upload_copy(&state, is_backup).await?
+        let end = if self.needs_full_upload(progress, &state, &log, is_backup, is_due).await? {
+            self.upload_full_log(&state, is_backup).await?
         } else if is_due {
             // Another replica may have the records. A compacted log could lose a tombstone or a marker with them.
             if !is_backup && !log.has_other_replicas && self.skip_damage(base).await? {
@@ -197,7 +197,7 @@ impl Led {
     }
 
     /// Whether the whole log has to be uploaded, rather than its new records.
-    async fn needs_copy(
+    async fn needs_full_upload(
         &self,
         progress: &mut Progress,
         state: &TierState,
@@ -259,17 +259,17 @@ impl Led {
             },
         };
         let (position, generation) = (page.map_or(0, |page| page.extent.end_position), state.generation);
-        let next = Next { base: offsets.start, position, earlier, generation, is_backup };
+        let next = NextObject { base: offsets.start, position, earlier, generation, is_backup };
         let wanted_bytes = if progress.was_full { u64::MAX } else { lock(&self.lag).bytes };
         let Some((mut id, mut footer)) = self.upload_object(state, next, offsets.end, wanted_bytes).await?
         else {
             return Ok(None);
         };
         // Their commit waits for up to an interval, so it takes all that is due.
-        while self.has_positions()
+        while self.has_group_offsets()
             && id.end < offsets.end
             && let Some(object) = self
-                .upload_object(state, Next::after(&id, &footer, state.start), offsets.end, u64::MAX)
+                .upload_object(state, NextObject::after(&id, &footer, state.start), offsets.end, u64::MAX)
                 .await?
         {
             (id, footer) = object;
@@ -289,20 +289,20 @@ impl Led {
     }
 
     /// Uploads the whole log, and commits it in place of what the tier has. Returns its end.
-    async fn upload_copy(&self, state: &TierState, is_backup: bool) -> Result<Option<Offset>, Failure> {
+    async fn upload_full_log(&self, state: &TierState, is_backup: bool) -> Result<Option<Offset>, Failure> {
         let _hold = self.partition.hold_for_copy();
         let (before, generation, size) = (self.log()?, state.generation, self.partition.measure().await?);
         let mut last: Option<(ObjectId, Footer)> = None;
         loop {
             let next = match &last {
-                None => Next {
+                None => NextObject {
                     base: before.start.max(state.start),
                     position: 0,
                     earlier: Manifest::default(),
                     generation,
                     is_backup,
                 },
-                Some((id, footer)) => Next::after(id, footer, 0),
+                Some((id, footer)) => NextObject::after(id, footer, 0),
             };
             // Compaction may remove values in favour of any later record, so the copy continues to the newest.
             let limit = self.stable_end(state, &self.log()?);
@@ -322,9 +322,9 @@ impl Led {
     }
 
     async fn commit_upload(&self, generation: u64, head: Head) -> Result<(), Failure> {
-        let mut has_positions = self.has_positions();
-        plant!(PositionsAheadOfRecords => has_positions = false);
-        if has_positions {
+        let mut has_group_offsets = self.has_group_offsets();
+        plant!(PositionsAheadOfRecords => has_group_offsets = false);
+        if has_group_offsets {
             self.tier.wait_for_records().await;
         }
         self.commit(TierOp::Append { generation, head: Box::new(head) }).await
@@ -334,7 +334,7 @@ impl Led {
     async fn upload_object(
         &self,
         state: &TierState,
-        Next { base, position, earlier, generation, is_backup }: Next,
+        NextObject { base, position, earlier, generation, is_backup }: NextObject,
         limit: Offset,
         wanted_bytes: u64,
     ) -> Result<Option<(ObjectId, Footer)>, Failure> {
@@ -345,8 +345,9 @@ impl Led {
         let (before, mut object) = (self.log()?, ObjectBuilder::new(base, position));
         while object.extent().end < limit && object.extent().bytes() < bytes_max {
             let from = object.extent().end;
-            let room = (bytes_max - object.extent().bytes()) as usize;
-            let pieces = match self.partition.read_for_upload(from, limit, room.min(CHUNK_BYTES)).await {
+            let bytes_left = (bytes_max - object.extent().bytes()) as usize;
+            let pieces = match self.partition.read_for_upload(from, limit, bytes_left.min(CHUNK_BYTES)).await
+            {
                 // The records before the damage are uploaded.
                 Err(ReadError::Damaged(_) | ReadError::Repairing) if from > base && !is_backup => break,
                 read => read?,

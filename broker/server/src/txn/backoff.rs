@@ -11,30 +11,30 @@ use kafka_protocol::error::ResponseError;
 use tokio::time::Instant;
 
 /// How long to retry, as in Apache Kafka. Further requests on the same connection have to wait meanwhile.
-pub const PATIENCE: Duration = Duration::from_millis(100);
+pub const RETRY_TIMEOUT: Duration = Duration::from_millis(100);
 /// About the duration of a flush on a fast disk. Doubled after each attempt.
-const FIRST_PAUSE: Duration = Duration::from_millis(1);
-const LONGEST_PAUSE: Duration = Duration::from_millis(20);
+const FIRST_BACKOFF: Duration = Duration::from_millis(1);
+const BACKOFF_MAX: Duration = Duration::from_millis(20);
 
-/// Calls `attempt` until the last transaction is complete, or for the duration of `patience`. Each attempt must read the
+/// Calls `attempt` until the last transaction is complete, or for the duration of `timeout`. Each attempt must read the
 /// state of the partition again, since the pending marker changes it.
 ///
 /// # Errors
 /// The error of the last attempt.
-pub async fn until_complete<T, F>(patience: Duration, attempt: impl Fn() -> F) -> Result<T, ResponseError>
+pub async fn until_complete<T, F>(timeout: Duration, attempt: impl Fn() -> F) -> Result<T, ResponseError>
 where
     F: Future<Output = Result<T, ResponseError>>,
 {
-    let deadline = Instant::now() + patience;
-    let mut pause = FIRST_PAUSE;
+    let deadline = Instant::now() + timeout;
+    let mut backoff = FIRST_BACKOFF;
     loop {
         let result = attempt().await;
         let left = deadline.saturating_duration_since(Instant::now());
         if !matches!(result, Err(ResponseError::ConcurrentTransactions)) || left.is_zero() {
             return result;
         }
-        tokio::time::sleep(pause.min(left)).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        tokio::time::sleep(backoff.min(left)).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 
@@ -45,9 +45,9 @@ mod tests {
     use super::*;
 
     /// The result and the number of attempts, if the transaction is complete at the attempt with the number `complete_at`.
-    async fn attempts(patience: Duration, complete_at: u32) -> (Result<u32, ResponseError>, u32) {
+    async fn attempts(timeout: Duration, complete_at: u32) -> (Result<u32, ResponseError>, u32) {
         let times = Cell::new(0);
-        let answer = until_complete(patience, || {
+        let answer = until_complete(timeout, || {
             times.set(times.get() + 1);
             let complete = times.get() >= complete_at;
             async move { if complete { Ok(7) } else { Err(ResponseError::ConcurrentTransactions) } }
@@ -60,7 +60,7 @@ mod tests {
         let ample = Duration::from_secs(20);
         assert_eq!(attempts(ample, 1).await, (Ok(7), 1));
         assert_eq!(attempts(ample, 5).await, (Ok(7), 5));
-        let (answer, times) = attempts(PATIENCE, u32::MAX).await;
+        let (answer, times) = attempts(RETRY_TIMEOUT, u32::MAX).await;
         assert_eq!(answer, Err(ResponseError::ConcurrentTransactions));
         assert!((2..100).contains(&times), "{times}");
     }

@@ -39,7 +39,7 @@ pub struct Batches {
     /// Set when this broker can reach others.
     others: OnceLock<Arc<dyn OtherBrokers>>,
     /// As long as answers are missing, by broker.
-    asked: Mutex<HashMap<BrokerId, PeerSession>>,
+    sessions: Mutex<HashMap<BrokerId, PeerSession>>,
 }
 
 impl Batches {
@@ -49,8 +49,8 @@ impl Batches {
         let _ = self.others.set(others);
     }
 
-    fn asked(&self) -> MutexGuard<'_, HashMap<BrokerId, PeerSession>> {
-        lock(&self.asked)
+    fn sessions(&self) -> MutexGuard<'_, HashMap<BrokerId, PeerSession>> {
+        lock(&self.sessions)
     }
 
     /// Sends a request. Those to the same broker get there in the order of the calls.
@@ -60,14 +60,14 @@ impl Batches {
         request: TransactionRequest,
     ) -> impl Future<Output = Answered> + Send + use<> {
         let (answer, answered) = oneshot::channel();
-        let mut all = self.asked();
-        let asked = all.entry(to).or_insert_with(|| {
+        let mut all = self.sessions();
+        let peer = all.entry(to).or_insert_with(|| {
             tokio::spawn(self.clone().send(to));
             PeerSession::new()
         });
-        asked.waiting.push_back((asked.next, request));
-        asked.missing.insert(asked.next, answer);
-        asked.next += 1;
+        peer.waiting.push_back((peer.next, request));
+        peer.missing.insert(peer.next, answer);
+        peer.next += 1;
         async move { answered.await.unwrap_or(Err(Unanswered::Stopping)) }
     }
 
@@ -83,14 +83,14 @@ impl Batches {
             if let Err(why) = &answers {
                 tracing::debug!("broker {to} does not answer about transactions: {why}");
             }
-            if let Some(asked) = self.asked().get_mut(&to) {
-                asked.answered(answers);
+            if let Some(peer) = self.sessions().get_mut(&to) {
+                peer.answered(answers);
             }
         }
     }
 
     fn next(&self, to: BrokerId) -> Option<TransactionBatch> {
-        let mut all = self.asked();
+        let mut all = self.sessions();
         let batch = all.get_mut(&to)?.next_batch();
         if batch.is_none() {
             all.remove(&to);
@@ -162,9 +162,9 @@ mod tests {
     /// A batch that has arrived, and where its answer goes.
     type Arrived = (BrokerId, TransactionBatch, oneshot::Sender<Result<TransactionAnswers, Unanswered>>);
 
-    struct Link(mpsc::UnboundedSender<Arrived>);
+    struct Channel(mpsc::UnboundedSender<Arrived>);
 
-    impl OtherBrokers for Link {
+    impl OtherBrokers for Channel {
         fn ask(
             &self,
             to: BrokerId,
@@ -176,10 +176,10 @@ mod tests {
         }
     }
 
-    fn linked() -> (Arc<Batches>, mpsc::UnboundedReceiver<Arrived>) {
-        let (link, arrived) = mpsc::unbounded_channel();
+    fn connected() -> (Arc<Batches>, mpsc::UnboundedReceiver<Arrived>) {
+        let (sender, arrived) = mpsc::unbounded_channel();
         let batches = Arc::new(Batches::default());
-        batches.connect(Arc::new(Link(link)));
+        batches.connect(Arc::new(Channel(sender)));
         (batches, arrived)
     }
 
@@ -212,7 +212,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_collects_during_a_batch_is_the_next_one() {
-        let (batches, mut arrived) = linked();
+        let (batches, mut arrived) = connected();
         let ask = |name: i64| batches.ask(BrokerId(2), request(name, 1));
         let (first, second) = (ask(1), ask(2));
         let (_, batch, reply) = arrived.recv().await.unwrap();
@@ -232,7 +232,7 @@ mod tests {
         let late = [answers(&batch, &[1]).unwrap(), answers(&next, &[3]).unwrap()].concat();
         reply.send(Ok(late)).unwrap();
         assert_eq!((first.await, third.await), (Ok(answer(1)), Ok(answer(3))));
-        while !batches.asked().is_empty() {
+        while !batches.sessions().is_empty() {
             tokio::task::yield_now().await;
         }
         assert!(arrived.try_recv().is_err(), "there is nothing left to ask");
@@ -240,7 +240,7 @@ mod tests {
 
     #[tokio::test]
     async fn batches_are_bounded() {
-        let (batches, mut arrived) = linked();
+        let (batches, mut arrived) = connected();
         let sizes = [400, 600, 1, 5000, 999, 1];
         let all: Vec<_> =
             (1..).zip(sizes).map(|(name, size)| batches.ask(BrokerId(2), request(name, size))).collect();
@@ -256,7 +256,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failure_concerns_what_was_sent() {
-        let (batches, mut arrived) = linked();
+        let (batches, mut arrived) = connected();
         let first = batches.ask(BrokerId(2), request(1, 1));
         let (_, before, reply) = arrived.recv().await.unwrap();
         let second = batches.ask(BrokerId(2), request(2, 1));

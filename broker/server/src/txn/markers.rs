@@ -70,7 +70,7 @@ impl Decision {
         let Markers { transactional_id: id, producer, .. } = &self.markers;
         let coordinator = self.coordinator.upgrade();
         let decided =
-            coordinator.and_then(|c| c.look_in(self.term, |shard| shard.has_decided(id, *producer)));
+            coordinator.and_then(|c| c.inspect_in(self.term, |shard| shard.has_decided(id, *producer)));
         decided == Some(true)
     }
 }

@@ -54,7 +54,7 @@ pub struct Transactions {
     metadata: Arc<MetadataStore>,
     markers: Arc<MarkerLog>,
     others: Arc<Batches>,
-    asked: Sessions,
+    peer_sessions: Sessions,
 }
 
 type Coordinator = coordinator::Coordinator<Shard>;
@@ -84,7 +84,7 @@ impl Transactions {
             effects,
         });
         tokio::spawn(writer.run(Arc::downgrade(&coordinator), decisions));
-        Arc::new(Transactions { coordinator, metadata, markers, others, asked: Sessions::default() })
+        Arc::new(Transactions { coordinator, metadata, markers, others, peer_sessions: Sessions::default() })
     }
 
     /// Lets transactions include partitions of other brokers. Until then, clients have to retry.
@@ -178,7 +178,7 @@ impl Transactions {
 
     /// Checks for each partition whether it is part of the producer's transaction. With `add`, it is from now on: for
     /// producers that write without AddPartitionsToTxn (KIP-890). The markers of their last transaction may not all be written
-    /// yet: see [`patience`]. Asks the coordinator of the transactional id, whichever broker that is.
+    /// yet: see [`backoff`]. Asks the coordinator of the transactional id, whichever broker that is.
     ///
     /// # Errors
     /// Kafka's, and COORDINATOR_NOT_AVAILABLE if the coordinator does not answer.
@@ -249,7 +249,7 @@ impl Transactions {
         from: BrokerId,
         batch: TransactionBatch,
     ) -> Result<TransactionAnswers, remote::Unanswered> {
-        self.asked.answer(from, batch, |request| self.begin(request)).await
+        self.peer_sessions.answer(from, batch, |request| self.begin(request)).await
     }
 
     fn begin(&self, request: TransactionRequest) -> BoxFuture<'static, TransactionAnswer> {

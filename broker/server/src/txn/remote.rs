@@ -11,7 +11,7 @@ use crate::peer::message::transactions::{TransactionAnswers, TransactionBatch};
 use crate::peer::{PeerError, PeerRequest, PeerResponse, Peers};
 
 /// A broker answers each batch soon, whatever becomes of its requests. After this time, it has probably lost its power.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// Why a request to another broker has no answer. It may have had its effect, now or later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +46,7 @@ impl OtherBrokers for Arc<Peers> {
         batch: TransactionBatch,
     ) -> BoxFuture<'_, Result<TransactionAnswers, Unanswered>> {
         Box::pin(async move {
-            match self.call_within(ANSWERED_WITHIN, to, PeerRequest::Transactions(batch)).await {
+            match self.call_within(ANSWER_LIMIT, to, PeerRequest::Transactions(batch)).await {
                 Ok(PeerResponse::Transactions(answers)) => Ok(answers),
                 Ok(_) => Err(PeerError::UnexpectedAnswer.into()),
                 Err(e) => Err(e.into()),

@@ -55,7 +55,7 @@ impl PartitionCopy {
 
 impl State {
     /// The copy ends at `end`, and the source has just said that it ends at `source_end`.
-    pub(super) fn reached(&mut self, end: Offset, source_end: Offset) {
+    pub(super) fn observe_source_end(&mut self, end: Offset, source_end: Offset) {
         let now = (source_end, steady_ms());
         let earlier = self.pending_end.take_if(|(pending, _)| *pending <= end);
         if let Some((_, ms)) = if source_end <= end { Some(now) } else { earlier } {

@@ -49,7 +49,7 @@ impl PartitionCopy {
     }
 
     /// The source has sent no records, although it was this partition's turn. The others come first next time.
-    pub fn unserved(&self) {
+    pub fn note_empty_response(&self) {
         let (mut state, now) = (lock(&self.state), Instant::now());
         if let Some(cursor) = &mut state.cursor {
             cursor.served = Some(now);
@@ -61,7 +61,7 @@ impl PartitionCopy {
     ///
     /// # Errors
     /// If the connection fails.
-    pub async fn answered(
+    pub async fn handle_response(
         &self,
         copier: &Copier,
         connection: &mut Connection,
@@ -71,7 +71,7 @@ impl PartitionCopy {
         if !self.is_current(copier, cursor) {
             return Ok(None);
         }
-        let Some(new) = self.select(cursor, &data).await else { return Ok(None) };
+        let Some(new) = self.select_batches(cursor, &data).await else { return Ok(None) };
         if new.is_verified || data.high_watermark <= cursor.offset() {
             lock(&self.state).unserved_since = None;
         }
@@ -135,7 +135,7 @@ impl PartitionCopy {
             state.delete_below =
                 state.delete_below.max(data.log_start_offset).max(cursor.source_start.unwrap_or(0));
         }
-        state.reached(next.end, data.high_watermark);
+        state.observe_source_end(next.end, data.high_watermark);
         if state.cursor.as_ref() == Some(cursor) {
             state.cursor = Some(next);
         }
@@ -143,7 +143,7 @@ impl PartitionCopy {
     }
 
     /// The batches that continue the log; `None` if the answer does not show that the source continues it.
-    async fn select(&self, cursor: &Cursor, data: &PartitionData) -> Option<NewBatches> {
+    async fn select_batches(&self, cursor: &Cursor, data: &PartitionData) -> Option<NewBatches> {
         let mut fetched = data.records.clone().unwrap_or_default();
         if fetched.is_empty() && cursor.source_start == Some(data.high_watermark) {
             // The source has no records, and the log can only grow by a batch.

@@ -105,7 +105,7 @@ fn offset_or_refusal(offset: Offset, code: i16) -> Result<Offset, TopicError> {
     ResponseError::try_from_code(code).map_or(Ok(offset), |e| Err(refusal(e, "Describe")))
 }
 
-pub(super) fn unreachable(error: &anyhow::Error) -> String {
+pub(super) fn describe_failure(error: &anyhow::Error) -> String {
     format!("The source cannot be read: {error:#}. The link tries again.")
 }
 
@@ -250,7 +250,7 @@ impl SourceClient {
     pub fn failed(&mut self, error: &anyhow::Error) -> String {
         self.client = None;
         self.turn += 1;
-        unreachable(error)
+        describe_failure(error)
     }
 
     async fn client(&mut self) -> Result<&mut Client> {

@@ -21,7 +21,7 @@ fn topics_behind(
     time: Instant,
     stuck_after: Duration,
 ) -> (BTreeSet<TopicId>, BTreeSet<TopicId>) {
-    let is_uploaded = |lag_ms: u64| Duration::from_millis(lag_ms) <= survey.asked - time;
+    let is_uploaded = |lag_ms: u64| Duration::from_millis(lag_ms) <= survey.started - time;
     let is_internal = |id: TopicId| survey.image.topic_by_id(id).is_some_and(|topic| topic.is_internal);
     let behind =
         survey.lags_ms.iter().filter(|(id, lag_ms)| !lag_ms.is_some_and(is_uploaded) && !is_internal(**id));
@@ -33,17 +33,17 @@ impl Tier {
     pub(super) async fn wait_for_records(&self) {
         let (since, mut awaited) = (Instant::now(), None::<BTreeSet<TopicId>>);
         loop {
-            if let Some(survey) = self.recent_survey().await.ok().filter(|survey| survey.asked >= since) {
+            if let Some(survey) = self.recent_survey().await.ok().filter(|survey| survey.started >= since) {
                 let grace = Duration::from_millis(self.number(setting!("chronik.tier.grace.period.ms")));
                 let (behind, stuck) = topics_behind(&survey, since, grace.max(STUCK_MIN).max(self.lag_max()));
                 let awaited = awaited.get_or_insert_with(|| behind.clone());
                 awaited.retain(|id| behind.contains(id));
-                self.name_topics(&survey, &stuck, "they no longer wait for");
+                self.report_topics(&survey, &stuck, "they no longer wait for");
                 if awaited.is_empty() {
                     return;
                 }
                 if since.elapsed() > self.lag_max() {
-                    self.name_topics(&survey, awaited, "they wait for");
+                    self.report_topics(&survey, awaited, "they wait for");
                 }
             }
             // A flush shortens the pause.
@@ -52,7 +52,7 @@ impl Tier {
     }
 
     /// Unless another failure is shown, which is more likely to name the cause.
-    fn name_topics(&self, survey: &Survey, topics: &BTreeSet<TopicId>, what: &str) {
+    fn report_topics(&self, survey: &Survey, topics: &BTreeSet<TopicId>, what: &str) {
         if !topics.is_empty() && self.recent_failure().is_none() {
             let names = some_of(topics.iter().filter_map(|id| Some(&*survey.image.topic_by_id(*id)?.name)));
             self.failed(
@@ -71,14 +71,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_wait_for_older_records_and_unknown_lags_unless_they_are_stuck() {
+    fn group_offsets_wait_for_older_records_and_unknown_lags_unless_they_are_stuck() {
         let id = |number| TopicId(Uuid::from_u128(number));
         let topics =
             [(1, Some(1000), 1), (2, Some(1001), 1), (3, None, 59), (4, None, 60), (5, Some(70_000), 70)];
         let time = Instant::now();
         let survey = Survey {
-            asked: time + Duration::from_secs(1),
-            asked_ms: 0,
+            started: time + Duration::from_secs(1),
+            started_ms: 0,
             image: MetadataImage::empty(Default::default()).into(),
             lags_ms: topics.map(|(number, lag_ms, _)| (id(number), lag_ms)).into(),
             waited: topics.map(|(number, _, seconds)| (id(number), Duration::from_secs(seconds))).into(),
