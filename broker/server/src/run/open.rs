@@ -12,6 +12,7 @@ use chronik_controller::{BrokerAnswer, BrokerRequest, Join, Registration};
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::log::ProducerBudget;
 use chronik_core::metadata::config::CORDONED;
+use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{
     Changes, Listener as AdvertisedListener, LogDir, MetadataImage, SecurityProtocol,
 };
@@ -85,33 +86,12 @@ pub(super) async fn open(
     failure: watch::Sender<Option<String>>,
 ) -> Result<Open> {
     identity::check_not_kafkas(&config.data_dir)?;
-    let mut seeds = Seeds {
-        addresses: config.seeds.iter().map(ToString::to_string).collect(),
-        current: config.placement_dir.clone().map(placement::seeds_in),
-    };
-    let mut expected_brokers = config.expected_brokers;
-    if let Some(dir) = &config.placement_dir
-        && !identity::is_used(&config.data_dir)?
-    {
-        // Whether the disk may be empty has to be known before anything is written.
-        let (_, files) = placement::wait(dir, &config, health).await?;
-        if let Ok(addresses) = files.seeds() {
-            seeds.addresses = addresses;
-        }
-        expected_brokers = placement::read_expected_brokers(dir)?.unwrap_or(expected_brokers);
-    }
-    // The locks are held until the process ends.
-    let apart = Some(&config.metadata_dir).filter(|dir| !dir.starts_with(&config.data_dir));
-    for dir in [&config.data_dir, &config.wal_dir].into_iter().chain(apart) {
-        std::mem::forget(identity::lock(dir)?);
-    }
-    let (mut data_id, mut wal_id) =
-        identity::open(&config.data_dir, &config.wal_dir, config.cluster_id.as_deref(), config.broker_id)?;
-    chronik_storage::partition::disk::trash::clear(&config.data_dir);
+    let (mut seeds, expected_brokers) = find_seeds(&config, health).await?;
+    let (mut data_id, mut wal_id) = open_directories(&config)?;
     let clock = Arc::new(SystemClock::open(&config.data_dir));
     let listeners = bind_all(&config).await?;
-    let peers = listen_to_peers(&config, peer_connections, &data_id, metrics).await?;
-    if let Some((peers, _)) = &peers
+    let (peers, peer_listener) = listen_to_peers(&config, peer_connections, &data_id, metrics).await?.unzip();
+    if let Some(peers) = &peers
         && !data_id.bootstrapped
         && !seeds.addresses.is_empty()
     {
@@ -121,96 +101,29 @@ pub(super) async fn open(
     let store = Arc::new(Store::open(config.tier.clone(), metrics.tier.store.clone()));
     let founds = !data_id.bootstrapped && data_id.generation == 0;
     let restore = if founds { tier::choose_source(&store, &config.restore).await? } else { None };
-    let wal_setup = {
-        let config = config.clone();
-        tokio::task::spawn_blocking(move || WalSetup::choose(&config)).await??
+    let wal_setup = choose_wal_setup(&config, metrics).await?;
+    let startup = Startup {
+        config: &config,
+        health,
+        metrics,
+        peers: peers.as_ref(),
+        seeds: &seeds,
+        wal_setup: &wal_setup,
     };
-    metrics.wal_engine(&wal_setup.engine.to_string(), &wal_setup.engine_reason, wal_setup.mode.clone());
 
-    let metadata_dir = config.metadata_dir.clone();
-    let (engine, flush, disk_uuid) = (wal_setup.engine, wal_setup.metadata_flush, data_id.disk_uuid);
-    let (metadata, metadata_wal) = loop {
-        let opening = {
-            let (dir, metrics) = (metadata_dir.clone(), metrics.storage.wal("metadata"));
-            let file_bytes = config.metadata_limits.file_bytes;
-            tokio::task::spawn_blocking(move || {
-                DiskWal::open(&dir, disk_uuid, file_bytes, engine, flush, metrics)
-            })
-        };
-        let (metadata_wal, replayed) = opening.await??;
-        let options = QuorumOptions {
-            cluster_id: data_id.cluster_id.clone(),
-            disk_uuid,
-            generation: data_id.generation,
-            local: Arc::new(config.local()),
-            snapshot_dir: metadata_dir.clone(),
-            bootstrap: !data_id.bootstrapped,
-            expected_brokers,
-            restore: restore.clone(),
-            snapshot_every: config.metadata_limits.snapshot_every,
-            peers: peers.as_ref().map(|(peers, _)| peers.clone()),
-            seeds: seeds.clone(),
-        };
-        match (MetadataStore::open(options, metadata_wal.clone(), &replayed).await, &peers) {
-            (Err(QuorumError::Excluded(why)), Some((peers, _))) if peers.is_restored() => {
-                tracing::warn!("joining the metadata quorum as a new member: {why}");
-                metadata_wal.stop();
-                restored::rejoin(&config, health, peers, &seeds, &mut data_id).await?;
-            }
-            (opened, _) => break (opened?, metadata_wal),
-        }
-    };
+    let (metadata, metadata_wal) = startup.open_metadata(&mut data_id, expected_brokers, restore).await?;
     tier::finish_recovery(&store, &metadata).await;
     let controller = Controller::start(config.broker_id, metadata.clone(), config.session_timeout_ms);
     if !data_id.bootstrapped {
         store_bootstrapped(&config, &mut data_id, &mut wal_id)?;
     }
-    if let Some((peers, _)) = &peers {
+    if let Some(peers) = &peers {
         peers.introduce(|me| me.cluster_id = Some(data_id.cluster_id.clone()));
     }
     define_wal_profiles(&config, &metadata, &seeds).await?;
     health.met("metadata-caught-up");
 
-    let profiles = Arc::new(ProfileTable::new(metrics.storage.clone()));
-    for (name, definition) in metadata.image().wal_profiles() {
-        profiles.define(name, definition);
-    }
-    let queue = Admission::new(QUEUE_RECORDS, config.request_memory_bytes as u64);
-    let observer = Arc::new(DataObserver::new(profiles, queue, metrics.storage.wal("data"), failure));
-    let options = WalOptions {
-        name: "data",
-        dir: config.wal_dir.clone(),
-        id: wal_id.disk_uuid,
-        file_bytes: config.wal_file_bytes,
-        max_files: usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1)).unwrap_or(2).max(2),
-        engine: wal_setup.engine,
-        mode: wal_setup.mode.clone(),
-        other_modes: wal_setup.other_modes.clone(),
-        profiles: observer.profiles.definitions(),
-        workers: Some(workers),
-    };
-    let (logs, disk, recovered_bytes, opened_with) = {
-        let (config, metadata) = (config.clone(), metadata.clone());
-        tokio::task::spawn_blocking(move || -> Result<_> {
-            let (wal, partitions) = logs::open(
-                &config.data_dir,
-                options,
-                ProducerBudget::of_bytes(config.producer_memory_bytes),
-            )?
-            .split();
-            let recovered_bytes = wal.recovered.replayed_bytes;
-            let wal = wal.start(observer.clone())?;
-            let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
-            let (tail, reserve) = (config.tail_cache_bytes, config.disk_reserve_bytes);
-            let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, tail, reserve, clock));
-            let image = metadata.image();
-            let id = config.broker_id;
-            let logs = LogManager::start(id, disk.clone(), partitions, &image)?;
-            Ok((logs, disk, recovered_bytes, image))
-        })
-        .await??
-    };
-    follow_metadata(&metadata, &logs, &opened_with);
+    let (logs, recovered_bytes) = startup.recover_logs(&metadata, &wal_id, workers, clock, failure).await?;
     let replication = Replication::start(
         logs.clone(),
         metadata.clone(),
@@ -231,56 +144,19 @@ pub(super) async fn open(
         Some((Placement { listeners, rack }, _)) => (listeners, rack),
         None => (&config.listeners, &config.rack),
     };
-    let peer_listener = peers.as_ref().map(|(_, listener)| listener.clone());
     let mut advertised = placement::advertised(configured, &bound);
     advertised.extend(peer_listener.clone());
     config.set_protocols(&mut advertised, metadata.image().feature_level());
-    let process = peers.as_ref().map_or_else(Uuid::new_v4, |(peers, _)| peers.me().process);
-    let last_start = metadata.image().disk_starts().get(&disk_uuid).copied();
-    let (clean_stop, incarnation) = (restored::clean_stop(&config)?, Uuid::new_v4());
-    let (start, is_restored) =
-        restored::count_start(&config, last_start.as_ref(), data_id.generation, process)?;
-    let registration = Registration {
-        start,
-        is_restored,
-        cluster_id: data_id.cluster_id.clone(),
-        broker_id: config.broker_id,
-        incarnation,
-        clean_stop,
-        disk_uuid: data_id.disk_uuid,
-        wal_disk_uuid: wal_id.disk_uuid,
-        listeners: advertised,
-        rack: rack.clone(),
-        damaged: logs.damaged(),
-        log_dir: Some(LogDir {
-            path: config.data_dir.display().to_string(),
-            cordoned: config.value_of(CORDONED).is_some_and(|dirs| !dirs.trim().is_empty()),
-        }),
-    };
-    // Everything is recovered and may be served, as soon as the active controller knows that.
-    let broker_epoch = register(&metadata, &seeds, registration).await?;
-    if is_restored {
-        restored::forget(&config)?;
-    }
-    if let Some((peers, _)) = &peers {
-        peers.introduce(|me| me.broker_epoch = Some(broker_epoch));
-        // Any of them may need this broker next, while its name still leads to where it was before.
-        let running =
-            metadata.image().brokers().values().filter(|b| !b.fenced).map(|b| b.broker_id).collect();
-        peers.control().spawn(peers.clone().greet(running, &[]));
-    }
+    let (broker_epoch, incarnation) =
+        startup.register(&metadata, &logs, &data_id, &wal_id, advertised, rack.clone()).await?;
     health.met("registered");
     let space = logs.clone();
     controller.watch_space(move || space.refuses_produce().is_some());
     controller.registered(broker_epoch);
-    tokio::select! {
-        () = controller.unfenced() => {}
-        why = metadata.failed() => bail!("the metadata quorum failed: {why}"),
-        why = metadata.excluded() => bail!("the cluster does not accept this broker any more: {why}"),
-    }
+    until_unfenced(&controller, &metadata).await?;
     health.met("unfenced");
     if config.authentication.has_stored_users() || metadata.image().users().iter().next().is_some() {
-        hide_from_others(&metadata_dir);
+        hide_from_others(&config.metadata_dir);
     }
     new_users::apply(&config.data_dir, &metadata, &seeds).await?;
 
@@ -292,7 +168,6 @@ pub(super) async fn open(
         wal_mode: wal_setup.mode.clone(),
         started_at,
     };
-    drop(disk);
     let placement_watcher = config.placement_dir.clone().zip(placed).map(|(dir, (_, files))| {
         let (config, metadata) = (config.clone(), metadata.clone());
         PlacementWatcher { dir, config, bound, peer_listener, broker_epoch, metadata, files }
@@ -307,7 +182,7 @@ pub(super) async fn open(
     ));
     broker.controller = peers.is_some().then(|| controller.clone());
     let broker = Arc::new(broker);
-    if let Some((peers, _)) = &peers {
+    if let Some(peers) = &peers {
         peers.services().register(Part::Broker, &broker);
     }
     Ok(Open {
@@ -322,6 +197,214 @@ pub(super) async fn open(
         recovered_bytes,
         incarnation,
     })
+}
+
+/// The seeds, and how many brokers a new cluster is meant to have. For an unused disk, the placement files may override both.
+async fn find_seeds(config: &Config, health: &Health) -> Result<(Seeds, u16)> {
+    let mut seeds = Seeds {
+        addresses: config.seeds.iter().map(ToString::to_string).collect(),
+        current: config.placement_dir.clone().map(placement::seeds_in),
+    };
+    let mut expected_brokers = config.expected_brokers;
+    if let Some(dir) = &config.placement_dir
+        && !identity::is_used(&config.data_dir)?
+    {
+        // Whether the disk may be empty has to be known before anything is written.
+        let (_, files) = placement::wait(dir, config, health).await?;
+        if let Ok(addresses) = files.seeds() {
+            seeds.addresses = addresses;
+        }
+        expected_brokers = placement::read_expected_brokers(dir)?.unwrap_or(expected_brokers);
+    }
+    Ok((seeds, expected_brokers))
+}
+
+/// Locks the directories, and returns the identities of the data directory and the WAL directory.
+fn open_directories(config: &Config) -> Result<(DirIdentity, DirIdentity)> {
+    // The locks are held until the process ends.
+    let apart = Some(&config.metadata_dir).filter(|dir| !dir.starts_with(&config.data_dir));
+    for dir in [&config.data_dir, &config.wal_dir].into_iter().chain(apart) {
+        std::mem::forget(identity::lock(dir)?);
+    }
+    let identities =
+        identity::open(&config.data_dir, &config.wal_dir, config.cluster_id.as_deref(), config.broker_id)?;
+    chronik_storage::partition::disk::trash::clear(&config.data_dir);
+    Ok(identities)
+}
+
+async fn choose_wal_setup(config: &Config, metrics: &Metrics) -> Result<WalSetup> {
+    let config = config.clone();
+    let wal_setup = tokio::task::spawn_blocking(move || WalSetup::choose(&config)).await??;
+    metrics.wal_engine(&wal_setup.engine.to_string(), &wal_setup.engine_reason, wal_setup.mode.clone());
+    Ok(wal_setup)
+}
+
+/// What the steps from the recovery of the metadata to the registration have in common.
+struct Startup<'a> {
+    config: &'a Config,
+    health: &'a Health,
+    metrics: &'a Metrics,
+    peers: Option<&'a Arc<Peers>>,
+    seeds: &'a [String],
+    wal_setup: &'a WalSetup,
+}
+
+impl Startup<'_> {
+    /// Recovers the metadata log, and catches up with the quorum. A disk that turns out to be a backup joins as a new member.
+    async fn open_metadata(
+        &self,
+        data_id: &mut DirIdentity,
+        expected_brokers: u16,
+        restore: Option<Restore>,
+    ) -> Result<(Arc<MetadataStore>, Arc<DiskWal>)> {
+        let &Startup { config, health, metrics, peers, seeds, wal_setup } = self;
+        let metadata_dir = config.metadata_dir.clone();
+        let (engine, flush, disk_uuid) = (wal_setup.engine, wal_setup.metadata_flush, data_id.disk_uuid);
+        loop {
+            let opening = {
+                let (dir, metrics) = (metadata_dir.clone(), metrics.storage.wal("metadata"));
+                let file_bytes = config.metadata_limits.file_bytes;
+                tokio::task::spawn_blocking(move || {
+                    DiskWal::open(&dir, disk_uuid, file_bytes, engine, flush, metrics)
+                })
+            };
+            let (metadata_wal, replayed) = opening.await??;
+            let options = QuorumOptions {
+                cluster_id: data_id.cluster_id.clone(),
+                disk_uuid,
+                generation: data_id.generation,
+                local: Arc::new(config.local()),
+                snapshot_dir: metadata_dir.clone(),
+                bootstrap: !data_id.bootstrapped,
+                expected_brokers,
+                restore: restore.clone(),
+                snapshot_every: config.metadata_limits.snapshot_every,
+                peers: peers.cloned(),
+                seeds: seeds.to_vec(),
+            };
+            match (MetadataStore::open(options, metadata_wal.clone(), &replayed).await, peers) {
+                (Err(QuorumError::Excluded(why)), Some(peers)) if peers.is_restored() => {
+                    tracing::warn!("joining the metadata quorum as a new member: {why}");
+                    metadata_wal.stop();
+                    restored::rejoin(config, health, peers, seeds, data_id).await?;
+                }
+                (opened, _) => return Ok((opened?, metadata_wal)),
+            }
+        }
+    }
+
+    /// Replays the data WAL and opens the partitions, which then follow the metadata. Returns the number of replayed bytes, too.
+    async fn recover_logs(
+        &self,
+        metadata: &Arc<MetadataStore>,
+        wal_id: &DirIdentity,
+        workers: Arc<Workers>,
+        clock: Arc<SystemClock>,
+        failure: watch::Sender<Option<String>>,
+    ) -> Result<(Arc<LogManager>, u64)> {
+        let &Startup { config, metrics, wal_setup, .. } = self;
+        let profiles = Arc::new(ProfileTable::new(metrics.storage.clone()));
+        for (name, definition) in metadata.image().wal_profiles() {
+            profiles.define(name, definition);
+        }
+        let queue = Admission::new(QUEUE_RECORDS, config.request_memory_bytes as u64);
+        let observer = Arc::new(DataObserver::new(profiles, queue, metrics.storage.wal("data"), failure));
+        let options = WalOptions {
+            name: "data",
+            dir: config.wal_dir.clone(),
+            id: wal_id.disk_uuid,
+            file_bytes: config.wal_file_bytes,
+            max_files: usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1))
+                .unwrap_or(2)
+                .max(2),
+            engine: wal_setup.engine,
+            mode: wal_setup.mode.clone(),
+            other_modes: wal_setup.other_modes.clone(),
+            profiles: observer.profiles.definitions(),
+            workers: Some(workers),
+        };
+        let (logs, recovered_bytes, opened_with) = {
+            let (config, metadata) = (config.clone(), metadata.clone());
+            tokio::task::spawn_blocking(move || -> Result<_> {
+                let (wal, partitions) = logs::open(
+                    &config.data_dir,
+                    options,
+                    ProducerBudget::of_bytes(config.producer_memory_bytes),
+                )?
+                .split();
+                let recovered_bytes = wal.recovered.replayed_bytes;
+                let wal = wal.start(observer.clone())?;
+                let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
+                let (tail, reserve) = (config.tail_cache_bytes, config.disk_reserve_bytes);
+                let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, tail, reserve, clock));
+                let image = metadata.image();
+                let id = config.broker_id;
+                let logs = LogManager::start(id, disk, partitions, &image)?;
+                Ok((logs, recovered_bytes, image))
+            })
+            .await??
+        };
+        follow_metadata(metadata, &logs, &opened_with);
+        Ok((logs, recovered_bytes))
+    }
+
+    /// Counts this start on the disk, and registers with the active controller. Returns the broker epoch and the incarnation.
+    async fn register(
+        &self,
+        metadata: &MetadataStore,
+        logs: &LogManager,
+        data_id: &DirIdentity,
+        wal_id: &DirIdentity,
+        listeners: Vec<AdvertisedListener>,
+        rack: Option<String>,
+    ) -> Result<(BrokerEpoch, Uuid)> {
+        let &Startup { config, peers, seeds, .. } = self;
+        let process = peers.map_or_else(Uuid::new_v4, |peers| peers.me().process);
+        let last_start = metadata.image().disk_starts().get(&data_id.disk_uuid).copied();
+        let (clean_stop, incarnation) = (restored::clean_stop(config)?, Uuid::new_v4());
+        let (start, is_restored) =
+            restored::count_start(config, last_start.as_ref(), data_id.generation, process)?;
+        let registration = Registration {
+            start,
+            is_restored,
+            cluster_id: data_id.cluster_id.clone(),
+            broker_id: config.broker_id,
+            incarnation,
+            clean_stop,
+            disk_uuid: data_id.disk_uuid,
+            wal_disk_uuid: wal_id.disk_uuid,
+            listeners,
+            rack,
+            damaged: logs.damaged(),
+            log_dir: Some(LogDir {
+                path: config.data_dir.display().to_string(),
+                cordoned: config.value_of(CORDONED).is_some_and(|dirs| !dirs.trim().is_empty()),
+            }),
+        };
+        // Everything is recovered and may be served, as soon as the active controller knows that.
+        let broker_epoch = request_registration(metadata, seeds, registration).await?;
+        if is_restored {
+            restored::forget(config)?;
+        }
+        if let Some(peers) = peers {
+            peers.introduce(|me| me.broker_epoch = Some(broker_epoch));
+            // Any of them may need this broker next, while its name still leads to where it was before.
+            let running =
+                metadata.image().brokers().values().filter(|b| !b.fenced).map(|b| b.broker_id).collect();
+            peers.control().spawn(peers.clone().greet(running, &[]));
+        }
+        Ok((broker_epoch, incarnation))
+    }
+}
+
+/// Waits until the active controller has unfenced this broker. Fails if that can no longer happen.
+async fn until_unfenced(controller: &Controller, metadata: &MetadataStore) -> Result<()> {
+    tokio::select! {
+        () = controller.unfenced() => {}
+        why = metadata.failed() => bail!("the metadata quorum failed: {why}"),
+        why = metadata.excluded() => bail!("the cluster does not accept this broker any more: {why}"),
+    }
+    Ok(())
 }
 
 /// Passwords can be guessed from the credentials in the metadata. The group keeps its rights, which volumes of Kubernetes need.
@@ -425,7 +508,7 @@ async fn join_seeds(
     Ok(())
 }
 
-async fn register(
+async fn request_registration(
     metadata: &MetadataStore,
     seeds: &[String],
     registration: Registration,
