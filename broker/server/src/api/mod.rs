@@ -10,6 +10,7 @@ mod audit;
 mod by_topic;
 mod data;
 mod groups;
+mod leader_hint;
 mod newer_versions;
 pub mod quota;
 pub mod relay;

@@ -91,14 +91,18 @@ pub fn send(request: Request, serve: fn(Request) -> Result<Reply, Close>) -> Res
             }
             return Ok(frame);
         }
-        match serve(request)? {
-            Reply::Now(frame) => Ok(frame),
-            Reply::Later(response) => response.await,
-            Reply::None => Err(Close("the request has no response".to_string())),
-        }
+        response_of(serve(request)?).await
     });
-    let failed = |e| Err(Close(format!("the handler failed: {e}")));
-    Ok(Reply::Later(Box::pin(async move { work.await.unwrap_or_else(failed) })))
+    Ok(Reply::of_task(work))
+}
+
+/// Waits for a handler's response. Every API of the controller has one.
+async fn response_of(reply: Reply) -> Result<Frame, Close> {
+    match reply {
+        Reply::Now(frame) => Ok(frame),
+        Reply::Later(response) => response.await,
+        Reply::None => Err(Close("the request has no response".to_string())),
+    }
 }
 
 /// The controller's response; `None` if there is none.
@@ -176,13 +180,8 @@ pub async fn answer(broker: Arc<Broker>, via: BrokerId, relayed: Relayed) -> Res
         permit: RequestPermit::none(),
         received: Instant::now(),
     };
-    let frame = match serve(request) {
-        Ok(Reply::Now(frame)) => Ok(frame),
-        Ok(Reply::Later(response)) => response.await,
-        Ok(Reply::None) => Err(Close("the request has no response".to_string())),
-        Err(close) => Err(close),
-    };
-    let frame = frame.map_err(|Close(why)| why)?;
+    let reply = serve(request).map_err(|Close(why)| why)?;
+    let frame = response_of(reply).await.map_err(|Close(why)| why)?;
     let response = Blob(Bytes::from(frame.pieces.concat()));
     Ok(PeerResponse::Relayed { response, offset: metadata.applied_offset() })
 }

@@ -12,6 +12,7 @@ use chronik_storage::BoxFuture;
 use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::protocol::{Encodable, HeaderVersion, StrBytes};
 use thiserror::Error;
+use tokio::task::JoinHandle;
 
 use super::quota::Account;
 use crate::broker::{Broker, ConnectionInfo};
@@ -65,6 +66,14 @@ pub enum Reply {
     None,
     Now(Frame),
     Later(BoxFuture<'static, Result<Frame, Close>>),
+}
+
+impl Reply {
+    /// The response that a spawned task computes. If the task fails, the connection is closed.
+    pub(super) fn of_task(work: JoinHandle<Result<Frame, Close>>) -> Reply {
+        let failed = |e| Err(Close(format!("the handler failed: {e}")));
+        Reply::Later(Box::pin(async move { work.await.unwrap_or_else(failed) }))
+    }
 }
 
 impl fmt::Debug for Reply {
@@ -203,8 +212,7 @@ impl Request {
             Some(account) => account.timed(work),
             None => work,
         });
-        let failed = |e| Err(Close(format!("the handler failed: {e}")));
-        Ok(Reply::Later(Box::pin(async move { work.await.unwrap_or_else(failed) })))
+        Ok(Reply::of_task(work))
     }
 
     /// Releases the permit now, and responds when `response` is ready, however long that takes. For requests

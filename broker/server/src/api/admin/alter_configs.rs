@@ -15,7 +15,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::listener_tls;
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, Close, Reply, Request};
 use crate::broker::Broker;
 
 pub const API: Api =
@@ -88,38 +88,21 @@ pub(crate) fn protected_as(resource_type: i8, name: &str) -> Resource<'_> {
 /// The controller's results, one per resource.
 type Altered = Vec<(ConfigResource, Result<(), ControllerError>)>;
 
-/// The result for one resource. The responses of the two APIs have the same fields, but different types.
-pub(crate) struct Outcome {
-    pub error_code: i16,
-    pub error_message: Option<StrBytes>,
-}
-
-/// Merges the controller's results with the errors of the resources that were rejected before: one outcome
-/// for each element of `parsed`, in order. Errors are counted for the API.
+/// Merges the controller's results with the errors of the resources that were rejected before: an error code and
+/// a message for each element of `parsed`, in order. Errors are counted for the API.
 pub(crate) fn outcomes<T>(
     broker: &Broker,
     api: ApiKey,
     parsed: Vec<Result<T, ControllerError>>,
     altered: Result<Altered, ControllerError>,
-) -> Vec<Outcome> {
+) -> Vec<(i16, Option<StrBytes>)> {
     let missing = || ControllerError::new(ResponseError::UnknownServerError, "The controller gave no answer");
     let mut altered = altered.map(|list| list.into_iter().map(|(_, result)| result));
     let mut next = || match &mut altered {
         Ok(list) => list.next().unwrap_or_else(|| Err(missing())),
         Err(e) => Err(e.clone()),
     };
-    parsed.into_iter().map(|resource| outcome(broker, api, resource.and_then(|_| next()))).collect()
-}
-
-/// The outcome for one resource. An error is counted for the API.
-pub(crate) fn outcome(broker: &Broker, api: ApiKey, result: Result<(), ControllerError>) -> Outcome {
-    match result {
-        Ok(()) => Outcome { error_code: 0, error_message: None },
-        Err(e) => {
-            broker.metrics.error(api as i16, e.code.code());
-            Outcome { error_code: e.code.code(), error_message: Some(text(e.message)) }
-        }
-    }
+    parsed.into_iter().map(|resource| broker.error_fields(api, resource.and_then(|_| next()))).collect()
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
@@ -139,12 +122,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             })
             .await;
         let results = body.resources.into_iter().zip(outcomes(&broker, API.key, parsed, decided));
-        let responses = results.map(|(resource, outcome)| {
+        let responses = results.map(|(resource, (code, message))| {
             AlterConfigsResourceResponse::default()
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name)
-                .with_error_code(outcome.error_code)
-                .with_error_message(outcome.error_message)
+                .with_error_code(code)
+                .with_error_message(message)
         });
         AlterConfigsResponse::default().with_responses(responses.collect())
     })
@@ -171,6 +154,7 @@ mod tests {
 
     use super::*;
     use crate::api::testing::Fixture;
+    use crate::api::text;
 
     fn ask(name: &str, settings: &[(&str, &str)]) -> AlterConfigsRequest {
         let setting = |(name, value): &(&str, &str)| {

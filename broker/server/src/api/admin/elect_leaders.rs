@@ -58,14 +58,11 @@ fn all_failed(requested: &[(String, Vec<i32>)], why: &ControllerError) -> Electe
 
 fn partition_results(broker: &Broker, results: Elected) -> Vec<ReplicaElectionResult> {
     let to_response = |(partition, result): (i32, Result<(), ControllerError>)| {
-        let response = PartitionResult::default().with_partition_id(partition).with_error_message(None);
-        match result {
-            Ok(()) => response,
-            Err(e) => {
-                broker.metrics.error(API.key as i16, e.code.code());
-                response.with_error_code(e.code.code()).with_error_message(Some(text(e.message)))
-            }
-        }
+        let (code, message) = broker.error_fields(API.key, result);
+        PartitionResult::default()
+            .with_partition_id(partition)
+            .with_error_code(code)
+            .with_error_message(message)
     };
     let topics = results.into_iter().map(|(topic, partitions)| {
         ReplicaElectionResult::default()

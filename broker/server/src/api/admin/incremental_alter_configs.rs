@@ -10,7 +10,7 @@ use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsRe
 use kafka_protocol::messages::{ApiKey, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use kafka_protocol::protocol::Decodable;
 
-use super::alter_configs::{CHANGE_MS, Names, outcome, outcomes};
+use super::alter_configs::{CHANGE_MS, Names, outcomes};
 use super::{broker_logger, listener_tls};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
@@ -47,14 +47,14 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 .check_unique(BROKER_LOGGER, &resource.resource_name)
                 .and_then(|()| access.require(Operation::AlterConfigs, Resource::Cluster))
                 .and_then(|()| broker_logger::alter(resource, this_broker, validate_only));
-            results.push(outcome(&broker, API.key, altered));
+            results.push(broker.error_fields(API.key, altered));
         }
-        let responses = body.resources.into_iter().zip(results).map(|(resource, outcome)| {
+        let responses = body.resources.into_iter().zip(results).map(|(resource, (code, message))| {
             AlterConfigsResourceResponse::default()
                 .with_resource_type(resource.resource_type)
                 .with_resource_name(resource.resource_name)
-                .with_error_code(outcome.error_code)
-                .with_error_message(outcome.error_message)
+                .with_error_code(code)
+                .with_error_message(message)
         });
         IncrementalAlterConfigsResponse::default().with_responses(responses.collect())
     })

@@ -20,7 +20,7 @@ use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};
 use serde_json::Value;
 
 use super::newer_versions::Unchanged;
-use super::{Close, Frame, Reply, Request, RequestHead, name};
+use super::{Frame, Reply, Request, RequestHead, name};
 use crate::audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use crate::broker::ConnectionInfo;
 
@@ -165,8 +165,7 @@ impl Pending {
                     self.record(response.as_ref().ok());
                     response
                 });
-                let failed = |e| Err(Close(format!("the handler failed: {e}")));
-                Reply::Later(Box::pin(async move { work.await.unwrap_or_else(failed) }))
+                Reply::of_task(work)
             }
         }
     }

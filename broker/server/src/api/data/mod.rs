@@ -2,7 +2,6 @@
 
 pub(super) mod delete_records;
 pub mod fetch;
-pub(super) mod leader_hint;
 mod lengths;
 pub(super) mod list_offsets;
 pub(super) mod metadata;

@@ -26,8 +26,6 @@ use super::access::{Access, Operation, Resource};
 use crate::broker::Broker;
 use crate::coordinator;
 
-/// The leader's id and epoch without a hint. The schema's default is 0, which franz-go takes for a move to broker 0.
-const NO_HINT: (i32, i32) = (-1, -1);
 /// That of a UUID. Clients choose their ids.
 const MEMBER_ID_MAX: usize = 36;
 
@@ -72,12 +70,6 @@ fn readable<'a>(
     let topic = image.topic_by_id(id.topic_id).ok_or(ResponseError::UnknownTopicId)?;
     access.check(Operation::Read, Resource::Topic(&topic.name))?;
     broker.led_partition(topic, id.partition)
-}
-
-/// The id and epoch of the leader, if the error means that the client has asked an old one.
-fn leader_hint(image: &MetadataImage, id: TopicIdPartition, error: i16) -> Option<(i32, i32)> {
-    let topic = image.topic_by_id(id.topic_id).map(|topic| &**topic);
-    super::data::leader_hint::current_leader(topic, id.partition, ResponseError::try_from_code(error)?)
 }
 
 /// Checks that this broker coordinates a share group of this id, and that it has no members.

@@ -10,9 +10,9 @@ use kafka_protocol::messages::{ApiKey, ShareAcknowledgeRequest, ShareAcknowledge
 
 use super::acknowledgements::Applied;
 use super::wire::{Acknowledged, WithModes};
-use super::{NO_HINT, admit_member, failed, leader_hint};
+use super::{admit_member, failed};
 use crate::api::by_topic::group_by_topic;
-use crate::api::data::leader_hint::endpoints;
+use crate::api::leader_hint::{NO_HINT, current_leader_by_id, endpoints};
 use crate::api::{Api, Close, Reply, Request, Serve};
 
 pub const API: Api = Api { key: ApiKey::ShareAcknowledge, min: 1, max: 2, serve: Serve::Call(serve) };
@@ -57,7 +57,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let partitions = results.into_iter().map(|(id, result)| {
             let mut data = PartitionData::default().with_partition_index(id.partition);
             (data.error_code, data.error_message) = broker.error_fields(API.key, result);
-            let leader = leader_hint(&image, id, data.error_code);
+            let leader = current_leader_by_id(&image, id, data.error_code);
             (data.current_leader.leader_id, data.current_leader.leader_epoch) = leader.unwrap_or(NO_HINT);
             leaders.extend(leader);
             (id.topic_id.0, id.partition, data)

@@ -21,9 +21,9 @@ use kafka_protocol::messages::{ApiKey, ShareFetchRequest, ShareFetchResponse};
 use self::acquire::{Fetch, Results};
 use super::acknowledgements::{Applied, Confirmed};
 use super::wire::WithModes;
-use super::{NO_HINT, admit_member, failed, leader_hint};
+use super::{admit_member, failed};
 use crate::api::by_topic::group_by_topic;
-use crate::api::data::leader_hint::endpoints;
+use crate::api::leader_hint::{NO_HINT, current_leader_by_id, endpoints};
 use crate::api::quota::Account;
 use crate::api::{Api, Close, Reply, Request, Serve, Unchanged};
 use crate::broker::Broker;
@@ -206,7 +206,7 @@ fn compose(
             }
             Err(e) => (data.error_code, data.error_message) = broker.error_fields(API.key, Err(failed(e))),
         }
-        let leader = leader_hint(&image, id, data.error_code);
+        let leader = current_leader_by_id(&image, id, data.error_code);
         (data.current_leader.leader_id, data.current_leader.leader_epoch) = leader.unwrap_or(NO_HINT);
         leaders.extend(leader);
         (id.topic_id.0, id.partition, data)

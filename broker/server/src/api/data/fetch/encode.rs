@@ -9,7 +9,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 
 use super::super::lengths::{put_array_length, put_string, put_varint};
-use crate::api::data::leader_hint::Endpoint;
+use crate::api::leader_hint::Endpoint;
 use crate::api::{Frame, FrameError, RequestHead};
 use crate::broker::fetch_sessions::TopicKey;
 

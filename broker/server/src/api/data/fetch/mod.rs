@@ -21,7 +21,7 @@ use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::fetch_request::FetchRequest;
 use read::{Pass, Reader, read_all};
 
-use crate::api::data::leader_hint::endpoints;
+use crate::api::leader_hint::endpoints;
 use crate::api::quota::Account;
 use crate::api::{Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder};
 pub use crate::broker::fetch_sessions::FetchSessions;

@@ -15,7 +15,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::encode::PartitionResponse;
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::data::leader_hint::current_leader;
+use crate::api::leader_hint::current_leader;
 use crate::broker::Broker;
 use crate::broker::fetch_sessions::{PartitionKey, PartitionStatus, TopicKey, Wanted};
 

@@ -9,9 +9,9 @@ use kafka_protocol::messages::produce_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
 
-use super::super::leader_hint::{current_leader, endpoints};
 use super::super::lengths::{put_array_length, put_string};
 use super::{BY_ID, Outcome};
+use crate::api::leader_hint::{current_leader, endpoints};
 use crate::api::{Frame, FrameError, RequestHead, Responder};
 
 /// From this version on, responses have the log start offset.

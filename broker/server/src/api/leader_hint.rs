@@ -2,11 +2,15 @@
 //! Metadata request.
 
 use chronik_core::metadata::{MetadataImage, TopicImage};
-use chronik_protocol::ids::BrokerId;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
 use crate::api::text;
+
+/// The leader's id and epoch in a share response without a hint. The schema's default is 0, which franz-go takes for a move to
+/// broker 0.
+pub const NO_HINT: (i32, i32) = (-1, -1);
 
 /// The address of a leader on the client's listener.
 #[derive(Clone, Debug)]
@@ -26,6 +30,16 @@ pub fn current_leader(
     let changed = matches!(error, ResponseError::NotLeaderOrFollower | ResponseError::FencedLeaderEpoch);
     let current = topic.filter(|_| changed)?.partition(partition)?;
     Some((current.leader.0, current.leader_epoch.0))
+}
+
+/// Like [`current_leader`], for a partition that is identified by its topic id, and for an error code.
+pub fn current_leader_by_id(
+    image: &MetadataImage,
+    id: TopicIdPartition,
+    error_code: i16,
+) -> Option<(i32, i32)> {
+    let topic = image.topic_by_id(id.topic_id).map(|topic| &**topic);
+    current_leader(topic, id.partition, ResponseError::try_from_code(error_code)?)
 }
 
 /// The addresses of these leaders, each once.
