@@ -149,14 +149,14 @@ impl Pass<'_> {
         records: &[u8],
         must_stay: bool,
     ) -> Result<Cleaned, BatchError> {
-        let is_all_that_is_left = self.transactions.is_empty_at(header);
+        let has_no_records_left = self.transactions.is_empty_at(header);
         if header.base_offset >= self.keys_end {
             return Ok(Cleaned::Kept);
         }
         if header.record_count == 0 {
             return Ok(if must_stay { Cleaned::Kept } else { Cleaned::Removed });
         }
-        if EndMarker::of_decompressed(header, records).is_none() || !is_all_that_is_left {
+        if EndMarker::of_decompressed(header, records).is_none() || !has_no_records_left {
             return Ok(Cleaned::Kept);
         }
         let rewriter = match header.delete_horizon_ms() {

@@ -4,7 +4,6 @@
 //! reads them from where [`PartitionLog`] says.
 
 mod codec;
-mod copying;
 mod early;
 mod following;
 pub mod leader_epochs;
@@ -18,6 +17,7 @@ mod removals;
 pub mod replica;
 pub mod retention;
 mod sealed;
+mod segment_write;
 pub mod tail;
 #[cfg(test)]
 mod tests;
@@ -27,7 +27,6 @@ mod undo;
 
 pub use chronik_protocol::record_batch::EndMarker;
 pub use codec::SnapshotError;
-pub use copying::{CopiedBatches, CopyProgress};
 pub use early::EarlyLimit;
 pub use following::{Replicated, ReplicationError, StartState};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
@@ -41,6 +40,7 @@ pub use read::{
 };
 pub use removals::Removals;
 pub use replica::{Closed, Effect, Replica, Until};
+pub use segment_write::{CopiedBatches, CopyProgress};
 pub use tail::{Run, Tail, TailError, WalSpan};
 pub use transactions::{AbortedTransaction, Ended, EndedTransactions};
 pub use undo::UndoLog;

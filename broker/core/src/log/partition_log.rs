@@ -190,17 +190,17 @@ impl PartitionLog {
             removals,
             runs,
         } = recovered;
-        within(log_start, 0, segment_end)?;
-        within(segment_end, log_start, log_end)?;
-        within(high_watermark, log_start, log_end)?;
+        check_offset_in(log_start, 0, segment_end)?;
+        check_offset_in(segment_end, log_start, log_end)?;
+        check_offset_in(high_watermark, log_start, log_end)?;
         let mut tail = Tail::new(runs.first().map_or(segment_end, |run| run.base_offset));
-        within(tail.start(), 0, segment_end)?;
+        check_offset_in(tail.start(), 0, segment_end)?;
         for run in runs {
             tail.push(run)?;
         }
-        within(tail.end(), log_end, log_end)?;
-        within(leader_epochs.entries().last().map_or(0, |entry| entry.start_offset), 0, log_end)?;
-        reaches(&producers, log_end)?;
+        check_offset_in(tail.end(), log_end, log_end)?;
+        check_offset_in(leader_epochs.entries().last().map_or(0, |entry| entry.start_offset), 0, log_end)?;
+        check_producers_end(&producers, log_end)?;
         let epoch = leader_epochs.latest().unwrap_or(NO_EPOCH);
         let mut log = PartitionLog {
             log_start,
@@ -354,13 +354,13 @@ impl PartitionLog {
     }
 
     /// The durable runs that are not in a synced segment yet.
-    pub fn uncopied(&self) -> impl Iterator<Item = &Run> {
+    pub fn wal_only_runs(&self) -> impl Iterator<Item = &Run> {
         self.runs_from(self.segment_end)
     }
 
     /// The oldest position in the WAL that is still needed, because its records are not in a synced segment.
     pub fn oldest_needed(&self) -> Option<WalPosition> {
-        self.uncopied().next().map(|run| run.span.position)
+        self.wal_only_runs().next().map(|run| run.span.position)
     }
 
     /// The producers' state at the end of the segments, and that end. `written` is the state up to which the segment
@@ -471,7 +471,7 @@ impl PartitionLog {
     /// # Errors
     /// When it is not the next run, or was never appended.
     pub fn durable(&mut self, run: Run) -> Result<Advanced, LogError> {
-        within(run.next_offset(), self.durable_end(), self.log_end)?;
+        check_offset_in(run.next_offset(), self.durable_end(), self.log_end)?;
         self.tail.push(run)?;
         self.sealed.durable(self.durable_end());
         self.advance_high_watermark();
@@ -503,7 +503,7 @@ impl PartitionLog {
     /// # Errors
     /// Beyond the durable end.
     pub fn advance_segment_end(&mut self, up_to: Offset) -> Result<(), LogError> {
-        within(up_to, 0, self.durable_end())?;
+        check_offset_in(up_to, 0, self.durable_end())?;
         self.segment_end = self.segment_end.max(up_to);
         self.forget_stable_transactions();
         self.tail.drop_below(self.log_start, self.segment_end);
@@ -538,7 +538,7 @@ impl PartitionLog {
     /// # Errors
     /// Beyond the high watermark: Kafka's OFFSET_OUT_OF_RANGE.
     pub fn advance_log_start(&mut self, offset: Offset) -> Result<(), LogError> {
-        within(offset, 0, self.high_watermark)?;
+        check_offset_in(offset, 0, self.high_watermark)?;
         self.log_start = self.log_start.max(offset);
         // Deleted records need not be copied to a segment, so they do not keep WAL files either.
         self.segment_end = self.segment_end.max(self.log_start);
@@ -558,8 +558,8 @@ impl PartitionLog {
     /// When `offset` is below the high watermark (invariant 7), beyond the log's end or within a batch, while
     /// leading, or when `producers` ends elsewhere.
     pub fn truncate_to(&mut self, offset: Offset, producers: ProducerStateMap) -> Result<(), LogError> {
-        within(offset, self.high_watermark, self.log_end)?;
-        reaches(&producers, offset)?;
+        check_offset_in(offset, self.high_watermark, self.log_end)?;
+        check_producers_end(&producers, offset)?;
         if let Some(epoch) = self.leading() {
             return Err(LogError::Leading(epoch));
         }
@@ -611,11 +611,11 @@ impl PartitionLog {
     }
 }
 
-fn within(offset: Offset, min: Offset, max: Offset) -> Result<(), LogError> {
+fn check_offset_in(offset: Offset, min: Offset, max: Offset) -> Result<(), LogError> {
     if (min..=max).contains(&offset) { Ok(()) } else { Err(LogError::Offset { offset, min, max }) }
 }
 
-fn reaches(producers: &ProducerStateMap, log_end: Offset) -> Result<(), LogError> {
+fn check_producers_end(producers: &ProducerStateMap, log_end: Offset) -> Result<(), LogError> {
     match producers.end_offset() {
         end if end == log_end => Ok(()),
         end => Err(LogError::Producers { producers: end, log_end }),

@@ -99,7 +99,7 @@ impl<W> Replica<W> {
             committed_bytes: 0,
             uncopied_bytes: 0,
         };
-        replica.count_uncopied();
+        replica.count_wal_only_bytes();
         replica
     }
 
@@ -132,10 +132,10 @@ impl<W> Replica<W> {
     }
 
     /// Recalculates it, since a deletion may have removed some of what was copied, or was to be copied.
-    fn count_uncopied(&mut self) {
+    fn count_wal_only_bytes(&mut self) {
         self.uncopied_bytes = match self.is_deleted() {
             true => 0,
-            false => self.log.uncopied().map(|run| u64::from(run.span.len)).sum(),
+            false => self.log.wal_only_runs().map(|run| u64::from(run.span.len)).sum(),
         };
     }
 
@@ -431,7 +431,7 @@ impl<W> Replica<W> {
         self.deletions.pop_front();
         // The whole log may have been discarded meanwhile.
         self.log.advance_log_start(offset.min(self.log.high_watermark()))?;
-        self.count_uncopied();
+        self.count_wal_only_bytes();
         self.answer_deleters(answer);
         Ok(Effect::LogStart)
     }
@@ -440,7 +440,7 @@ impl<W> Replica<W> {
         if !self.log.truncate(end, position)? {
             return Ok(Effect::None);
         }
-        self.count_uncopied();
+        self.count_wal_only_bytes();
         Ok(Effect::Truncated)
     }
 
@@ -450,7 +450,7 @@ impl<W> Replica<W> {
     /// As [`PartitionLog::advance_segment_end`].
     pub fn copied(&mut self, end: Offset) -> Result<(), LogError> {
         self.log.advance_segment_end(end)?;
-        self.count_uncopied();
+        self.count_wal_only_bytes();
         Ok(())
     }
 
@@ -475,6 +475,6 @@ impl<W> Replica<W> {
         self.deletions.clear();
         self.deleters.clear();
         // What a deleted partition has in the write-ahead log is never copied.
-        self.count_uncopied();
+        self.count_wal_only_bytes();
     }
 }

@@ -92,7 +92,7 @@ impl Tail {
             return Err(TailError::OutOfOrder { base_offset, last_offset, expected: self.end });
         }
         self.end = run.next_offset();
-        self.memory_bytes += held(&run);
+        self.memory_bytes += cached_bytes(&run);
         self.runs.push_back(run);
         Ok(())
     }
@@ -130,7 +130,7 @@ impl Tail {
         while let Some(run) = self.runs.front()
             && (run.last_offset < deleted || (run.last_offset < in_segments && run.bytes.is_none()))
         {
-            self.memory_bytes -= held(run);
+            self.memory_bytes -= cached_bytes(run);
             self.evicted = self.evicted.saturating_sub(1);
             self.runs.pop_front();
         }
@@ -153,12 +153,12 @@ impl Tail {
             return Err(TailError::WithinBatch(offset));
         }
         while let Some(run) = self.runs.pop_back_if(|run| run.base_offset >= offset) {
-            self.memory_bytes -= held(&run);
+            self.memory_bytes -= cached_bytes(&run);
         }
         if let Some(run) = self.runs.back_mut() {
             run.last_offset = run.last_offset.min(offset - 1);
             if let Some(kept) = cut {
-                self.memory_bytes -= held(run) - kept.len();
+                self.memory_bytes -= cached_bytes(run) - kept.len();
                 run.span.len = kept.len() as u32;
                 run.bytes = Some(kept);
             }
@@ -169,7 +169,7 @@ impl Tail {
     }
 }
 
-fn held(run: &Run) -> usize {
+fn cached_bytes(run: &Run) -> usize {
     run.bytes.as_ref().map_or(0, Bytes::len)
 }
 

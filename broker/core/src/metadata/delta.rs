@@ -598,11 +598,11 @@ impl MetadataDelta<'_> {
         self.changes.configs_changed.insert(resource.clone());
         match resource {
             ConfigResource::Topic(topic) if name == MIN_IN_SYNC => {
-                self.release_eligible(&[Arc::from(&**topic)])
+                self.clear_elr_where_min_isr_is_met(&[Arc::from(&**topic)])
             }
             ConfigResource::BrokerDefault if name == MIN_IN_SYNC => {
                 let all: Vec<Arc<str>> = self.next.topics.keys().cloned().collect();
-                self.release_eligible(&all)
+                self.clear_elr_where_min_isr_is_met(&all)
             }
             _ => Ok(()),
         }
@@ -610,7 +610,7 @@ impl MetadataDelta<'_> {
 
     /// `min.insync.replicas` of these topics has changed. Where enough replicas are in sync from now on, records are
     /// committed without the others, which must not stay eligible to lead for a moment longer (KIP-966).
-    fn release_eligible(&mut self, topics: &[Arc<str>]) -> Result<(), MetadataError> {
+    fn clear_elr_where_min_isr_is_met(&mut self, topics: &[Arc<str>]) -> Result<(), MetadataError> {
         for name in topics {
             let Some(topic) = self.next.topic(name) else { continue };
             let min =

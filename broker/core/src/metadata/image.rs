@@ -92,11 +92,11 @@ impl PartitionImage {
     /// Whether at least this many replicas are in sync. If the partition has fewer, all of them are enough: Kafka counts the
     /// same way (`Partition.effectiveMinIsr`).
     pub fn has_in_sync(&self, min: Option<i32>) -> bool {
-        self.isr.len() >= self.needs_in_sync(min)
+        self.isr.len() >= self.effective_min_isr(min)
     }
 
     /// Replicas that are being added do not count: the partition must stay available while they are copied.
-    fn needs_in_sync(&self, min: Option<i32>) -> usize {
+    fn effective_min_isr(&self, min: Option<i32>) -> usize {
         let replicas = self.original().len();
         let min = min.map_or(default_min_in_sync(replicas), |min| usize::try_from(min).unwrap_or(1));
         let quorum = if self.early_acks.rule == AckRule::Quorum { self.majority() } else { 0 };
@@ -157,7 +157,7 @@ impl TopicImage {
     /// How many replicas of a partition must be in sync so that it accepts `acks=all`: `min.insync.replicas`, but never
     /// more than it has, and with `ack: quorum` at least a majority.
     pub fn min_in_sync(&self, partition: &PartitionImage) -> usize {
-        partition.needs_in_sync(self.config.min_insync_replicas)
+        partition.effective_min_isr(self.config.min_insync_replicas)
     }
 
     /// Whether the loss of one broker makes the partition unavailable for `acks=all`, even if all its replicas are in sync.

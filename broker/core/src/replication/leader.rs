@@ -30,7 +30,7 @@ const MARKS_MAX: usize = 256;
 const PACE_MS: i64 = 1_000;
 const PAUSE_MS: i64 = 500;
 /// A follower that has fetched no records for this long is away, as far as compaction is concerned.
-const COPY_IDLE_MS: i64 = 60_000;
+const FOLLOWER_IDLE_MS: i64 = 60_000;
 
 /// What is known of a follower, from its requests in this leader epoch.
 #[derive(Clone, Debug)]
@@ -143,7 +143,7 @@ impl Leader {
             let isr = partition.isr.iter().copied().collect();
             let before = std::mem::replace(&mut self.isr, isr);
             self.proposed = None;
-            self.must_ask_again(&before);
+            self.require_new_fetch(&before);
         }
     }
 
@@ -171,12 +171,12 @@ impl Leader {
     pub fn refused(&mut self, proposal: &IsrProposal) {
         if proposal.partition_epoch == self.partition_epoch {
             self.proposed = None;
-            self.must_ask_again(&proposal.isr);
+            self.require_new_fetch(&proposal.isr);
         }
     }
 
     /// Those of these followers that are not in the ISR may be dead. Records would wait for them if they were proposed.
-    fn must_ask_again(&mut self, followers: &BTreeSet<BrokerId>) {
+    fn require_new_fetch(&mut self, followers: &BTreeSet<BrokerId>) {
         let out =
             self.followers.iter_mut().filter(|(id, _)| followers.contains(id) && !self.isr.contains(id));
         out.for_each(|(_, progress)| progress.may_join = false);
@@ -298,15 +298,15 @@ impl Leader {
             return None;
         }
         let received = self.lowest(|progress| progress.end);
-        let mut copies = match rule {
+        let mut flushes = match rule {
             AckRule::Quorum => self.min_in_sync.max(self.replicas.len() / 2 + 1),
             _ => 0,
         };
-        plant!(QuorumOfOne if rule == AckRule::Quorum => copies = 1);
+        plant!(QuorumOfOne if rule == AckRule::Quorum => flushes = 1);
         Some(EarlyLimit {
             epoch_start: self.start,
-            without_own_flush: received.min(self.flushed_by(copies)),
-            with_own_flush: received.min(self.flushed_by(copies.saturating_sub(1))),
+            without_own_flush: received.min(self.flushed_by(flushes)),
+            with_own_flush: received.min(self.flushed_by(flushes.saturating_sub(1))),
             is_readable: rule == AckRule::Quorum,
         })
     }
@@ -336,9 +336,9 @@ impl Leader {
 
     /// The first offset from which followers that are copying still need all tombstones and markers.
     pub fn needed_from(&self, log: &PartitionLog, now_ms: i64) -> Offset {
-        let copying =
-            self.followers.values().filter(|progress| now_ms - progress.end_changed_ms < COPY_IDLE_MS);
-        copying.map(|progress| progress.needs_from(log)).min().unwrap_or(Offset::MAX)
+        let active =
+            self.followers.values().filter(|progress| now_ms - progress.end_changed_ms < FOLLOWER_IDLE_MS);
+        active.map(|progress| progress.needs_from(log)).min().unwrap_or(Offset::MAX)
     }
 
     /// The ISR to propose to the controller, again if there was no answer. A replica leaves when it has not caught up for

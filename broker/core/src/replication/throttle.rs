@@ -20,13 +20,13 @@ pub enum Throttle {
 impl Throttle {
     /// The limit for sending records of this partition to a replica that is behind.
     pub fn of_leader(image: &MetadataImage, id: TopicIdPartition) -> Option<Throttle> {
-        let (topic, _) = if_available(image, id)?;
+        let (topic, _) = partition_with_min_isr(image, id)?;
         topic.config.throttled_as_leader.contains(id.partition).then_some(Throttle::Leader)
     }
 
     /// The limit for fetching records of this partition while the replica here is behind.
     pub fn of_follower(image: &MetadataImage, id: TopicIdPartition) -> Option<Throttle> {
-        let (topic, p) = if_available(image, id)?;
+        let (topic, p) = partition_with_min_isr(image, id)?;
         let is_listed = topic.config.throttled_as_follower.contains(id.partition);
         if is_listed && Throttle::Follower.bytes_per_second(image) < i64::MAX {
             return Some(Throttle::Follower);
@@ -48,7 +48,10 @@ impl Throttle {
     }
 }
 
-fn if_available(image: &MetadataImage, id: TopicIdPartition) -> Option<(&TopicImage, &PartitionImage)> {
+fn partition_with_min_isr(
+    image: &MetadataImage,
+    id: TopicIdPartition,
+) -> Option<(&TopicImage, &PartitionImage)> {
     let topic = image.topic_by_id(id.topic_id)?;
     let p = topic.partition(id.partition)?;
     (p.isr.len() >= topic.min_in_sync(p)).then_some((topic, p))

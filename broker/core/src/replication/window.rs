@@ -23,8 +23,8 @@ impl Window {
     pub const BYTES_MAX: usize = 16 << 20;
 
     /// What a leader grants to a follower that has asked for so many bytes, or has not said.
-    pub fn granted(asked: Option<usize>) -> usize {
-        asked.unwrap_or_default().clamp(Window::BYTES_MIN, Window::BYTES_MAX)
+    pub fn granted(requested: Option<usize>) -> usize {
+        requested.unwrap_or_default().clamp(Window::BYTES_MIN, Window::BYTES_MAX)
     }
 
     /// What a follower says in its request: nothing for the smallest window, which most have.

@@ -43,22 +43,22 @@ pub struct Pushed {
 }
 
 #[derive(Debug)]
-struct Known {
+struct ClientState {
     client: Arc<Client>,
     assignment: Assignment,
-    asked_ms: Option<i64>,
+    requested_ms: Option<i64>,
     pushed_ms: Option<i64>,
     seen_ms: i64,
     /// Whether the client was told to ask again at once.
-    to_ask_again: bool,
+    may_request_early: bool,
     terminated: bool,
     values: Arc<BTreeMap<Series, f64>>,
     bytes: usize,
 }
 
-impl Known {
+impl ClientState {
     fn interval_is_over(&self, now_ms: i64) -> bool {
-        let last = self.asked_ms.max(self.pushed_ms);
+        let last = self.requested_ms.max(self.pushed_ms);
         last.is_none_or(|last| now_ms - last >= i64::from(self.assignment.interval_ms))
     }
 
@@ -67,17 +67,17 @@ impl Known {
             return Err(ResponseError::InvalidRequest);
         }
         // The first push may come early, so that clients that start together do not push together.
-        let expected = self.asked_ms > self.pushed_ms || self.interval_is_over(now_ms);
+        let expected = self.requested_ms > self.pushed_ms || self.interval_is_over(now_ms);
         if !expected && !push.terminating {
             return Err(ResponseError::ThrottlingQuotaExceeded);
         }
         self.pushed_ms = Some(now_ms);
         if push.subscription_id != self.assignment.subscription_id {
-            self.to_ask_again = true;
+            self.may_request_early = true;
             return Err(ResponseError::UnknownSubscriptionId);
         }
         if !push.known_compression {
-            self.to_ask_again = true;
+            self.may_request_early = true;
             return Err(ResponseError::UnsupportedCompressionType);
         }
         if push.too_large { Err(ResponseError::TelemetryTooLarge) } else { Ok(()) }
@@ -94,7 +94,7 @@ impl Known {
 #[derive(Debug, Default)]
 pub struct Clients {
     subscriptions: Subscriptions,
-    known: BTreeMap<Uuid, Known>,
+    known: BTreeMap<Uuid, ClientState>,
     /// The memory for the metrics of all of them.
     bytes: usize,
     searched_ms: i64,
@@ -108,11 +108,11 @@ impl Clients {
     pub fn ask(&mut self, now_ms: i64, image: &MetadataImage, client: Client) -> Result<Assignment, Refusal> {
         let known = self.find(now_ms, image, client)?;
         // A client may always ask after an error that tells it to.
-        if !known.interval_is_over(now_ms) && !known.to_ask_again {
+        if !known.interval_is_over(now_ms) && !known.may_request_early {
             return Err(ResponseError::ThrottlingQuotaExceeded);
         }
-        known.asked_ms = Some(now_ms);
-        known.to_ask_again = false;
+        known.requested_ms = Some(now_ms);
+        known.may_request_early = false;
         Ok(known.assignment.clone())
     }
 
@@ -155,7 +155,12 @@ impl Clients {
     }
 
     /// The client as it is known, or as a new one.
-    fn find(&mut self, now_ms: i64, image: &MetadataImage, client: Client) -> Result<&mut Known, Refusal> {
+    fn find(
+        &mut self,
+        now_ms: i64,
+        image: &MetadataImage,
+        client: Client,
+    ) -> Result<&mut ClientState, Refusal> {
         self.subscriptions.follow(image);
         if now_ms - self.searched_ms >= SEARCH_EVERY_MS {
             self.forget_gone(now_ms);
@@ -166,13 +171,13 @@ impl Clients {
             return Err(ResponseError::ThrottlingQuotaExceeded);
         }
         let assignment = self.subscriptions.of(&client);
-        let known = self.known.entry(id).or_insert_with(|| Known {
+        let known = self.known.entry(id).or_insert_with(|| ClientState {
             client: Arc::new(client.clone()),
             assignment: assignment.clone(),
-            asked_ms: None,
+            requested_ms: None,
             pushed_ms: None,
             seen_ms: now_ms,
-            to_ask_again: false,
+            may_request_early: false,
             terminated: false,
             values: Arc::default(),
             bytes: 0,
@@ -181,8 +186,8 @@ impl Clients {
         if known.assignment != assignment || *known.client != client {
             known.client = Arc::new(client);
             known.assignment = assignment;
-            (known.asked_ms, known.pushed_ms) = (None, None);
-            (known.to_ask_again, known.terminated) = (false, false);
+            (known.requested_ms, known.pushed_ms) = (None, None);
+            (known.may_request_early, known.terminated) = (false, false);
         }
         known.seen_ms = now_ms;
         Ok(known)

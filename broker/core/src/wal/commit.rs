@@ -338,7 +338,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
     /// left in the file; or a seal when nothing is waiting. Call it only when [`GroupCommit::poll`] returned
     /// [`Step::Write`]. `alloc` returns an empty buffer of a capacity.
     pub fn take<A: GroupBuffer>(&mut self, now_us: u64, alloc: impl FnOnce(usize) -> A) -> Submission<A> {
-        let room = self.file.end() - self.next.0;
+        let space_left = self.file.end() - self.next.0;
         let mut tallies: Vec<Tally> = Vec::new();
         let mut entries: Vec<Entry<C>> = Vec::with_capacity(self.queue.len().min(4096));
         let mut bytes = 0;
@@ -355,7 +355,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
             let over = tally.records + records > limits.max_group_records
                 || tally.bytes + len > limits.max_group_bytes;
             // An entry larger than a limit forms a group of its own.
-            if (over && tally.entries > 0) || group_bound(entries.len() as u64 + 1, bytes + len) > room {
+            if (over && tally.entries > 0) || group_bound(entries.len() as u64 + 1, bytes + len) > space_left
+            {
                 break;
             }
             tally.entries += 1;

@@ -11,7 +11,7 @@ pub const READ_BUFFER_MIN: usize = 8 * 1024;
 
 /// A buffer with less room than this, in bytes, is grown before the next read: smaller reads would cost more
 /// in system calls than the copy costs.
-const ROOM_MIN: usize = 1024;
+const SPARE_BYTES_MIN: usize = 1024;
 
 const SIZE_LEN: usize = 4;
 
@@ -51,10 +51,10 @@ impl FrameSplitter {
     /// [`READ_BUFFER_MIN`]), and by no more than its incomplete frame needs.
     pub fn reserve(&self, buffer: &mut BytesMut) -> Result<(), FrameError> {
         let lacking = match self.size(buffer)? {
-            Some(size) => (size + SIZE_LEN).saturating_sub(buffer.len()).max(ROOM_MIN),
+            Some(size) => (size + SIZE_LEN).saturating_sub(buffer.len()).max(SPARE_BYTES_MIN),
             None => READ_BUFFER_MIN,
         };
-        if buffer.capacity() - buffer.len() < lacking.min(ROOM_MIN) {
+        if buffer.capacity() - buffer.len() < lacking.min(SPARE_BYTES_MIN) {
             buffer.reserve(lacking.min(buffer.len().max(READ_BUFFER_MIN)));
         }
         Ok(())
@@ -146,7 +146,7 @@ mod tests {
         buffer.extend_from_slice(&(100_i32 << 20).to_be_bytes());
         for _ in 0..5000 {
             splitter.reserve(&mut buffer).unwrap();
-            assert!(buffer.capacity() <= 2 * buffer.len() + READ_BUFFER_MIN + ROOM_MIN);
+            assert!(buffer.capacity() <= 2 * buffer.len() + READ_BUFFER_MIN + SPARE_BYTES_MIN);
             buffer.extend_from_slice(&[7; 300]);
             assert_eq!(splitter.next_frame(&mut buffer), Ok(None));
         }

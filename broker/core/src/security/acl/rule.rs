@@ -156,7 +156,7 @@ impl Acl {
             (O::All, _) => true,
             (O::Read | O::Write | O::Delete | O::Alter, O::Describe)
             | (O::AlterConfigs, O::DescribeConfigs) => self.permission == Permission::Allow,
-            (own, asked) => own == asked,
+            (own, requested) => own == requested,
         }
     }
 }

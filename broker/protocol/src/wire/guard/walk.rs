@@ -125,7 +125,7 @@ impl<'a> Input<'a> {
     }
 
     /// Checks that there is room for `count` elements of at least `size` bytes each.
-    fn room_for(&self, count: usize, size: usize, at: usize, path: &'static str) -> Checked {
+    fn check_remaining(&self, count: usize, size: usize, at: usize, path: &'static str) -> Checked {
         let (needs, left) = (count.saturating_mul(size), self.left());
         if needs > left {
             return Err(GuardError::Malformed { field: path, at, flaw: Flaw::Truncated { needs, left } });
@@ -138,7 +138,7 @@ impl<'a> Input<'a> {
         let at = self.at;
         let count = self.varint(path)? as usize;
         // A tagged field has a tag and a size of at least one byte each.
-        self.room_for(count, 2, at, path)?;
+        self.check_remaining(count, 2, at, path)?;
         Ok(count)
     }
 }
@@ -222,7 +222,7 @@ impl Walk<'_> {
             Kind::Array(_) => (1, VEC_MEMORY),
             Kind::Struct(of) => (1, of.memory),
         };
-        self.input.room_for(count, wire_min, at, path)?;
+        self.input.check_remaining(count, wire_min, at, path)?;
         self.charge(count.saturating_mul(memory), at, path)?;
         self.elements += count;
         if self.elements > self.elements_max {

@@ -47,14 +47,14 @@ impl CopyProgress {
         self.next
     }
 
-    /// Adds the next run with its bytes, and appends to `copied` what is not in a segment yet. If records between the
+    /// Adds the next run with its bytes, and appends to `batches` what is not in a segment yet. If records between the
     /// last run and this one were deleted meanwhile, they never arrive here; `producers_at` then returns the log's
     /// own state after them.
     pub fn take(
         &mut self,
         run: &Run,
         bytes: &[u8],
-        copied: &mut CopiedBatches,
+        batches: &mut CopiedBatches,
         producers_at: impl FnOnce(Offset) -> ProducerStateMap,
     ) {
         if run.base_offset > self.next {
@@ -72,11 +72,11 @@ impl CopyProgress {
         }
         self.next = run.next_offset();
         if run.base_offset >= self.synced_end {
-            if copied.first.is_none() {
-                (copied.first, copied.first_timestamp) = (Some(run.base_offset), run.max_timestamp);
+            if batches.first.is_none() {
+                (batches.first, batches.first_timestamp) = (Some(run.base_offset), run.max_timestamp);
             }
-            copied.max_timestamp = run.max_timestamp.max(copied.max_timestamp);
-            copied.bytes.extend_from_slice(bytes.get(..end).unwrap_or_default());
+            batches.max_timestamp = run.max_timestamp.max(batches.max_timestamp);
+            batches.bytes.extend_from_slice(bytes.get(..end).unwrap_or_default());
         }
     }
 
