@@ -3,43 +3,55 @@
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
+use thiserror::Error;
 
 /// Numbers in this range are in the first years of the seventies as milliseconds, and in 1973 or later as seconds.
 const LIKELY_SECONDS: std::ops::Range<i64> = 100_000_000..100_000_000_000;
+
+/// Why a text is not a time or a duration.
+#[derive(Debug, Error, PartialEq, Eq)]
+pub enum TimeError {
+    #[error("as milliseconds since 1970 this is {as_milliseconds}; for {as_seconds}, append 000")]
+    LikelySeconds { as_milliseconds: String, as_seconds: String },
+    #[error(
+        "expected a date such as 2026-11-23 or 2026-11-23T15:04:05Z (UTC unless it has an offset), a time such as '2h ago', or milliseconds since 1970"
+    )]
+    NotATime,
+    #[error("this is before 1970")]
+    Before1970,
+    #[error("expected a duration such as PT2H30M or 2h30m")]
+    NotADuration,
+}
 
 /// Reads a time: a date with or without the time of day, how long ago, or milliseconds since 1970.
 ///
 /// # Errors
 /// When it is none of these, before 1970, or probably in seconds.
-pub fn parse(text: &str) -> Result<i64, String> {
+pub fn parse(text: &str) -> Result<i64, TimeError> {
     let text = text.trim();
     let time = match text.parse::<i64>() {
         Ok(number) if LIKELY_SECONDS.contains(&number) => {
-            return Err(format!(
-                "as milliseconds since 1970 this is {}; for {}, append 000",
-                show(number),
-                show(number * 1000)
-            ));
+            return Err(TimeError::LikelySeconds {
+                as_milliseconds: show(number),
+                as_seconds: show(number * 1000),
+            });
         }
         Ok(milliseconds) => Some(milliseconds),
         Err(_) => {
             date(text).or_else(|| before_now(text.parse().ok().filter(|span: &Span| span.is_negative())?))
         }
     };
-    let time = time.ok_or(
-        "expected a date such as 2026-11-23 or 2026-11-23T15:04:05Z (UTC unless it has an offset), a time such as \
-         '2h ago', or milliseconds since 1970",
-    )?;
-    if time < 0 { Err("this is before 1970".to_owned()) } else { Ok(time) }
+    let time = time.ok_or(TimeError::NotATime)?;
+    if time < 0 { Err(TimeError::Before1970) } else { Ok(time) }
 }
 
 /// Reads how long ago a time was, as in Kafka's `--by-duration P1DT2H`.
 ///
 /// # Errors
 /// When it is not a duration.
-pub fn parse_duration(text: &str) -> Result<i64, String> {
+pub fn parse_duration(text: &str) -> Result<i64, TimeError> {
     let span = text.parse::<Span>().ok().map(|span| -span.abs());
-    span.and_then(before_now).ok_or_else(|| "expected a duration such as PT2H30M or 2h30m".to_owned())
+    span.and_then(before_now).ok_or(TimeError::NotADuration)
 }
 
 fn date(text: &str) -> Option<i64> {
@@ -101,7 +113,7 @@ mod tests {
 
     #[test]
     fn seconds_are_not_taken_for_milliseconds() {
-        let refused = parse("1795446245").unwrap_err();
+        let refused = parse("1795446245").unwrap_err().to_string();
         assert!(
             refused.contains("1970-01-21 18:44:06.245; for 2026-11-23 15:04:05.000, append 000"),
             "{refused}"

@@ -6,16 +6,46 @@ use std::fmt;
 use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_yaml::Value;
+use thiserror::Error;
 
 use super::Key;
 
+/// Why a configuration file cannot be parsed.
+#[derive(Debug, Error, PartialEq, Eq)]
+pub(super) enum ParseError {
+    #[error("the text is UTF-16; save it as UTF-8")]
+    Utf16,
+    #[error("line {line} is not UTF-8; save the file as UTF-8")]
+    NotUtf8 { line: usize },
+    #[error("PEM text needs a backslash at the end of each line but its last")]
+    CutPem,
+    #[error("{0}")]
+    Yaml(String),
+    #[error("expected a map of keys to values")]
+    NotAMap,
+    #[error("a key must be text, not {0}")]
+    KeyNotText(String),
+    #[error(
+        "{0} must be text, a number, true or false, or a list of these; nested keys are written in full, with dots"
+    )]
+    NestedValue(String),
+    #[error("line {line}: {why}")]
+    Escape { line: usize, why: EscapeError },
+}
+
+/// Why a backslash in Java properties does not begin a valid escape.
+#[derive(Debug, Error, PartialEq, Eq)]
+pub(super) enum EscapeError {
+    #[error("\\u{0} is not a character")]
+    NotACharacter(String),
+    #[error("there is nothing after the last backslash")]
+    TrailingBackslash,
+}
+
 /// Parses a file into key-value pairs, in order. Unless its name says that it has Java properties, its text decides.
-///
-/// # Errors
-/// A message that says what is wrong, and where.
-pub(super) fn parse(bytes: &[u8], is_properties: bool) -> Result<Vec<(String, String)>, String> {
+pub(super) fn parse(bytes: &[u8], is_properties: bool) -> Result<Vec<(String, String)>, ParseError> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err("the text is UTF-16; save it as UTF-8".to_string());
+        return Err(ParseError::Utf16);
     }
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let (text, foreign) = match std::str::from_utf8(bytes) {
@@ -27,7 +57,7 @@ pub(super) fn parse(bytes: &[u8], is_properties: bool) -> Result<Vec<(String, St
     if !is_properties && !has_equals_signs(&text) {
         if let Some(at) = foreign {
             let line = 1 + bytes.iter().take(at).filter(|byte| **byte == b'\n').count();
-            return Err(format!("line {line} is not UTF-8; save the file as UTF-8"));
+            return Err(ParseError::NotUtf8 { line });
         }
         if let Some(pairs) = parse_yaml(&text)? {
             return Ok(pairs);
@@ -39,7 +69,7 @@ pub(super) fn parse(bytes: &[u8], is_properties: bool) -> Result<Vec<(String, St
         name.starts_with("-----") || value.matches("-----BEGIN").count() > value.matches("-----END").count()
     };
     match pairs.iter().any(is_cut) {
-        true => Err("PEM text needs a backslash at the end of each line but its last".to_string()),
+        true => Err(ParseError::CutPem),
         false => Ok(pairs),
     }
 }
@@ -65,29 +95,27 @@ fn has_equals_signs(text: &str) -> bool {
 }
 
 /// The pairs of a YAML map; `None` if the text is a single value, as properties without `=` and `:` are.
-fn parse_yaml(text: &str) -> Result<Option<Vec<(String, String)>>, String> {
-    let map = match serde_yaml::from_str(text).map_err(|e| e.to_string())? {
+fn parse_yaml(text: &str) -> Result<Option<Vec<(String, String)>>, ParseError> {
+    let map = match serde_yaml::from_str(text).map_err(|e| ParseError::Yaml(e.to_string()))? {
         Value::Null => return Ok(Some(Vec::new())),
         Value::Mapping(map) => map,
         Value::String(_) => return Ok(None),
-        _ => return Err("expected a map of keys to values".to_string()),
+        _ => return Err(ParseError::NotAMap),
     };
     let is_scalar = |value: &Value| matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_));
     for (name, value) in &map {
-        let name = name.as_str().ok_or_else(|| format!("a key must be text, not {name:?}"))?;
+        let name = name.as_str().ok_or_else(|| ParseError::KeyNotText(format!("{name:?}")))?;
         let is_fine = match value {
             // A comma-separated list in properties may be a YAML list here.
             Value::Sequence(items) => items.iter().all(is_scalar),
             other => is_scalar(other),
         };
         if !is_fine {
-            return Err(format!(
-                "{name} must be text, a number, true or false, or a list of these; nested keys are written in full, with dots"
-            ));
+            return Err(ParseError::NestedValue(name.to_string()));
         }
     }
     let document = serde_yaml::Deserializer::from_str(text);
-    document.deserialize_map(AsWritten(&map)).map(Some).map_err(|e| e.to_string())
+    document.deserialize_map(AsWritten(&map)).map(Some).map_err(|e| ParseError::Yaml(e.to_string()))
 }
 
 /// Reads a YAML map again, with its values as they are written: the text `1.10` is not the number 1.1.
@@ -120,7 +148,7 @@ impl<'de> Visitor<'de> for AsWritten<'_> {
 
 /// The format of `java.util.Properties.load`: `#` and `!` begin comments, `=`, `:` or white space ends the key, and a
 /// backslash at a line's end continues it. A key that is set again takes the last value.
-fn parse_properties(text: &str) -> Result<Vec<(String, String)>, String> {
+fn parse_properties(text: &str) -> Result<Vec<(String, String)>, ParseError> {
     let mut pairs: Vec<(String, String)> = Vec::new();
     let mut lines = text.split('\n').enumerate();
     while let Some((number, line)) = lines.next() {
@@ -135,7 +163,7 @@ fn parse_properties(text: &str) -> Result<Vec<(String, String)>, String> {
                 None => break,
             }
         }
-        let (key, value) = property(&logical).map_err(|why| format!("line {}: {why}", number + 1))?;
+        let (key, value) = property(&logical).map_err(|why| ParseError::Escape { line: number + 1, why })?;
         match pairs.iter_mut().find(|(earlier, _)| *earlier == key) {
             Some(earlier) => earlier.1 = value,
             None => pairs.push((key, value)),
@@ -147,7 +175,7 @@ fn parse_properties(text: &str) -> Result<Vec<(String, String)>, String> {
 /// What Java's properties take for white space within a line.
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 
-fn property(line: &str) -> Result<(String, String), String> {
+fn property(line: &str) -> Result<(String, String), EscapeError> {
     let (mut key, mut value) = (String::new(), String::new());
     let mut in_value = false;
     let mut chars = line.chars().peekable();
@@ -174,7 +202,7 @@ fn property(line: &str) -> Result<(String, String), String> {
     Ok((key, value.trim_end().to_string()))
 }
 
-fn escaped(chars: &mut impl Iterator<Item = char>) -> Result<char, String> {
+fn escaped(chars: &mut impl Iterator<Item = char>) -> Result<char, EscapeError> {
     Ok(match chars.next() {
         Some('t') => '\t',
         Some('n') => '\n',
@@ -187,18 +215,18 @@ fn escaped(chars: &mut impl Iterator<Item = char>) -> Result<char, String> {
                 (0xd800..0xdc00).contains(&first) && chars.next() == Some('\\') && chars.next() == Some('u');
             let units = if is_half { vec![first, code_unit(chars)?] } else { vec![first] };
             let character = char::decode_utf16(units).next().and_then(Result::ok);
-            character.ok_or_else(|| format!("\\u{first:04x} is not a character"))?
+            character.ok_or_else(|| EscapeError::NotACharacter(format!("{first:04x}")))?
         }
         Some(other) => other,
-        None => return Err("there is nothing after the last backslash".to_string()),
+        None => return Err(EscapeError::TrailingBackslash),
     })
 }
 
 /// The four hexadecimal digits after `\u`.
-fn code_unit(chars: &mut impl Iterator<Item = char>) -> Result<u16, String> {
+fn code_unit(chars: &mut impl Iterator<Item = char>) -> Result<u16, EscapeError> {
     let digits: String = chars.take(4).collect();
     let code = u16::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 4);
-    code.ok_or_else(|| format!("\\u{digits} is not a character"))
+    code.ok_or(EscapeError::NotACharacter(digits))
 }
 
 #[cfg(test)]
@@ -233,7 +261,7 @@ mod tests {
             (b"a: 1\r\nbroker.rack: Z\xfcrich", "line 2 is not UTF-8"),
             (b"\xff\xfea\0", "UTF-16"),
         ] {
-            assert!(parse(bad, false).unwrap_err().contains(word), "{bad:?}");
+            assert!(parse(bad, false).unwrap_err().to_string().contains(word), "{bad:?}");
         }
     }
 
@@ -256,7 +284,7 @@ mod tests {
             assert_eq!(parse(text.as_bytes(), true).unwrap(), pairs(&want), "{ends:?}");
         }
         for bad in [&b"\na=\\u00"[..], b"\na=\\udc00", b"\na=\\ud83dx"] {
-            assert!(parse(bad, true).unwrap_err().contains("line 2"), "{bad:?}");
+            assert!(parse(bad, true).unwrap_err().to_string().contains("line 2"), "{bad:?}");
         }
     }
 

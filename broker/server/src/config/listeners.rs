@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use chronik_core::feature_level::SECURITY_LEVEL;
 use chronik_core::metadata::{Listener as AdvertisedListener, SecurityProtocol};
+use thiserror::Error;
 
 use super::{Config, Raw, keys};
 use crate::peer::PEER_LISTENER;
@@ -18,17 +19,30 @@ pub struct HostPort {
     pub port: u16,
 }
 
+/// Why a text is not `HOST:PORT`.
+#[derive(Debug, Error, PartialEq, Eq)]
+pub enum AddressError {
+    #[error("{0:?} has no port")]
+    NoPort(String),
+    #[error("{0:?} is not a port from 0 to 65535")]
+    Port(String),
+    #[error("{0:?} is not a host")]
+    Host(String),
+    #[error("write an IPv6 address as [{0}]")]
+    NoBrackets(String),
+}
+
 impl HostPort {
     /// Reads `host:port`, `[v6]:port` or `:port` (every address of the machine).
-    pub fn parse(text: &str) -> Result<HostPort, String> {
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| format!("{text:?} has no port"))?;
-        let port = port.parse().map_err(|_| format!("{port:?} is not a port from 0 to 65535"))?;
+    pub fn parse(text: &str) -> Result<HostPort, AddressError> {
+        let (host, port) = text.rsplit_once(':').ok_or_else(|| AddressError::NoPort(text.to_string()))?;
+        let port = port.parse().map_err(|_| AddressError::Port(port.to_string()))?;
         if host.chars().any(|c| c.is_whitespace() || "/,;\"'".contains(c)) || host.len() > 255 {
-            return Err(format!("{host:?} is not a host"));
+            return Err(AddressError::Host(host.to_string()));
         }
         let host = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
             Some(v6) => v6,
-            None if host.contains(':') => return Err(format!("write an IPv6 address as [{host}]")),
+            None if host.contains(':') => return Err(AddressError::NoBrackets(host.to_string())),
             None => host,
         };
         Ok(HostPort { host: host.to_string(), port })
@@ -90,7 +104,7 @@ fn addresses(key: &'static str, text: &str) -> Result<Vec<(String, HostPort)>, I
         if name.is_empty() || !name.chars().all(fine) {
             return Err(invalid(key, format!("{name:?} is not a listener name")));
         }
-        let address = HostPort::parse(address).map_err(|why| invalid(key, why))?;
+        let address = HostPort::parse(address).map_err(|why| invalid(key, why.to_string()))?;
         if found.iter().any(|(n, _)| *n == name) {
             return Err(invalid(key, format!("listener {name} occurs twice")));
         }
@@ -273,8 +287,8 @@ pub(super) fn peers(
         *seed == advertised || *seed == bind || (same_port && (bind.host.is_empty() || is_here(&bind.host)))
     };
     let seeds = raw.seeds.split(',').map(str::trim).filter(|seed| !seed.is_empty());
-    let seeds: Result<Vec<HostPort>, String> = seeds.map(HostPort::parse).collect();
-    let seeds = seeds.map_err(|why| invalid(keys::SEEDS, why))?;
+    let seeds: Result<Vec<HostPort>, AddressError> = seeds.map(HostPort::parse).collect();
+    let seeds = seeds.map_err(|why| invalid(keys::SEEDS, why.to_string()))?;
     let others = seeds.into_iter().filter(|seed| !is_this(seed)).collect();
     Ok((Some(PeerListener { bind, advertised }), others))
 }

@@ -37,7 +37,7 @@ use chronik_storage::wal::FlushMode;
 pub use client::ClientConfig;
 use keys::optional;
 pub use keys::{KEYS, Key, find, listing};
-pub use listeners::{HostPort, Listener, PeerListener};
+pub use listeners::{AddressError, HostPort, Listener, PeerListener};
 use thiserror::Error;
 pub use tls::{TlsPorts, altered_tls};
 use values::{Values, has_placeholder, profile_key};
@@ -318,7 +318,9 @@ impl Config {
         values.add(known.to_vec(), &Source::RunningBroker, &mut errors);
         match file::parse(text.as_bytes(), false) {
             Ok(pairs) => values.add(pairs, &Source::File(PathBuf::from("broker.yaml")), &mut errors),
-            Err(why) => errors.push(ConfigError::File { path: PathBuf::from("broker.yaml"), why }),
+            Err(why) => {
+                errors.push(ConfigError::File { path: PathBuf::from("broker.yaml"), why: why.to_string() })
+            }
         }
         let process = ProcessContext::without_environment();
         let (next, mut errors) = Config::default().build(values, &process, errors);
@@ -599,7 +601,7 @@ impl Config {
 /// The keys and values of a file with Java properties or YAML.
 pub fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
     let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
-    file::parse(&bytes, path.extension().is_some_and(|e| e == "properties"))
+    file::parse(&bytes, path.extension().is_some_and(|e| e == "properties")).map_err(|e| e.to_string())
 }
 
 fn default_data_dir(process: &ProcessContext) -> Option<PathBuf> {

@@ -96,7 +96,8 @@ pub(super) static KEYS: &[Key] = &[
         RESTORE_AT,
         "",
         text("a time such as 2026-11-23T15:04:05Z", |c, v| {
-            optional(v).map(|v| time::parse(&v)).transpose().map(|it| c.restore.at_ms = it)
+            let at_ms = optional(v).map(|v| time::parse(&v)).transpose();
+            at_ms.map(|it| c.restore.at_ms = it).map_err(|why| why.to_string())
         }),
         "Restores the newest backup at or before this time, which must be within the grace period. The new cluster copies the objects that it needs.",
     ),

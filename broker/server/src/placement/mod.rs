@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use chronik_core::metadata::{Listener as AdvertisedListener, SecurityProtocol};
 use thiserror::Error;
 
-use crate::config::{Config, HostPort, Listener};
+use crate::config::{AddressError, Config, HostPort, Listener};
 
 pub use watch::{PlacementWatcher, read_expected_brokers, seeds_in, wait, watch};
 
@@ -33,17 +33,28 @@ pub struct Files {
     pub bootstrap: String,
 }
 
+/// Why the file `bootstrap` names no valid seeds.
+#[derive(Debug, Error)]
+pub enum SeedsError {
+    #[error("{0:?} is not allowed, forbidden, or join HOST:PORT,…")]
+    NotJoin(String),
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error("no broker can connect to {0}")]
+    Unreachable(HostPort),
+}
+
 impl Files {
     /// The seeds that `bootstrap` names, at least one.
     ///
     /// # Errors
     /// When it is not a valid `join`.
-    pub fn seeds(&self) -> Result<Vec<String>, String> {
+    pub fn seeds(&self) -> Result<Vec<String>, SeedsError> {
         let Some(("join", seeds)) = self.bootstrap.split_once(char::is_whitespace) else {
-            return Err(format!("{:?} is not allowed, forbidden, or join HOST:PORT,…", self.bootstrap));
+            return Err(SeedsError::NotJoin(self.bootstrap.clone()));
         };
         let one = |text: &str| match HostPort::parse(text.trim())? {
-            seed if seed.is_wildcard() || seed.port == 0 => Err(format!("no broker can connect to {seed}")),
+            seed if seed.is_wildcard() || seed.port == 0 => Err(SeedsError::Unreachable(seed)),
             seed => Ok(seed.to_string()),
         };
         seeds.split(',').map(one).collect()
@@ -100,7 +111,7 @@ impl Placement {
             "" if is_used => {}
             "" => return Err(missing(BOOTSTRAP)),
             _ => {
-                files.seeds().map_err(|why| invalid(BOOTSTRAP, why))?;
+                files.seeds().map_err(|why| invalid(BOOTSTRAP, why.to_string()))?;
                 if !is_used && config.peer_listener.is_none() {
                     return Err(NotPlaced::NoPeerListener { file: dir.join(BOOTSTRAP) });
                 }

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_controller::BrokerRequest;
+use chronik_controller::{BrokerRequest, ControllerError};
 use chronik_core::metadata::Listener as AdvertisedListener;
 use chronik_protocol::ids::BrokerEpoch;
 use chronik_storage::directory::identity;
 use chronik_storage::directory::identity::IdentityError;
+use thiserror::Error;
 
 use super::{BOOTSTRAP, EXPECTED_BROKERS, Files, LISTENERS, NotPlaced, Placement, RACK, advertised, last};
 use crate::config::Config;
@@ -136,6 +137,17 @@ pub fn seeds_in(dir: PathBuf) -> CurrentSeeds {
     })
 }
 
+/// Why changed placement files are not applied.
+#[derive(Debug, Error)]
+enum UpdateError {
+    #[error(transparent)]
+    Interrupted(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Files(#[from] NotPlaced),
+    #[error("the metadata quorum rejected it: {0}")]
+    Rejected(ControllerError),
+}
+
 /// Watches the placement files of a running broker.
 pub struct PlacementWatcher {
     pub dir: PathBuf,
@@ -158,7 +170,7 @@ pub async fn watch(mut watcher: PlacementWatcher) {
     let mut logged = None;
     loop {
         tick.tick().await;
-        let why = watcher.update().await.err();
+        let why = watcher.update().await.err().map(|why| why.to_string());
         if why != logged {
             if let Some(why) = &why {
                 tracing::warn!(
@@ -172,16 +184,14 @@ pub async fn watch(mut watcher: PlacementWatcher) {
 
 impl PlacementWatcher {
     /// Reads the files, and registers them if they have changed.
-    async fn update(&mut self) -> Result<(), String> {
+    async fn update(&mut self) -> Result<(), UpdateError> {
         let dir = self.dir.clone();
-        let reading = tokio::task::spawn_blocking(move || Files::read(&dir)).await;
-        let files = reading.map_err(|e| e.to_string())?.map_err(|why| why.to_string())?;
+        let files = tokio::task::spawn_blocking(move || Files::read(&dir)).await??;
         if files.listeners == self.files.listeners && files.rack == self.files.rack {
             return Ok(());
         }
         // A running broker holds data.
-        let placement =
-            Placement::of(&self.dir, &files, &self.config, true).map_err(|why| why.to_string())?;
+        let placement = Placement::of(&self.dir, &files, &self.config, true)?;
         let mut listeners = advertised(&placement.listeners, &self.bound);
         listeners.extend(self.peer_listener.clone());
         self.config.set_protocols(&mut listeners, self.metadata.image().feature_level());
@@ -193,7 +203,7 @@ impl PlacementWatcher {
             rack: placement.rack.clone(),
         };
         let changing = self.metadata.request(change);
-        changing.await.map_err(|e| format!("the metadata quorum rejected it: {e}"))?;
+        changing.await.map_err(UpdateError::Rejected)?;
         tracing::info!(
             "advertised listeners changed to {}{}",
             files.listeners,
@@ -333,7 +343,7 @@ mod tests {
         write(dir.path(), "INTERNAL://", "zone-a", "forbidden");
         assert!(watcher.update().await.is_err());
         write(dir.path(), "", "zone-a", "forbidden");
-        assert!(watcher.update().await.unwrap_err().contains("waiting for advertised-listeners"));
+        assert!(watcher.update().await.unwrap_err().to_string().contains("waiting for advertised-listeners"));
         assert_eq!(shown(), first);
 
         write(dir.path(), "INTERNAL://b:9", "", "forbidden");
