@@ -339,7 +339,7 @@ impl TestStorage {
             (tasks.urgent, tasks.checkpoint_soon) = (false, false);
             std::mem::take(&mut tasks.removed)
         };
-        segment_writer::remove(&removed);
+        segment_writer::remove_deleted(&removed);
         running.writer.checkpoint(copy)?;
         running.writer.remove_obsolete();
         Ok(())

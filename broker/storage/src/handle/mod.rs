@@ -2,7 +2,7 @@
 
 pub mod led;
 mod local;
-pub(crate) mod repair;
+mod repair;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use chronik_core::metadata::TopicConfig;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_protocol::record_batch::{BatchSummary, Verified};
 
+pub use self::repair::read_for_repair;
 use crate::BoxFuture;
 use crate::clock::SystemClock;
 use crate::metrics::{ProfileMetrics, Traffic};

@@ -14,51 +14,48 @@ use crate::partition::repair::source::{RepairAnswer, RepairRequest, SourceError}
 /// The records in one answer. A larger batch comes alone.
 const ANSWER_BYTES: usize = 1 << 20;
 
-impl Partition {
-    /// Answers a damaged replica.
-    ///
-    /// # Errors
-    /// The reason why this replica does not have the records.
-    pub async fn read_for_repair(
-        self: Arc<Self>,
-        request: RepairRequest,
-    ) -> Result<RepairAnswer, SourceError> {
-        let RepairRequest { offsets: Range { start, end }, is_whole_copy, .. } = request;
-        let log = self.clone();
-        let check = || {
-            let offsets = log.offsets();
-            let limit = if is_whole_copy { offsets.last_stable } else { offsets.high_watermark };
-            let (damaged, cleaned_to) = {
-                let on_disk = self.on_disk();
-                (on_disk.segments.damaged(), on_disk.cleaned_to)
-            };
-            if !log.is_whole() || is_whole_copy && damaged > 0 {
-                Err(SourceError::Damaged)
-            } else if start < offsets.log_start || end > limit {
-                Err(SourceError::OutOfRange(offsets.log_start..limit))
-            } else {
-                Ok(cleaned_to)
-            }
+/// Answers a damaged replica.
+///
+/// # Errors
+/// The reason why this replica does not have the records.
+pub async fn read_for_repair(
+    partition: Arc<Partition>,
+    request: RepairRequest,
+) -> Result<RepairAnswer, SourceError> {
+    let RepairRequest { offsets: Range { start, end }, is_whole_copy, .. } = request;
+    let check = || {
+        let offsets = partition.offsets();
+        let limit = if is_whole_copy { offsets.last_stable } else { offsets.high_watermark };
+        let (damaged, cleaned_to) = {
+            let on_disk = partition.on_disk();
+            (on_disk.segments.damaged(), on_disk.cleaned_to)
         };
-        let before = check()?;
-        let read = match is_whole_copy {
-            true => log.read_committed(start, end, ANSWER_BYTES, true),
-            false => log.read(start, end, ANSWER_BYTES, true),
-        };
-        let read = read.await?;
-        // Records that were deleted meanwhile must not be taken for compacted ones.
-        let cleaned_to = (before, check()?);
-        let (transactions, mut batches) = (Transactions::new(read.aborted), Vec::new());
-        for piece in read.pieces {
-            for batch in Batches::new(&piece, Crc::Skip) {
-                let (header, range) = batch?;
-                match !header.is_control() && transactions.is_aborted(&header) {
-                    // The header has the producer's sequence.
-                    true => batches.extend(BatchRewriter::new(&header, None).finish(&[])),
-                    false => batches.extend_from_slice(&piece.slice(range)),
-                }
+        if !partition.is_whole() || is_whole_copy && damaged > 0 {
+            Err(SourceError::Damaged)
+        } else if start < offsets.log_start || end > limit {
+            Err(SourceError::OutOfRange(offsets.log_start..limit))
+        } else {
+            Ok(cleaned_to)
+        }
+    };
+    let before = check()?;
+    let read = match is_whole_copy {
+        true => partition.read_committed(start, end, ANSWER_BYTES, true),
+        false => partition.read(start, end, ANSWER_BYTES, true),
+    };
+    let read = read.await?;
+    // Records that were deleted meanwhile must not be taken for compacted ones.
+    let cleaned_to = (before, check()?);
+    let (transactions, mut batches) = (Transactions::new(read.aborted), Vec::new());
+    for piece in read.pieces {
+        for batch in Batches::new(&piece, Crc::Skip) {
+            let (header, range) = batch?;
+            match !header.is_control() && transactions.is_aborted(&header) {
+                // The header has the producer's sequence.
+                true => batches.extend(BatchRewriter::new(&header, None).finish(&[])),
+                false => batches.extend_from_slice(&piece.slice(range)),
             }
         }
-        Ok(RepairAnswer { batches: Blob(batches.into()), cleaned_to })
     }
+    Ok(RepairAnswer { batches: Blob(batches.into()), cleaned_to })
 }

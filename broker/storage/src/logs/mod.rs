@@ -1,6 +1,6 @@
 //! The partitions of this broker: recovered from disk at startup, and kept in sync with the metadata image.
 
-pub(crate) mod recovery;
+mod recovery;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -18,9 +18,9 @@ use chronik_core::store::replay::Replayed;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
+pub use self::recovery::{OpenError, Opened, RecoveredPartitions, inspect, open};
 use crate::clock::{SystemClock, now_ms};
 use crate::handle::{Logs, PartitionHandle};
-pub use crate::logs::recovery::{OpenError, Opened, RecoveredPartitions, inspect, open};
 use crate::partition::disk::live_settings::LiveSettings;
 use crate::partition::disk::{Disk, trash};
 use crate::partition::repair::source::Replicas;

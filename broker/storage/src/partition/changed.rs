@@ -31,9 +31,13 @@ impl ChangedPartitions {
 
     /// Adds a partition after a pause, since it has failed.
     pub fn add_later(self: &Arc<Self>, partition: TopicIdPartition) {
+        self.add_after(partition, RETRY);
+    }
+
+    pub(super) fn add_after(self: &Arc<Self>, partition: TopicIdPartition, delay: Duration) {
         let changed = self.clone();
         tokio::spawn(async move {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(delay).await;
             changed.add(partition);
         });
     }

@@ -1,15 +1,19 @@
 //! One partition on this broker: core's [`Replica`] behind a lock, with the requests that wait for its records.
 //!
 //! Appends run on the task of a connection, completed flushes are reported by the WAL thread. Both hold the lock for less
-//! than a microsecond, and never across an await.
+//! than a microsecond, and never across an await. A record passes through `backpressure`, `append` and `durability`.
 
+mod append;
 mod backpressure;
 pub mod changed;
+mod deletion;
 pub mod disk;
-pub(crate) mod listeners;
+mod durability;
+mod listeners;
 pub mod read;
 pub mod repair;
 pub mod replica;
+mod results;
 mod shared_ids;
 pub mod tier;
 pub mod waiting;
@@ -20,99 +24,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
-use bytes::{Bytes, BytesMut};
 use chronik_core::log::retention::{Stretch, stretches};
-use chronik_core::log::{
-    AppendError, Appended, Closed, Effect, LogError, PartitionLog, ProducerStateMap, Replica, Run, Until,
-};
+use chronik_core::log::{Closed, LogError, PartitionLog, ProducerStateMap, Replica, Run};
 use chronik_core::metadata::TopicConfig;
-use chronik_core::plant;
-use chronik_core::wal::commit::ENTRY_BYTES_MAX;
-use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition, WalPosition};
-use chronik_protocol::record_batch::{
-    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced, patch_base,
-};
-use kafka_protocol::error::ResponseError;
-use thiserror::Error;
 
+pub(crate) use self::append::check_own;
+use self::disk::Disk;
+use self::disk::profiles::ProfileEntry;
 pub use self::listeners::{ListenerId, Listeners};
 pub use self::read::results::{FoundOffset, ReadBytes, ReadError};
+use self::replica::Assignment;
+pub use self::results::{Accepted, Acknowledge, DeleteRefused, Refused};
+use self::waiting::{Unconfirmed, Waiter};
 use crate::metrics::Traffic;
-use crate::partition::disk::profiles::ProfileEntry;
-use crate::partition::disk::{Disk, free_space};
-use crate::partition::replica::Assignment;
-use crate::partition::waiting::{Confirmation, Unconfirmed, Waiter};
 use crate::segments::Segments;
-use crate::wal::{Entry, LoggedRun, WalClient};
 
 /// The settings in effect for a partition; replaced as a whole.
 pub struct Settings {
     pub topic: Arc<TopicConfig>,
     pub profile: Arc<ProfileEntry>,
-}
-
-/// Why a batch was not appended.
-#[derive(Debug, Error, PartialEq, Eq)]
-pub enum Refused {
-    #[error(transparent)]
-    Log(#[from] AppendError),
-    #[error("the topic was deleted")]
-    Deleted,
-    #[error("the batch is larger than a WAL file")]
-    TooLarge,
-    #[error("{0}")]
-    Storage(String),
-}
-
-/// The free disk space that an append requires.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RequiredSpace {
-    /// `chronik.disk.reserve.bytes`
-    Reserve,
-    None,
-}
-
-/// Why records cannot be deleted.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum DeleteRefused {
-    #[error("the offset is beyond the high watermark")]
-    OutOfRange,
-    #[error("the partition is not served here")]
-    NotHere,
-    #[error("{0}")]
-    Storage(String),
-}
-
-impl Refused {
-    pub fn response_error(&self) -> ResponseError {
-        match self {
-            Refused::Log(e) => e.response_error(),
-            Refused::Deleted => ResponseError::UnknownTopicOrPartition,
-            Refused::TooLarge => ResponseError::MessageTooLarge,
-            Refused::Storage(_) => ResponseError::KafkaStorageError,
-        }
-    }
-}
-
-/// When an append may be acknowledged.
-pub enum Acknowledge {
-    Now,
-    /// When this resolves.
-    When(Confirmation),
-}
-
-/// The result of appending a batch.
-pub struct Accepted {
-    pub base_offset: Offset,
-    pub append_time_ms: i64,
-    pub log_start: Offset,
-    pub acknowledge: Acknowledge,
-    /// The batch was submitted to the write-ahead log, so its room in the queue is released when it is durable. False for
-    /// duplicates.
-    pub queued: bool,
-    /// For a duplicate: the checksum of its original, if that is known.
-    pub original_crc: Option<u32>,
 }
 
 pub(super) type State = Replica<Waiter>;
@@ -238,211 +169,6 @@ impl Partition {
         }
     }
 
-    /// Assigns offsets to a validated batch and submits it to the write-ahead log. The caller must have reserved room for it
-    /// in the queues. With `until`, the result says when the batch is that far.
-    pub fn append(
-        self: &Arc<Self>,
-        batch: &BatchSummary,
-        body: Bytes,
-        profile: usize,
-        until: Option<Until>,
-        now_ms: i64,
-    ) -> Result<Accepted, Refused> {
-        self.append_checked(batch, body, profile, until, now_ms, RequiredSpace::Reserve)
-    }
-
-    /// Appends a batch that the broker itself writes to an internal topic. It may use the reserved disk space, and is
-    /// acknowledged only when it is committed, whatever the profile says.
-    ///
-    /// # Errors
-    /// As [`Partition::append`].
-    pub fn append_own(self: &Arc<Self>, body: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {
-        let batch = check_own(&body, now_ms)?;
-        if body.len() as u64 > ENTRY_BYTES_MAX {
-            return Err(Refused::TooLarge);
-        }
-        if !batch.header.is_control() && self.disk.is_exhausted() {
-            return Err(Refused::Storage(free_space::EXHAUSTED.to_string()));
-        }
-        let profile = self.settings().profile.clone();
-        let room =
-            self.room_for_own(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
-        let until = Some(Until::Committed);
-        let accepted =
-            self.append_checked(&batch, body, profile.index, until, now_ms, RequiredSpace::None)?;
-        if accepted.queued {
-            room.queued();
-        }
-        match accepted.acknowledge {
-            Acknowledge::When(committed) => Ok(committed),
-            Acknowledge::Now => {
-                Err(Refused::Storage("the batch was acknowledged before it was committed".to_string()))
-            }
-        }
-    }
-
-    /// Must be called without the lock, since it may ask the file system.
-    pub(super) fn check_space_for(&self, bytes: u64) -> Result<(), Refused> {
-        if !self.disk.space.admits(bytes) {
-            return Err(Refused::Storage(free_space::REFUSED.to_string()));
-        }
-        if self.has_full_replica.load(Ordering::Relaxed) {
-            return Err(Refused::Storage(format!(
-                "on a replica that min.insync.replicas needs, {}",
-                free_space::REFUSED
-            )));
-        }
-        Ok(())
-    }
-
-    fn append_checked(
-        self: &Arc<Self>,
-        batch: &BatchSummary,
-        body: Bytes,
-        profile: usize,
-        mut until: Option<Until>,
-        now_ms: i64,
-        required_space: RequiredSpace,
-    ) -> Result<Accepted, Refused> {
-        if required_space == RequiredSpace::Reserve {
-            self.check_space_for(body.len() as u64)?;
-        }
-        let mut body = stamped(batch, body)?;
-        // Followers get it before the write-ahead log has made its copy.
-        let ahead = self.acknowledges_early.load(Ordering::Relaxed).then(|| BytesMut::from(&body[..]));
-        let mut state = self.state();
-        check_open(&state)?;
-        let log_start = state.log.first_offset();
-        let wait_for = |state: &mut State, last_offset, until: Option<Until>| {
-            let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
-                return Acknowledge::Now;
-            };
-            let for_others = until != Until::Durable && state.log.has_other_replicas();
-            let (waiter, waiting) = Confirmation::begin(for_others);
-            state.wait(last_offset, until, waiter);
-            Acknowledge::When(waiting)
-        };
-        match state.append(batch, now_ms)? {
-            Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
-                plant!(DuplicatesNotCommitted => until = Some(Until::Durable));
-                plant!(AnswerDuplicatesEarly => until = None);
-                let acknowledge = wait_for(&mut state, last_offset, until);
-                Ok(Accepted {
-                    base_offset,
-                    append_time_ms,
-                    log_start,
-                    acknowledge,
-                    queued: false,
-                    original_crc: crc.0,
-                })
-            }
-            Appended::New { base_offset, last_offset, leader_epoch, append_time_ms } => {
-                let acknowledge = wait_for(&mut state, last_offset, until);
-                let is_sent_ahead = ahead.is_some();
-                if let Some(mut copy) = ahead
-                    && patch_base(&mut copy, base_offset, leader_epoch).is_ok()
-                {
-                    body = copy.freeze();
-                    state.log.send_ahead(base_offset, body.clone());
-                }
-                // Submit while the lock is held, so that entries are in the order of their offsets.
-                self.disk.wal.submit(Entry {
-                    kind: EntryKind::Append,
-                    tp: self.id,
-                    first: base_offset,
-                    last: last_offset,
-                    leader_epoch,
-                    records: batch.record_count as u32,
-                    patch: true,
-                    body,
-                    profile,
-                    client: self.clone(),
-                });
-                drop(state);
-                if is_sent_ahead {
-                    self.notify_subscribers();
-                }
-                Ok(Accepted {
-                    base_offset,
-                    append_time_ms,
-                    log_start,
-                    acknowledge,
-                    queued: true,
-                    original_crc: None,
-                })
-            }
-        }
-    }
-
-    /// The result resolves when the records below `end`, which were acknowledged, are committed. `None` if they already are.
-    pub fn until_committed(&self, end: Offset) -> Option<Confirmation> {
-        let mut state = self.state();
-        let last_offset = end.min(state.log.acknowledged_end()).saturating_sub(1);
-        (!state.has_reached(last_offset, Until::Committed)).then(|| {
-            let (waiter, committed) = Confirmation::begin(true);
-            state.wait(last_offset, Until::Committed, waiter);
-            committed
-        })
-    }
-
-    /// Deletes all records below `offset` (DeleteRecords). The result resolves when that is committed, like a record. `None` if
-    /// it already is.
-    ///
-    /// # Errors
-    /// As [`Partition::begin_deletion`].
-    pub fn delete_before(self: &Arc<Self>, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
-        let mut state = self.state();
-        if (state.log.deletable_end(self.settings().topic.tier.is_enabled)..state.log.high_watermark())
-            .contains(&offset.saturating_sub(1))
-        {
-            // The tier was turned on after the client's request began. It asks again.
-            return Err(DeleteRefused::NotHere);
-        }
-        self.begin_deletion(&mut state, offset)?;
-        if state.committed_start() >= offset {
-            return Ok(None);
-        }
-        let (waiter, deleted) = Confirmation::begin(state.log.has_other_replicas());
-        state.wait_for_deletion(offset, waiter);
-        Ok(Some(deleted))
-    }
-
-    /// Deletes all records below `offset` on this broker. The new log start takes effect when it is durable in the write-ahead
-    /// log. False if the log already starts at or after `offset`, or is about to.
-    ///
-    /// # Errors
-    /// When `offset` is beyond the high watermark, or the partition is not served.
-    pub(super) fn begin_deletion(
-        self: &Arc<Self>,
-        state: &mut State,
-        offset: Offset,
-    ) -> Result<bool, DeleteRefused> {
-        match state.closed() {
-            None => {}
-            Some(Closed::Deleted) => return Err(DeleteRefused::NotHere),
-            Some(Closed::Fenced(why)) => return Err(DeleteRefused::Storage(why.clone())),
-            Some(Closed::Failed) => {
-                return Err(DeleteRefused::Storage("the write-ahead log has failed".to_string()));
-            }
-        }
-        if !state.delete_before(offset).map_err(|_| DeleteRefused::OutOfRange)? {
-            return Ok(false);
-        }
-        self.disk.wal.submit(Entry {
-            kind: EntryKind::LogStart,
-            tp: self.id,
-            first: offset,
-            last: offset,
-            leader_epoch: LeaderEpoch(-1),
-            records: 0,
-            patch: false,
-            body: Bytes::new(),
-            profile: self.settings().profile.index,
-            client: self.clone(),
-        });
-        Ok(true)
-    }
-
     /// The parts of the log to which retention applies: the segments, then the part that is only in the write-ahead log, up
     /// to the high watermark.
     pub(super) fn stretches(&self) -> Vec<Stretch> {
@@ -555,85 +281,13 @@ impl Partition {
     }
 }
 
-pub(super) fn check_open(state: &State) -> Result<(), Refused> {
+/// Fails if the partition is closed: with `deleted` if its topic was deleted, and otherwise with `storage` of the reason.
+fn check_open<E>(state: &State, deleted: E, storage: fn(String) -> E) -> Result<(), E> {
     match state.closed() {
         None => Ok(()),
-        Some(Closed::Deleted) => Err(Refused::Deleted),
-        Some(Closed::Fenced(why)) => Err(Refused::Storage(why.clone())),
-        Some(Closed::Failed) => Err(Refused::Storage("the write-ahead log has failed".into())),
-    }
-}
-
-/// Validates a batch that the broker itself writes.
-pub(super) fn check_own(batch: &[u8], now_ms: i64) -> Result<BatchSummary, Refused> {
-    let limits = BatchLimits {
-        max_message_bytes: usize::MAX,
-        before_max_ms: i64::MAX,
-        after_max_ms: i64::MAX,
-        timestamp_type: TimestampType::CreateTime,
-        now_ms,
-        needs_keys: true,
-        origin: Origin::Coordinator,
-    };
-    check_produced(batch, &limits).map_err(|e| Refused::Storage(e.to_string()))
-}
-
-/// Sets the batch's timestamp if the broker has to (LogAppendTime), which requires a copy. Offset and leader epoch are set
-/// later, in the copy that the write-ahead log makes.
-fn stamped(batch: &BatchSummary, body: Bytes) -> Result<Bytes, Refused> {
-    if batch.stamp == Stamp::Keep {
-        return Ok(body);
-    }
-    let mut copy = BytesMut::from(&body[..]);
-    batch.patch(&mut copy, 0, LeaderEpoch(-1)).map_err(|e| Refused::Storage(e.to_string()))?;
-    Ok(copy.freeze())
-}
-
-/// A partition is notified of its own entries in the write-ahead log.
-impl WalClient for Partition {
-    fn sealed(&self, run: LoggedRun) {
-        let is_sent = self.state().sealed(&run.item, run.position, run.bytes);
-        if is_sent {
-            self.notify_subscribers();
-        }
-    }
-
-    fn durable(self: Arc<Self>, run: LoggedRun) {
-        if run.item.kind == EntryKind::Truncate {
-            return self.disk.work.request(|tasks| tasks.truncations.push((self.clone(), run)));
-        }
-        let LoggedRun { item, position, bytes } = run;
-        let len = bytes.len();
-        // Sending fails if the request was cancelled.
-        let answer = |waiter: Waiter| _ = waiter.send(Ok(()));
-        let (effect, has_other_replicas) = self
-            .change(|state| (state.durable(&item, position, bytes, answer), state.log.has_other_replicas()));
-        match effect {
-            Ok(Effect::Records) => {
-                self.listeners.wake();
-                if has_other_replicas {
-                    self.notify_subscribers();
-                }
-                self.disk.cached(&self, item.last, len);
-                self.list();
-            }
-            Ok(Effect::LogStart) => {
-                self.listeners.wake();
-                if has_other_replicas {
-                    // Followers delete the same, and a leader must know which of them has what.
-                    self.notify_subscribers();
-                }
-                // Files whose records are all deleted are removed after the next checkpoint. Their space may be needed soon.
-                self.disk.work.request(|tasks| tasks.checkpoint_soon = true);
-            }
-            Ok(Effect::None | Effect::Truncated) => {}
-            // The entry was made from this very log, so its state can no longer be trusted. A restart rebuilds it from the disk.
-            Err(e) => panic!("a durable WAL entry does not match the log of {}: {e}", self.name()),
-        }
-    }
-
-    fn failed(self: Arc<Self>) {
-        self.close(Closed::Failed);
+        Some(Closed::Deleted) => Err(deleted),
+        Some(Closed::Fenced(why)) => Err(storage(why.clone())),
+        Some(Closed::Failed) => Err(storage("the write-ahead log has failed".to_string())),
     }
 }
 

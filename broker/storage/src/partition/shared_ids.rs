@@ -14,9 +14,10 @@ use chronik_core::log::{AppendError, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, BatchSummary, Stamp};
 
+use super::append::check_writable;
 use super::read::with_records;
 use super::waiting::Confirmation;
-use super::{Accepted, Partition, ReadError, Refused, check_open};
+use super::{Accepted, Partition, ReadError, Refused};
 
 /// For the original, which may be in the tier. The producer's connection waits meanwhile.
 const READ_LIMIT: Duration = Duration::from_secs(1);
@@ -87,7 +88,7 @@ impl Partition {
     /// The result resolves when the records below `end` can be read. `None` if they already can.
     fn until_durable(&self, end: Offset) -> Result<Option<Confirmation>, Refused> {
         let mut state = self.state();
-        check_open(&state)?;
+        check_writable(&state)?;
         state.log.leading().filter(|_| end <= state.log.log_end()).ok_or(AppendError::NotLeader)?;
         Ok((!state.has_reached(end - 1, Until::Durable)).then(|| {
             let (waiter, durable) = Confirmation::begin(false);

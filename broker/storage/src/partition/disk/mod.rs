@@ -6,7 +6,7 @@ pub(crate) mod free_space;
 pub mod live_settings;
 pub mod observer;
 pub mod profiles;
-pub(crate) mod tail_cache;
+mod tail_cache;
 pub mod trash;
 pub(crate) mod work;
 
@@ -17,14 +17,14 @@ use arc_swap::ArcSwap;
 use chronik_core::clock::Now;
 use chronik_protocol::ids::Offset;
 
-use super::disk::admission::Admission;
-use super::disk::free_space::FreeSpace;
-use super::disk::live_settings::LiveSettings;
-use super::disk::observer::DataObserver;
-use super::disk::profiles::ProfileTable;
-use super::disk::tail_cache::TailCache;
-use super::disk::trash::Trash;
-use super::disk::work::Work;
+use self::admission::Admission;
+use self::free_space::FreeSpace;
+use self::live_settings::LiveSettings;
+use self::observer::DataObserver;
+use self::profiles::ProfileTable;
+use self::tail_cache::TailCache;
+use self::trash::Trash;
+use self::work::Work;
 use super::read::threads::Readers;
 use super::repair::Repairs;
 use super::tier::Tier;
@@ -48,7 +48,7 @@ pub struct Disk {
     pub(crate) scrub_stop: StopSignal,
     pub(crate) trash: Trash,
     pub(crate) repairs: Repairs,
-    pub(crate) tails: TailCache,
+    tails: TailCache,
     tail_bytes_max: usize,
     pub(crate) space: FreeSpace,
     pub(crate) readers: Readers,

@@ -1,8 +1,8 @@
 //! Reads records of a partition: from memory, from the write-ahead log, or from segments.
 
-pub(crate) mod results;
-pub(crate) mod salvage;
-pub(crate) mod threads;
+pub(super) mod results;
+pub(super) mod salvage;
+pub(super) mod threads;
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,8 +18,7 @@ use chronik_protocol::record_batch::{
     BatchError, BatchHeader, Batches, Compression, Crc, NO_TIMESTAMP, RecordIter,
 };
 
-use super::{FoundOffset, ReadBytes, ReadError};
-use crate::partition::{Partition, State};
+use super::{FoundOffset, Partition, ReadBytes, ReadError, State, check_open};
 use crate::segments::{self, KnownDamage, Place};
 
 /// The number of bytes that a search by timestamp reads from a segment at a time.
@@ -28,13 +27,8 @@ const SEARCH_BYTES: usize = 1 << 20;
 /// meanwhile.
 const MAX_ATTEMPTS: usize = 4;
 
-fn check_open(state: &State) -> Result<(), ReadError> {
-    match state.closed() {
-        None => Ok(()),
-        Some(Closed::Deleted) => Err(ReadError::NotLeader),
-        Some(Closed::Fenced(why)) => Err(ReadError::Storage(why.clone())),
-        Some(Closed::Failed) => Err(ReadError::Storage("the write-ahead log has failed".to_string())),
-    }
+fn check_readable(state: &State) -> Result<(), ReadError> {
+    check_open(state, ReadError::NotLeader, ReadError::Storage)
 }
 
 /// Says whether a partition may be read.
@@ -101,11 +95,11 @@ impl Partition {
         max_bytes: usize,
         min_one: bool,
     ) -> Result<ReadBytes, ReadError> {
-        self.read_checked(from, to, max_bytes, min_one, check_open).await
+        self.read_checked(from, to, max_bytes, min_one, check_readable).await
     }
 
     /// For saving the records of a replica, not for serving them.
-    pub(crate) async fn read_even_if_fenced(
+    async fn read_even_if_fenced(
         self: Arc<Self>,
         from: Offset,
         to: Offset,
@@ -113,7 +107,7 @@ impl Partition {
     ) -> Result<ReadBytes, ReadError> {
         let check: Check = |state| match state.closed() {
             Some(Closed::Fenced(_)) => Ok(()),
-            _ => check_open(state),
+            _ => check_readable(state),
         };
         self.read_checked(from, to, max_bytes, true, check).await
     }
@@ -161,7 +155,7 @@ impl Partition {
         Err(ReadError::Storage("the records were moved repeatedly while they were read".to_string()))
     }
 
-    /// Runs a read of segments like [`super::read::threads::Readers::run`], and has the damage repaired that it finds.
+    /// Runs a read of segments like [`threads::Readers::run`], and has the damage repaired that it finds.
     async fn read_or_repair<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -347,7 +341,7 @@ impl Partition {
     ) -> Result<Option<FoundOffset>, ReadError> {
         let mut from = {
             let state = self.state();
-            check_open(&state)?;
+            check_readable(&state)?;
             state.log.log_start().max(from)
         };
         loop {
@@ -446,7 +440,7 @@ impl Partition {
 }
 
 /// The offsets and timestamps of a batch's records, which may be compressed.
-pub(crate) fn times_of(batch: &Bytes) -> io::Result<Vec<(Offset, i64)>> {
+pub(super) fn times_of(batch: &Bytes) -> io::Result<Vec<(Offset, i64)>> {
     with_records(batch, |records| {
         records.map_while(Result::ok).map(|record| (record.offset, record.timestamp)).collect()
     })
@@ -466,7 +460,7 @@ pub fn with_records<T>(batch: &Bytes, read: impl FnOnce(RecordIter<'_>) -> T) ->
 
 /// The latest timestamp of the records from `from` on, if it is later than `latest`. Begins with the newest batch: mostly
 /// no other one has to be decompressed then.
-pub(crate) fn latest_in(pieces: &[Bytes], from: Offset, mut latest: i64) -> io::Result<i64> {
+pub(super) fn latest_in(pieces: &[Bytes], from: Offset, mut latest: i64) -> io::Result<i64> {
     for piece in pieces.iter().rev() {
         let batches: Vec<_> = Batches::new(piece, Crc::Skip).flatten().collect();
         for (header, range) in batches.into_iter().rev() {
@@ -484,7 +478,7 @@ fn read_of(pieces: Vec<Bytes>) -> ReadBytes {
 }
 
 /// The offset after the last batch that was read.
-pub(crate) fn end_of(read: &ReadBytes) -> Option<Offset> {
+pub(super) fn end_of(read: &ReadBytes) -> Option<Offset> {
     let last = read.pieces.iter().rfind(|piece| !piece.is_empty())?;
     let (header, _) = Batches::new(last, Crc::Skip).flatten().last()?;
     Some(header.next_offset())

@@ -16,75 +16,70 @@ const READ_BYTES: usize = 1 << 20;
 
 type Visit<'a> = dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()> + 'a;
 
-impl Partition {
-    /// Calls `visit` with each intact batch of these offsets, which must be flushed. Returns whether any was damaged. Blocks, on a
-    /// thread of the runtime.
-    pub(crate) fn salvage(
-        self: &Arc<Self>,
-        offsets: Range<Offset>,
-        visit: &mut Visit<'_>,
-    ) -> io::Result<bool> {
-        let (Range { start: mut next, end }, mut is_damaged) = (offsets, false);
-        loop {
-            next = next.max(self.log_start());
-            if next >= end {
-                return Ok(is_damaged);
+/// Calls `visit` with each intact batch of these offsets, which must be flushed. Returns whether any was damaged. Blocks, on a
+/// thread of the runtime.
+pub fn salvage(
+    partition: &Arc<Partition>,
+    offsets: Range<Offset>,
+    visit: &mut Visit<'_>,
+) -> io::Result<bool> {
+    let (Range { start: mut next, end }, mut is_damaged) = (offsets, false);
+    loop {
+        next = next.max(partition.log_start());
+        if next >= end {
+            return Ok(is_damaged);
+        }
+        match Handle::current().block_on(partition.clone().read_even_if_fenced(next, end, READ_BYTES)) {
+            // Without a batch, compaction has removed the rest.
+            Ok(read) => next = visit_all(&read.pieces.concat(), visit)?.unwrap_or(end),
+            // Records were deleted meanwhile.
+            Err(ReadError::OutOfRange { log_start, .. }) if next < log_start => {}
+            Err(e @ (ReadError::NotLeader | ReadError::OutOfRange { .. } | ReadError::TierUnavailable)) => {
+                return Err(io::Error::other(e));
             }
-            match Handle::current().block_on(self.clone().read_even_if_fenced(next, end, READ_BYTES)) {
-                // Without a batch, compaction has removed the rest.
-                Ok(read) => next = visit_all(&read.pieces.concat(), visit)?.unwrap_or(end),
-                // Records were deleted meanwhile.
-                Err(ReadError::OutOfRange { log_start, .. }) if next < log_start => {}
-                Err(
-                    e @ (ReadError::NotLeader | ReadError::OutOfRange { .. } | ReadError::TierUnavailable),
-                ) => {
-                    return Err(io::Error::other(e));
-                }
-                Err(ReadError::Storage(_) | ReadError::Damaged(_) | ReadError::Repairing) => {
-                    let wanted = next..end;
-                    let mut visit_wanted = |header: &BatchHeader, batch: &[u8]| {
-                        if wanted.contains(&header.last_offset()) { visit(header, batch) } else { Ok(()) }
-                    };
-                    let segment_end = self.state().log.segment_end();
-                    next = match next < segment_end {
-                        true => self.salvage_segment(next, &mut visit_wanted)?,
-                        false => self.salvage_run(next, &mut visit_wanted)?,
-                    };
-                    is_damaged = true;
-                }
+            Err(ReadError::Storage(_) | ReadError::Damaged(_) | ReadError::Repairing) => {
+                let wanted = next..end;
+                let mut visit_wanted = |header: &BatchHeader, batch: &[u8]| {
+                    if wanted.contains(&header.last_offset()) { visit(header, batch) } else { Ok(()) }
+                };
+                let segment_end = partition.state().log.segment_end();
+                next = match next < segment_end {
+                    true => salvage_segment(partition, next, &mut visit_wanted)?,
+                    false => salvage_run(partition, next, &mut visit_wanted)?,
+                };
+                is_damaged = true;
             }
         }
     }
+}
 
-    /// Visits the segment that contains `offset`, and returns where to continue.
-    fn salvage_segment(&self, offset: Offset, visit: &mut Visit<'_>) -> io::Result<Offset> {
-        let (state, path) = {
-            let segments = &self.on_disk().segments;
-            let state = segments.states().into_iter().find(|state| state.end_offset > offset);
-            let Some(state) = state else { return Ok(self.state().log.segment_end()) };
-            let path = segments.path_of(&state);
-            (state, path)
-        };
-        verify_file(&path, &Extent::of(&state), &mut |header, batch| visit(header, batch))?;
-        let is_same =
-            |now: &SegmentState| (now.base_offset, now.revision) == (state.base_offset, state.revision);
-        match self.on_disk().segments.states().iter().any(is_same) {
-            true => Ok(state.end_offset),
-            false => Err(io::Error::other("a segment was replaced while it was read")),
-        }
+/// Visits the segment that contains `offset`, and returns where to continue.
+fn salvage_segment(partition: &Partition, offset: Offset, visit: &mut Visit<'_>) -> io::Result<Offset> {
+    let (state, path) = {
+        let segments = &partition.on_disk().segments;
+        let state = segments.states().into_iter().find(|state| state.end_offset > offset);
+        let Some(state) = state else { return Ok(partition.state().log.segment_end()) };
+        let path = segments.path_of(&state);
+        (state, path)
+    };
+    verify_file(&path, &Extent::of(&state), &mut |header, batch| visit(header, batch))?;
+    let is_same = |now: &SegmentState| (now.base_offset, now.revision) == (state.base_offset, state.revision);
+    match partition.on_disk().segments.states().iter().any(is_same) {
+        true => Ok(state.end_offset),
+        false => Err(io::Error::other("a segment was replaced while it was read")),
     }
+}
 
-    /// Visits the run in the write-ahead log that contains `offset`, up to its damage, and returns where to continue.
-    fn salvage_run(&self, offset: Offset, visit: &mut Visit<'_>) -> io::Result<Offset> {
-        let moved = || io::Error::other("records were moved while they were read");
-        let run = self.state().log.tail().find(offset).cloned().ok_or_else(moved)?;
-        match self.disk.wal.read(run.span.position, run.span.len as usize) {
-            Ok(bytes) => _ = visit_all(&bytes.ok_or_else(moved)?, visit)?,
-            Err(e) if is_damage(&e) => {}
-            Err(e) => return Err(e),
-        }
-        Ok(run.next_offset())
+/// Visits the run in the write-ahead log that contains `offset`, up to its damage, and returns where to continue.
+fn salvage_run(partition: &Partition, offset: Offset, visit: &mut Visit<'_>) -> io::Result<Offset> {
+    let moved = || io::Error::other("records were moved while they were read");
+    let run = partition.state().log.tail().find(offset).cloned().ok_or_else(moved)?;
+    match partition.disk.wal.read(run.span.position, run.span.len as usize) {
+        Ok(bytes) => _ = visit_all(&bytes.ok_or_else(moved)?, visit)?,
+        Err(e) if is_damage(&e) => {}
+        Err(e) => return Err(e),
     }
+    Ok(run.next_offset())
 }
 
 /// Returns the offset after the last intact batch, if there is any.

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use chronik_protocol::ids::TopicIdPartition;
 
+use self::source::{Replicas, Source};
 use super::changed::ChangedPartitions;
-use super::repair::source::{Replicas, Source};
 use crate::partition::Partition;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

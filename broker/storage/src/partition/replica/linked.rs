@@ -10,8 +10,9 @@ use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc, EndMarker, patch_base};
 
 use crate::clock::now_ms;
+use crate::partition::append::check_writable;
 use crate::partition::waiting::Confirmation;
-use crate::partition::{Partition, Refused, State, check_open, check_own};
+use crate::partition::{Partition, Refused, State, check_own};
 use crate::wal::Pacer;
 
 /// Larger answers of a source are divided, so that other producers get their turn in between.
@@ -78,7 +79,7 @@ impl Partition {
 
     fn append_piece(self: &Arc<Self>, epoch: LeaderEpoch, batches: Bytes) -> Result<(), Refused> {
         let mut state = self.state();
-        check_open(&state)?;
+        check_writable(&state)?;
         let (batches, entries) =
             state.append_copied(epoch, batches, now_ms()).map_err(|_| AppendError::NotLeader)?;
         self.traffic

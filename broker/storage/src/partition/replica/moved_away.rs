@@ -10,7 +10,7 @@ use chronik_core::plant;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::LeaderEpoch;
 
-use super::set_aside::may_have_lost_records;
+use super::set_aside::{RETRY_AFTER, may_have_lost_records, save_whole};
 use super::{Assignment, ReplicaQueues, not_leader};
 use crate::partition::Partition;
 
@@ -40,7 +40,7 @@ impl Partition {
         let (before, unclean_epoch) = (content(), image.unclean_epoch);
         let saved = match self.may_have_lost_records(image) {
             // The partition epoch keeps a later move from overwriting the file.
-            true => Some(self.save_whole(&format!("moved-{}", image.partition_epoch)).await),
+            true => Some(save_whole(self, &format!("moved-{}", image.partition_epoch)).await),
             false => None,
         };
         let mut assignment = self.assignment();
@@ -59,7 +59,7 @@ impl Partition {
                     partition = self.name(),
                     "its replica has moved away after an unclean election, and cannot be set aside: {e}. It is kept, and this is tried again"
                 );
-                return self.set_aside_later(queues);
+                return queues.set_aside.add_after(self.id, RETRY_AFTER);
             }
             Some(Ok(path)) => tracing::warn!(
                 partition = self.name(),

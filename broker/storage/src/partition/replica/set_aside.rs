@@ -15,9 +15,10 @@ use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use tokio::task::spawn_blocking;
 
-use super::{ReplicaQueues, Role};
+use super::Role;
 use crate::partition::Partition;
 use crate::partition::disk::free_space;
+use crate::partition::read::salvage::salvage;
 use crate::wal::files::sync_dir;
 
 /// Below the data directory.
@@ -25,7 +26,7 @@ const DIRECTORY: &str = "set-aside";
 /// With partition, topic id and label, this fits into the name of a directory.
 const TOPIC_CHARS_MAX: usize = 170;
 const FLUSH_POLL: Duration = Duration::from_millis(50);
-const RETRY: Duration = Duration::from_secs(30);
+pub(super) const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// Where a replica's log differs from that of the leader of an epoch.
 #[derive(Clone, Copy, Debug)]
@@ -64,180 +65,175 @@ pub(super) fn may_have_lost_records(
     has_records && matched_in.max(log.last_epoch()) < image.unclean_epoch
 }
 
-impl Partition {
-    /// Saves the records that the leader lacks, if this replica has found any, and lets it follow again. Until they are saved, it
-    /// keeps them and does not follow.
-    pub async fn set_aside(self: &Arc<Self>) {
-        let (found, moved) = self.assignment().as_ref().map_or((None, None), |now| {
-            (now.to_set_aside, (!now.image.replicas.contains(&now.queues.me)).then(|| now.image.clone()))
-        });
-        match (found, moved) {
-            (_, Some(image)) => self.set_aside_moved(&image).await,
-            (Some(found), None) => self.set_aside_divergent(found).await,
-            (None, None) => {}
-        }
+/// Saves the records that the leader lacks, if this replica has found any, and lets it follow again. Until they are saved, it
+/// keeps them and does not follow.
+pub async fn set_aside_pending(partition: &Arc<Partition>) {
+    let (found, moved) = partition.assignment().as_ref().map_or((None, None), |now| {
+        (now.to_set_aside, (!now.image.replicas.contains(&now.queues.me)).then(|| now.image.clone()))
+    });
+    match (found, moved) {
+        (_, Some(image)) => partition.set_aside_moved(&image).await,
+        (Some(found), None) => set_aside_divergent(partition, found).await,
+        (None, None) => {}
     }
+}
 
-    pub(super) fn set_aside_later(&self, queues: &ReplicaQueues) {
-        let (waiting, id) = (queues.set_aside.clone(), self.id);
-        tokio::spawn(async move {
-            tokio::time::sleep(RETRY).await;
-            waiting.add(id);
-        });
-    }
-
-    async fn set_aside_divergent(self: &Arc<Self>, found: Divergence) {
-        let saved = self.save(found).await;
-        let mut assignment = self.assignment();
-        // In another epoch, the logs are compared again.
-        let Some(assignment) =
-            assignment.as_mut().filter(|now| now.to_set_aside.is_some_and(|it| it.epoch == found.epoch))
-        else {
-            return;
-        };
-        let Saved { from, path, is_cut, has_markers } = match saved {
-            Ok(saved) => saved,
-            Err(e) => {
-                tracing::error!(
-                    partition = self.name(),
-                    "after an unclean election, the records from offset {} on cannot be set aside: {e}. This replica keeps them, \
-                     and tries again. `chronik cluster recopy` replaces them by the leader's",
-                    found.end
-                );
-                return self.set_aside_later(&assignment.queues);
-            }
-        };
-        assignment.to_set_aside = None;
-        if !is_cut {
-            assignment.matched_in = Some(found.epoch);
-            let log = &mut self.state().log;
-            if !log.is_incomplete() {
-                log.withdraw();
-            }
-        }
-        tracing::warn!(
-            partition = self.name(),
-            "after an unclean election, the leader may lack records. Those from offset {from} on are saved in {}, and {}{}",
-            path.display(),
-            if is_cut { "removed from the log" } else { "this replica is copied anew" },
-            if has_markers {
-                ". Transactions have ended in them: see `kafka-transactions find-hanging`"
-            } else {
-                ""
-            }
-        );
-        self.take_role(assignment);
-        if let Role::Follower { follower, .. } = &mut assignment.role {
-            follower.saved_from = Some(from);
-        }
-    }
-
-    /// Writes all that the next step removes, unless the leader is known to have it, into a file of Kafka's format.
-    async fn save(self: &Arc<Self>, found: Divergence) -> io::Result<Saved> {
-        let end = self.flushed_end().await;
-        let mut survey = self.survey(found.end, end).await?;
-        let this = self.clone();
-        let is_cut = !survey.has_markers
-            && !survey.is_damaged
-            && spawn_blocking(move || this.prepare_cut(found)).await?;
-        let from = if is_cut { found.end } else { found.common_end };
-        if from < found.end {
-            survey = self.survey(from, end).await?;
-        }
-        let path = self.store(from..end, survey.bytes, &format!("epoch-{}", found.epoch)).await?;
-        Ok(Saved { from, path, is_cut, has_markers: survey.has_markers })
-    }
-
-    pub(super) async fn save_whole(self: &Arc<Self>, label: &str) -> io::Result<PathBuf> {
-        let end = self.flushed_end().await;
-        let from = self.log_start();
-        let this = self.clone();
-        self.store(from..end, spawn_blocking(move || this.size_bytes()).await?, label).await
-    }
-
-    pub(super) async fn save_from(self: &Arc<Self>, from: Offset, label: &str) -> io::Result<PathBuf> {
-        let end = self.state().log.durable_end();
-        self.store(from..end, self.survey(from, end).await?.bytes, label).await
-    }
-
-    async fn flushed_end(&self) -> Offset {
-        let end = self.state().log.log_end();
-        while !self.has_flushed(end) {
-            tokio::time::sleep(FLUSH_POLL).await;
-        }
-        end
-    }
-
-    /// Writes these offsets, which take this many bytes, into a directory whose name ends with `label`.
-    async fn store(self: &Arc<Self>, offsets: Range<Offset>, bytes: u64, label: &str) -> io::Result<PathBuf> {
-        let Range { start: from, end } = offsets;
-        // Filling the disk in each attempt would stop the producers of other topics.
-        if !self.disk.space.has_room_for(bytes) {
-            return Err(io::Error::other(format!("the disk has too little room for their {bytes} bytes")));
-        }
-        let name = self.name();
-        let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
-        // The id tells topics of the same name apart.
-        let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", self.id.topic_id);
-        let (this, root) = (self.clone(), self.disk.data_dir.join(DIRECTORY));
-        spawn_blocking(move || {
-            // An earlier file may be the only copy of other records.
-            let mut path = root.join(&name).join(format!("{from:020}.log"));
-            for number in 2.. {
-                if !path.try_exists()? {
-                    break;
-                }
-                path = root.join(format!("{name}-{number}")).join(format!("{from:020}.log"));
-            }
-            let unfinished = path.with_extension("tmp");
-            this.write(from..end, &unfinished).inspect_err(|_| _ = fs::remove_file(&unfinished))?;
-            fs::rename(unfinished, &path)?;
-            path.ancestors().skip(1).take(3).try_for_each(sync_dir).map(|()| path.clone())
-        })
-        .await?
-    }
-
-    /// Lets the log be cut, unless compaction may have removed earlier values in favour of the records that go.
-    fn prepare_cut(&self, found: Divergence) -> bool {
-        let is_compacted = self.settings().topic.cleanup.compact;
-        // The cleaner reads only closed segments, and only what is committed. The lock keeps another segment from being closed.
-        let on_disk = self.on_disk();
-        let is_closed = on_disk.segments.cleanable().iter().any(|segment| segment.end_offset > found.end);
-        let may_be_cleaned = (is_compacted && is_closed) || on_disk.cleaned_to > found.end;
-        let log = &mut self.state().log;
-        !may_be_cleaned && !log.is_incomplete() && log.epoch() == found.epoch && log.uncommit_from(found.end)
-    }
-
-    async fn survey(self: &Arc<Self>, from: Offset, end: Offset) -> io::Result<Survey> {
-        let this = self.clone();
-        spawn_blocking(move || {
-            let mut survey = Survey::default();
-            survey.is_damaged = this.salvage(from..end, &mut |header, batch| {
-                survey.bytes += batch.len() as u64;
-                survey.has_markers |= header.is_control();
-                Ok(())
-            })?;
-            Ok(survey)
-        })
-        .await?
-    }
-
-    /// Blocks.
-    fn write(self: &Arc<Self>, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
-        path.parent().map(fs::create_dir_all).transpose()?;
-        let file = File::create(path)?;
-        let mut writer = self.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
-        let is_damaged =
-            self.salvage(offsets, &mut |_, batch| match self.disk.space.admits(batch.len() as u64) {
-                true => writer.write_all(batch),
-                false => Err(io::Error::other(free_space::REFUSED)),
-            })?;
-        if is_damaged {
-            tracing::warn!(
-                partition = self.name(),
-                "some of the records that are set aside are damaged, and are left out"
+async fn set_aside_divergent(partition: &Arc<Partition>, found: Divergence) {
+    let saved = save(partition, found).await;
+    let mut assignment = partition.assignment();
+    // In another epoch, the logs are compared again.
+    let Some(assignment) =
+        assignment.as_mut().filter(|now| now.to_set_aside.is_some_and(|it| it.epoch == found.epoch))
+    else {
+        return;
+    };
+    let Saved { from, path, is_cut, has_markers } = match saved {
+        Ok(saved) => saved,
+        Err(e) => {
+            tracing::error!(
+                partition = partition.name(),
+                "after an unclean election, the records from offset {} on cannot be set aside: {e}. This replica keeps them, \
+                 and tries again. `chronik cluster recopy` replaces them by the leader's",
+                found.end
             );
+            return assignment.queues.set_aside.add_after(partition.id, RETRY_AFTER);
         }
-        writer.flush()
+    };
+    assignment.to_set_aside = None;
+    if !is_cut {
+        assignment.matched_in = Some(found.epoch);
+        let log = &mut partition.state().log;
+        if !log.is_incomplete() {
+            log.withdraw();
+        }
     }
+    tracing::warn!(
+        partition = partition.name(),
+        "after an unclean election, the leader may lack records. Those from offset {from} on are saved in {}, and {}{}",
+        path.display(),
+        if is_cut { "removed from the log" } else { "this replica is copied anew" },
+        if has_markers {
+            ". Transactions have ended in them: see `kafka-transactions find-hanging`"
+        } else {
+            ""
+        }
+    );
+    partition.take_role(assignment);
+    if let Role::Follower { follower, .. } = &mut assignment.role {
+        follower.saved_from = Some(from);
+    }
+}
+
+/// Writes all that the next step removes, unless the leader is known to have it, into a file of Kafka's format.
+async fn save(partition: &Arc<Partition>, found: Divergence) -> io::Result<Saved> {
+    let end = flushed_end(partition).await;
+    let mut survey = survey_of(partition, found.end, end).await?;
+    let this = partition.clone();
+    let is_cut = !survey.has_markers
+        && !survey.is_damaged
+        && spawn_blocking(move || prepare_cut(&this, found)).await?;
+    let from = if is_cut { found.end } else { found.common_end };
+    if from < found.end {
+        survey = survey_of(partition, from, end).await?;
+    }
+    let path = store(partition, from..end, survey.bytes, &format!("epoch-{}", found.epoch)).await?;
+    Ok(Saved { from, path, is_cut, has_markers: survey.has_markers })
+}
+
+pub(super) async fn save_whole(partition: &Arc<Partition>, label: &str) -> io::Result<PathBuf> {
+    let end = flushed_end(partition).await;
+    let from = partition.log_start();
+    let this = partition.clone();
+    store(partition, from..end, spawn_blocking(move || this.size_bytes()).await?, label).await
+}
+
+pub(super) async fn save_from(partition: &Arc<Partition>, from: Offset, label: &str) -> io::Result<PathBuf> {
+    let end = partition.state().log.durable_end();
+    store(partition, from..end, survey_of(partition, from, end).await?.bytes, label).await
+}
+
+async fn flushed_end(partition: &Partition) -> Offset {
+    let end = partition.state().log.log_end();
+    while !partition.has_flushed(end) {
+        tokio::time::sleep(FLUSH_POLL).await;
+    }
+    end
+}
+
+/// Writes these offsets, which take this many bytes, into a directory whose name ends with `label`.
+async fn store(
+    partition: &Arc<Partition>,
+    offsets: Range<Offset>,
+    bytes: u64,
+    label: &str,
+) -> io::Result<PathBuf> {
+    let Range { start: from, end } = offsets;
+    // Filling the disk in each attempt would stop the producers of other topics.
+    if !partition.disk.space.has_room_for(bytes) {
+        return Err(io::Error::other(format!("the disk has too little room for their {bytes} bytes")));
+    }
+    let name = partition.name();
+    let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
+    // The id tells topics of the same name apart.
+    let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", partition.id.topic_id);
+    let (this, root) = (partition.clone(), partition.disk.data_dir.join(DIRECTORY));
+    spawn_blocking(move || {
+        // An earlier file may be the only copy of other records.
+        let mut path = root.join(&name).join(format!("{from:020}.log"));
+        for number in 2.. {
+            if !path.try_exists()? {
+                break;
+            }
+            path = root.join(format!("{name}-{number}")).join(format!("{from:020}.log"));
+        }
+        let unfinished = path.with_extension("tmp");
+        write_intact(&this, from..end, &unfinished).inspect_err(|_| _ = fs::remove_file(&unfinished))?;
+        fs::rename(unfinished, &path)?;
+        path.ancestors().skip(1).take(3).try_for_each(sync_dir).map(|()| path.clone())
+    })
+    .await?
+}
+
+/// Lets the log be cut, unless compaction may have removed earlier values in favour of the records that go.
+fn prepare_cut(partition: &Partition, found: Divergence) -> bool {
+    let is_compacted = partition.settings().topic.cleanup.compact;
+    // The cleaner reads only closed segments, and only what is committed. The lock keeps another segment from being closed.
+    let on_disk = partition.on_disk();
+    let is_closed = on_disk.segments.cleanable().iter().any(|segment| segment.end_offset > found.end);
+    let may_be_cleaned = (is_compacted && is_closed) || on_disk.cleaned_to > found.end;
+    let log = &mut partition.state().log;
+    !may_be_cleaned && !log.is_incomplete() && log.epoch() == found.epoch && log.uncommit_from(found.end)
+}
+
+async fn survey_of(partition: &Arc<Partition>, from: Offset, end: Offset) -> io::Result<Survey> {
+    let this = partition.clone();
+    spawn_blocking(move || {
+        let mut survey = Survey::default();
+        survey.is_damaged = salvage(&this, from..end, &mut |header, batch| {
+            survey.bytes += batch.len() as u64;
+            survey.has_markers |= header.is_control();
+            Ok(())
+        })?;
+        Ok(survey)
+    })
+    .await?
+}
+
+/// Blocks.
+fn write_intact(partition: &Arc<Partition>, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
+    path.parent().map(fs::create_dir_all).transpose()?;
+    let file = File::create(path)?;
+    let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
+    let is_damaged =
+        salvage(partition, offsets, &mut |_, batch| match partition.disk.space.admits(batch.len() as u64) {
+            true => writer.write_all(batch),
+            false => Err(io::Error::other(free_space::REFUSED)),
+        })?;
+    if is_damaged {
+        tracing::warn!(
+            partition = partition.name(),
+            "some of the records that are set aside are damaged, and are left out"
+        );
+    }
+    writer.flush()
 }

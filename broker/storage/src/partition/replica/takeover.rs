@@ -11,6 +11,7 @@ use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
 use chronik_protocol::record_batch::EndMarker;
 
+use super::set_aside::save_whole;
 use super::{Assignment, Role, answer};
 use crate::clock::now_ms;
 use crate::partition::disk::free_space;
@@ -22,45 +23,45 @@ fn stale() -> io::Error {
     io::Error::new(io::ErrorKind::Interrupted, "the partition has changed meanwhile")
 }
 
+/// The steps by which the replica that was elected in `epoch` continues at the end of the tier.
+#[derive(Clone, Copy)]
+pub struct Takeover<'a> {
+    partition: &'a Arc<Partition>,
+    epoch: LeaderEpoch,
+}
+
 impl Partition {
+    pub fn takeover(self: &Arc<Self>, epoch: LeaderEpoch) -> Takeover<'_> {
+        Takeover { partition: self, epoch }
+    }
+
     /// Whether this replica is elected in `epoch`, and can begin to take the tier's records over.
     pub fn awaits_tier_in(&self, epoch: LeaderEpoch) -> bool {
-        self.elected(epoch).is_ok_and(|(_, state)| state.log.awaits_tier())
+        lock_if_elected(self, epoch).is_ok_and(|(_, state)| state.log.awaits_tier())
     }
 
     /// [`chronik_core::log::PartitionLog::differs_from_tier`]
     pub fn differs_from_tier(&self) -> bool {
         self.state().log.differs_from_tier()
     }
+}
 
-    fn elected(
-        &self,
-        epoch: LeaderEpoch,
-    ) -> io::Result<(MutexGuard<'_, Option<Assignment>>, MutexGuard<'_, State>)> {
-        let (assignment, state) = (self.assignment(), self.state());
-        let is_elected = assignment
-            .as_ref()
-            .is_some_and(|it| (it.image.leader, it.image.leader_epoch) == (it.queues.me, epoch));
-        let log = &state.log;
-        let is_idle = state.closed().is_none() && log.leading().is_none() && !log.is_truncating();
-        (is_elected && is_idle).then_some((assignment, state)).ok_or_else(stale)
-    }
-
+impl Takeover<'_> {
     /// Sets all records aside, unless the tier, whose state at its end is `tiered`, has them, too.
     ///
     /// # Errors
     /// If they cannot be saved.
-    pub async fn save_if_divergent(self: &Arc<Self>, tiered: &StartState, end: Offset) -> io::Result<()> {
+    pub async fn save_if_divergent(self, tiered: &StartState, end: Offset) -> io::Result<()> {
         let (label, is_divergent) = {
-            let log = &self.state().log;
+            let log = &self.partition.state().log;
             let theirs = tiered.epochs.iter().rfind(|start| start.start_offset < log.log_end());
             let is_prefix = log.log_end() <= end && theirs.map(|start| start.epoch) == log.last_epoch();
             (format!("epoch-{}", log.epoch()), log.log_start() < log.log_end() && !is_prefix)
         };
         if is_divergent {
-            let path = self.save_whole(&label).await?;
+            let path = save_whole(self.partition, &label).await?;
             tracing::warn!(
-                partition = self.name(),
+                partition = self.partition.name(),
                 "this replica has other records than the tier. All are saved in {}",
                 path.display()
             );
@@ -71,17 +72,12 @@ impl Partition {
     /// Replaces the log by an empty one that begins at `offset`, and waits until a checkpoint says so.
     ///
     /// # Errors
-    /// If this replica is not elected in `epoch` any more, or the state cannot be read.
-    pub async fn restart_at(
-        self: &Arc<Self>,
-        epoch: LeaderEpoch,
-        offset: Offset,
-        start: &StartState,
-    ) -> io::Result<()> {
+    /// If this replica is not the elected leader any more, or the state cannot be read.
+    pub async fn restart_at(self, offset: Offset, start: &StartState) -> io::Result<()> {
         {
-            let (_assignment, mut state) = self.elected(epoch)?;
+            let (_assignment, mut state) = lock_if_elected(self.partition, self.epoch)?;
             state.log.replace_at(offset, start, now_ms()).map_err(io::Error::other)?;
-            self.submit(EntryKind::Truncate, offset..offset, state.log.epoch(), 0, Bytes::new());
+            self.partition.submit(EntryKind::Truncate, offset..offset, state.log.epoch(), 0, Bytes::new());
         }
         self.wait_while(|state| state.log.awaits_replacement() || state.log.is_truncating()).await;
         Ok(())
@@ -90,15 +86,15 @@ impl Partition {
     /// Appends batches of the tier, and waits until they are flushed.
     ///
     /// # Errors
-    /// As [`Partition::restart_at`], and if the disk is full.
-    pub async fn append_downloaded(self: &Arc<Self>, epoch: LeaderEpoch, batches: Bytes) -> io::Result<()> {
-        if !self.disk.space.admits(batches.len() as u64) {
+    /// As [`Takeover::restart_at`], and if the disk is full.
+    pub async fn append_downloaded(self, batches: Bytes) -> io::Result<()> {
+        if !self.partition.disk.space.admits(batches.len() as u64) {
             return Err(io::Error::other(free_space::REFUSED));
         }
         {
-            let (_assignment, mut state) = self.elected(epoch)?;
+            let (_assignment, mut state) = lock_if_elected(self.partition, self.epoch)?;
             let entries = state.replicate(&batches, now_ms()).map_err(io::Error::other)?;
-            self.submit_all(&batches, &entries);
+            self.partition.submit_all(&batches, &entries);
             let end = state.log.log_end();
             state.set_commit_limit(end, answer);
         }
@@ -106,48 +102,43 @@ impl Partition {
         Ok(())
     }
 
-    async fn wait_while(&self, is_busy: impl Fn(&State) -> bool) {
-        while Some(self.state()).is_some_and(|state| state.closed().is_none() && is_busy(&state)) {
+    async fn wait_while(self, is_busy: impl Fn(&State) -> bool) {
+        while Some(self.partition.state()).is_some_and(|state| state.closed().is_none() && is_busy(&state)) {
             tokio::time::sleep(POLL).await;
         }
     }
 
     /// Begins to lead, if the log ends no earlier than the tier. Transactions that are decided there and still open here get their markers
     /// first. `commits` tells the outcome by the producer.
-    pub fn lead_after_tier(self: &Arc<Self>, epoch: LeaderEpoch, commits: impl Fn(ProducerId) -> bool) {
-        let Ok((mut assignment, mut state)) = self.elected(epoch) else { return };
+    pub fn lead_after_tier(self, commits: impl Fn(ProducerId) -> bool) {
+        let Ok((mut assignment, mut state)) = lock_if_elected(self.partition, self.epoch) else { return };
         let Some(assignment) = assignment.as_mut().filter(|it| it.successor.is_none()) else { return };
         if state.log.awaits_tier() && !state.log.differs_from_tier() {
             let Ok(role) = Role::lead(&mut state, &assignment.image, assignment.min_in_sync) else { return };
-            (assignment.role, assignment.matched_in) = (role, Some(epoch));
+            (assignment.role, assignment.matched_in) = (role, Some(self.epoch));
             assignment.subscribers = assignment.queues.followers_of(&assignment.image);
             let markers = state.log.abort_markers(state.log.tier().map_or(0, |tier| tier.end()));
-            self.append_markers(
+            self.partition.append_markers(
                 &mut state,
                 markers.into_iter().map(|it| EndMarker { commit: commits(it.producer_id), ..it }),
             );
-            self.abort_copied_transactions(&mut state);
+            self.partition.abort_copied_transactions(&mut state);
         }
         drop(state);
-        self.take_role(assignment);
+        self.partition.take_role(assignment);
     }
+}
 
-    /// The state of a log that leads, or was found to match its leader's. Any other may have records that the tier lacks.
-    pub(crate) fn state_if_matched(&self) -> Option<MutexGuard<'_, State>> {
-        let (assignment, state) = (self.assignment(), self.state());
-        let has_matched = assignment.as_ref().is_some_and(|it| it.matched_in == Some(it.image.leader_epoch));
-        let log = &state.log;
-        let is_steady = !log.is_incomplete() && !log.is_truncating() && !log.awaits_replacement();
-        (is_steady && (log.leading().is_some() || has_matched)).then_some(state)
-    }
-
-    /// From where all replicas have the records, as far as this one knows as their leader.
-    pub fn common_start(&self) -> Offset {
-        let assignment = self.assignment();
-        let of_others = match assignment.as_ref().map(|assignment| &assignment.role) {
-            Some(Role::Leader { leader, .. }) => leader.highest_start(),
-            _ => 0,
-        };
-        self.state().next_start().max(of_others)
-    }
+/// Locks role and state, if this replica is the elected leader in `epoch`, and neither leads nor truncates its log.
+fn lock_if_elected(
+    partition: &Partition,
+    epoch: LeaderEpoch,
+) -> io::Result<(MutexGuard<'_, Option<Assignment>>, MutexGuard<'_, State>)> {
+    let (assignment, state) = (partition.assignment(), partition.state());
+    let is_elected = assignment
+        .as_ref()
+        .is_some_and(|it| (it.image.leader, it.image.leader_epoch) == (it.queues.me, epoch));
+    let log = &state.log;
+    let is_idle = state.closed().is_none() && log.leading().is_none() && !log.is_truncating();
+    (is_elected && is_idle).then_some((assignment, state)).ok_or_else(stale)
 }

@@ -1,3 +1,5 @@
+use chronik_core::feature_level::INTEGRITY_LEVEL;
+use chronik_core::replication::{Answer, Fetch, FetchResult};
 use chronik_protocol::ids::PartitionEpoch;
 use chronik_protocol::record_batch::BatchBuilder;
 
@@ -255,7 +257,7 @@ fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leade
             let to = partition.next_fetch(LEADER, true).unwrap();
             let found = FetchResult::Deleted { begins: 0, restart: None };
             partition.fetch_answered(Answer { to, found }).unwrap();
-            storage.runtime.block_on(partition.set_aside());
+            storage.runtime.block_on(set_aside_pending(&partition));
             storage.settle();
             storage.checkpoint(false).unwrap();
         }
@@ -288,7 +290,7 @@ fn a_replica_with_unreadable_records_in_the_wal_is_copied_anew_before_that_is_fu
 #[test]
 fn a_file_that_was_set_aside_is_not_replaced() {
     let (storage, partition, _) = damaged_after_unclean_election();
-    (0..2).for_each(|_| _ = storage.runtime.block_on(partition.save_whole("same")).unwrap());
+    (0..2).for_each(|_| _ = storage.runtime.block_on(set_aside::save_whole(&partition, "same")).unwrap());
     assert_eq!(set_aside_values(&partition).concat(), "acdeacde");
 }
 
@@ -300,7 +302,7 @@ fn a_damaged_replica_that_moves_away_is_kept_until_its_intact_records_are_saved(
         partition.disk.fill(is_full);
         partition.disk.space.check_now();
         partition.moved_away(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image);
-        storage.runtime.block_on(partition.set_aside());
+        storage.runtime.block_on(set_aside_pending(&partition));
         storage.settle();
         storage.checkpoint(false).unwrap();
         assert_eq!(partition.state().log.log_end(), log_end);

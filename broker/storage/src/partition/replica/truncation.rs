@@ -11,82 +11,78 @@ use super::answer;
 use crate::partition::{OnDisk, Partition};
 use crate::wal::LoggedRun;
 
-impl Partition {
-    /// A `Truncate` entry is durable. The segment writer calls this, so that no segment is written at the same time. Returns
-    /// whether log and segments were cut. If it cannot be verified where, the replica is copied anew instead.
-    pub(crate) fn truncate(&self, run: LoggedRun) -> bool {
-        let end = run.item.first;
-        let cut = self.cut(&mut self.on_disk(), run);
-        cut.unwrap_or_else(|e| {
-            self.give_up(format!("its log cannot be truncated at offset {end}: {e}"));
-            false
-        })
-    }
+/// A `Truncate` entry is durable. The segment writer calls this, so that no segment is written at the same time. Returns
+/// whether log and segments were cut. If it cannot be verified where, the replica is copied anew instead.
+pub(crate) fn truncate(partition: &Partition, run: LoggedRun) -> bool {
+    let end = run.item.first;
+    let is_cut = cut(partition, &mut partition.on_disk(), run);
+    is_cut.unwrap_or_else(|e| {
+        partition.give_up(format!("its log cannot be truncated at offset {end}: {e}"));
+        false
+    })
+}
 
-    fn cut(&self, on_disk: &mut OnDisk, LoggedRun { item, position, bytes }: LoggedRun) -> io::Result<bool> {
-        let keeps_a_part = self.state().log.is_cut_by(item.first, item.leader_epoch);
-        let mut kept_bytes = None;
-        if keeps_a_part {
-            self.verify_cut_in_wal(item.first)?;
-            let mut cut = on_disk.segments.find_cut(item.first);
-            plant!(CutAtDamage => cut = cut.or(Ok(Some(0))));
-            kept_bytes = cut?;
-        }
-        let effect = self.change(|state| state.durable(&item, position, bytes, answer));
-        if effect.map_err(io::Error::other)? != Effect::Truncated {
-            return Ok(false);
-        }
-        let (end, is_replaced, producers) = {
-            let log = &self.state().log;
-            (log.log_end(), log.is_being_replaced(), log.producers().clone())
-        };
-        let kept_end = if is_replaced { 0 } else { end };
-        on_disk.segments.cut(kept_end, kept_bytes);
-        if is_replaced || on_disk.producers.end_offset() > end {
-            on_disk.producers = producers;
-        }
-        on_disk.cleaned_to = on_disk.cleaned_to.min(kept_end);
-        Ok(true)
+fn cut(
+    partition: &Partition,
+    on_disk: &mut OnDisk,
+    LoggedRun { item, position, bytes }: LoggedRun,
+) -> io::Result<bool> {
+    let keeps_a_part = partition.state().log.is_cut_by(item.first, item.leader_epoch);
+    let mut kept_bytes = None;
+    if keeps_a_part {
+        verify_cut_in_wal(partition, item.first)?;
+        let mut cut = on_disk.segments.find_cut(item.first);
+        plant!(CutAtDamage => cut = cut.or(Ok(Some(0))));
+        kept_bytes = cut?;
     }
+    let effect = partition.change(|state| state.durable(&item, position, bytes, answer));
+    if effect.map_err(io::Error::other)? != Effect::Truncated {
+        return Ok(false);
+    }
+    let (end, is_replaced, producers) = {
+        let log = &partition.state().log;
+        (log.log_end(), log.is_being_replaced(), log.producers().clone())
+    };
+    let kept_end = if is_replaced { 0 } else { end };
+    on_disk.segments.cut(kept_end, kept_bytes);
+    if is_replaced || on_disk.producers.end_offset() > end {
+        on_disk.producers = producers;
+    }
+    on_disk.cleaned_to = on_disk.cleaned_to.min(kept_end);
+    Ok(true)
+}
 
-    /// Checks that a batch ends at `end`, if that is within a run that is still read from memory or the write-ahead log.
-    fn verify_cut_in_wal(&self, end: Offset) -> io::Result<()> {
-        let (run, segment_end) = {
-            let log = &self.state().log;
-            (log.tail().find(end).filter(|run| run.base_offset < end).cloned(), log.segment_end())
-        };
-        let bytes = match run {
-            Some(run) if run.bytes.is_some() => run.bytes,
-            Some(run) if run.last_offset >= segment_end => self.read_span(run.span)?,
-            _ => return Ok(()),
-        };
-        let bytes = bytes.unwrap_or_default();
-        match Batches::new(&bytes, Crc::Skip).flatten().any(|(header, _)| header.next_offset() == end) {
-            true => Ok(()),
-            false => Err(io::Error::other("no batch ends there")),
-        }
+/// Checks that a batch ends at `end`, if that is within a run that is still read from memory or the write-ahead log.
+fn verify_cut_in_wal(partition: &Partition, end: Offset) -> io::Result<()> {
+    let (run, segment_end) = {
+        let log = &partition.state().log;
+        (log.tail().find(end).filter(|run| run.base_offset < end).cloned(), log.segment_end())
+    };
+    let bytes = match run {
+        Some(run) if run.bytes.is_some() => run.bytes,
+        Some(run) if run.last_offset >= segment_end => partition.read_span(run.span)?,
+        _ => return Ok(()),
+    };
+    let bytes = bytes.unwrap_or_default();
+    match Batches::new(&bytes, Crc::Skip).flatten().any(|(header, _)| header.next_offset() == end) {
+        true => Ok(()),
+        false => Err(io::Error::other("no batch ends there")),
     }
+}
 
-    /// A checkpoint with this [`truncated_at`](chronik_core::log::PartitionLog::truncated_at) is durable. It may complete a
-    /// truncation.
-    pub(crate) fn checkpointed(&self, truncated_at: WalPosition) -> io::Result<()> {
-        let is_complete = {
-            let state = self.state();
-            state.log.is_truncating() && state.log.truncated_at() == truncated_at
-        };
-        if !is_complete {
-            return Ok(());
-        }
-        // Files with the same names may be created from here on.
-        self.on_disk().segments.remove_cut(&|path| self.disk.discard_file(path))?;
-        self.state().checkpointed(truncated_at);
-        self.take_role_again();
-        Ok(())
+/// A checkpoint with this [`truncated_at`](chronik_core::log::PartitionLog::truncated_at) is durable. It may complete a
+/// truncation.
+pub(crate) fn complete(partition: &Partition, truncated_at: WalPosition) -> io::Result<()> {
+    let is_complete = {
+        let state = partition.state();
+        state.log.is_truncating() && state.log.truncated_at() == truncated_at
+    };
+    if !is_complete {
+        return Ok(());
     }
-
-    pub(super) fn take_role_again(&self) {
-        if let Some(assignment) = self.assignment().as_mut() {
-            self.take_role(assignment);
-        }
-    }
+    // Files with the same names may be created from here on.
+    partition.on_disk().segments.remove_cut(&|path| partition.disk.discard_file(path))?;
+    partition.state().checkpointed(truncated_at);
+    partition.take_role_again();
+    Ok(())
 }

@@ -12,6 +12,7 @@ use chronik_protocol::ids::{BrokerId, Offset};
 use thiserror::Error;
 
 use super::Assignment;
+use super::set_aside::save_from;
 use crate::partition::{Partition, State};
 
 /// Why a replica is not copied anew.
@@ -87,7 +88,7 @@ impl Partition {
 
     /// The intact records after the damage may have been acknowledged, with `acks=1`.
     async fn save_and_give_up(self: Arc<Self>, from: Offset, why: String) {
-        match self.save_from(from, "uncommitted").await {
+        match save_from(&self, from, "uncommitted").await {
             Ok(path) => {
                 self.give_up(format!("{why}. The intact ones from there on are saved in {}", path.display()))
             }

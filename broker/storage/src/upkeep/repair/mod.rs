@@ -1,7 +1,7 @@
 //! Repairs damaged segments with the records of other replicas or of the tier, while the partition is served and stays in sync.
 //!
 //! A read, the cleaner or the scrub reports a partition. Its suspect segments are verified, and the damaged ones are
-//! [rewritten](rewrite) with [what other replicas send](source). One partition is repaired at a time.
+//! [rewritten](rewrite) with batches from a [`Source`]. One partition is repaired at a time.
 
 mod rewrite;
 

@@ -32,7 +32,7 @@ const CHECK_EVERY_BYTES: u64 = 4 << 20;
 
 type EachBatch<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
 
-/// One attempt to repair a segment. The caller has the [claim](super::Claim).
+/// One attempt to repair a segment. The caller has the [claim](crate::partition::Claim).
 pub struct Rewrite<'a> {
     partition: &'a Partition,
     metrics: &'a ScrubMetrics,

@@ -17,7 +17,7 @@ struct Uploaded<'a> {
 }
 
 /// Begins to free the [missing headroom](crate::partition::disk::free_space::FreeSpace::missing_headroom). Blocks.
-pub(crate) fn evict(disk: &Disk, partitions: &PartitionMap) {
+pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
     if disk.space.missing_headroom() == 0
         || !disk.tier().is_some_and(|tier| tier.is_verified())
         || disk.trash.is_busy() && !disk.space.is_short()
@@ -26,7 +26,7 @@ pub(crate) fn evict(disk: &Disk, partitions: &PartitionMap) {
     }
     disk.space.check_now();
     let (all, mut missing, mut evicted) = (partitions.load(), disk.space.missing_headroom(), 0);
-    let mut segments = Vec::from_iter(all.values().flat_map(Partition::uploaded_segments));
+    let mut segments = Vec::from_iter(all.values().flat_map(uploaded_segments));
     segments.sort_by_key(|it| (it.written_ms, it.partition.id, it.end));
     // Those of an earlier call count until a checkpoint has released them.
     for Uploaded { partition, end, bytes, .. } in segments {
@@ -35,7 +35,7 @@ pub(crate) fn evict(disk: &Disk, partitions: &PartitionMap) {
         }
         missing = missing.saturating_sub(bytes);
         let Some(mut state) = partition.state_if_matched() else { continue };
-        if Some(end) <= partition.evictable_end(&state)
+        if Some(end) <= evictable_end(partition, &state)
             && partition.begin_deletion(&mut state, end) == Ok(true)
         {
             evicted += bytes;
@@ -46,26 +46,24 @@ pub(crate) fn evict(disk: &Disk, partitions: &PartitionMap) {
     }
 }
 
-impl Partition {
-    fn evictable_end(&self, state: &State) -> Option<Offset> {
-        let page = state.log.tier()?.readable().filter(|_| !self.settings().topic.tier.is_turned_off)?;
-        state.closed().is_none().then(|| page.extent.end.min(state.log.high_watermark()))
-    }
+fn evictable_end(partition: &Partition, state: &State) -> Option<Offset> {
+    let page = state.log.tier()?.readable().filter(|_| !partition.settings().topic.tier.is_turned_off)?;
+    state.closed().is_none().then(|| page.extent.end.min(state.log.high_watermark()))
+}
 
-    /// Also closes the only segment if a part of it is uploaded, so that all of it will be.
-    fn uploaded_segments(self: &Arc<Self>) -> Vec<Uploaded<'_>> {
-        let Some(limit) = self.state_if_matched().and_then(|state| self.evictable_end(&state)) else {
-            return Vec::new();
-        };
-        let segments = &mut self.on_disk().segments;
-        if segments.active_base().is_some_and(|base| base < limit) && segments.closed().is_empty() {
-            segments.seal();
-        }
-        let mut written_ms = i64::MIN;
-        let uploaded = segments.states().into_iter().take_while(|it| it.end_offset <= limit).map(|it| {
-            written_ms = written_ms.max(it.written_ms);
-            Uploaded { partition: self, written_ms, end: it.end_offset, bytes: it.bytes }
-        });
-        uploaded.collect()
+/// Also closes the only segment if a part of it is uploaded, so that all of it will be.
+fn uploaded_segments(partition: &Arc<Partition>) -> Vec<Uploaded<'_>> {
+    let Some(limit) = partition.state_if_matched().and_then(|state| evictable_end(partition, &state)) else {
+        return Vec::new();
+    };
+    let segments = &mut partition.on_disk().segments;
+    if segments.active_base().is_some_and(|base| base < limit) && segments.closed().is_empty() {
+        segments.seal();
     }
+    let mut written_ms = i64::MIN;
+    let uploaded = segments.states().into_iter().take_while(|it| it.end_offset <= limit).map(|it| {
+        written_ms = written_ms.max(it.written_ms);
+        Uploaded { partition, written_ms, end: it.end_offset, bytes: it.bytes }
+    });
+    uploaded.collect()
 }

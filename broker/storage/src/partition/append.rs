@@ -1,0 +1,206 @@
+//! Appends a batch on the leader: assigns its offsets, and submits it to the write-ahead log. [`super::durability`] continues
+//! when it is flushed.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::{Bytes, BytesMut};
+use chronik_core::log::{Appended, Until};
+use chronik_core::plant;
+use chronik_core::wal::commit::ENTRY_BYTES_MAX;
+use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{
+    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced, patch_base,
+};
+
+use super::disk::free_space;
+use super::waiting::Confirmation;
+use super::{Accepted, Acknowledge, Partition, Refused, State, check_open};
+use crate::wal::Entry;
+
+/// The free disk space that an append requires.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequiredSpace {
+    /// `chronik.disk.reserve.bytes`
+    Reserve,
+    None,
+}
+
+impl Partition {
+    /// Assigns offsets to a validated batch and submits it to the write-ahead log. The caller must have reserved room for it
+    /// in the queues. With `until`, the result says when the batch is that far.
+    pub fn append(
+        self: &Arc<Self>,
+        batch: &BatchSummary,
+        body: Bytes,
+        profile: usize,
+        until: Option<Until>,
+        now_ms: i64,
+    ) -> Result<Accepted, Refused> {
+        self.append_checked(batch, body, profile, until, now_ms, RequiredSpace::Reserve)
+    }
+
+    /// Appends a batch that the broker itself writes to an internal topic. It may use the reserved disk space, and is
+    /// acknowledged only when it is committed, whatever the profile says.
+    ///
+    /// # Errors
+    /// As [`Partition::append`].
+    pub fn append_own(self: &Arc<Self>, body: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {
+        let batch = check_own(&body, now_ms)?;
+        if body.len() as u64 > ENTRY_BYTES_MAX {
+            return Err(Refused::TooLarge);
+        }
+        if !batch.header.is_control() && self.disk.is_exhausted() {
+            return Err(Refused::Storage(free_space::EXHAUSTED.to_string()));
+        }
+        let profile = self.settings().profile.clone();
+        let room =
+            self.room_for_own(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
+        let until = Some(Until::Committed);
+        let accepted =
+            self.append_checked(&batch, body, profile.index, until, now_ms, RequiredSpace::None)?;
+        if accepted.queued {
+            room.queued();
+        }
+        match accepted.acknowledge {
+            Acknowledge::When(committed) => Ok(committed),
+            Acknowledge::Now => {
+                Err(Refused::Storage("the batch was acknowledged before it was committed".to_string()))
+            }
+        }
+    }
+
+    /// Must be called without the lock, since it may ask the file system.
+    pub(super) fn check_space_for(&self, bytes: u64) -> Result<(), Refused> {
+        if !self.disk.space.admits(bytes) {
+            return Err(Refused::Storage(free_space::REFUSED.to_string()));
+        }
+        if self.has_full_replica.load(Ordering::Relaxed) {
+            return Err(Refused::Storage(format!(
+                "on a replica that min.insync.replicas needs, {}",
+                free_space::REFUSED
+            )));
+        }
+        Ok(())
+    }
+
+    fn append_checked(
+        self: &Arc<Self>,
+        batch: &BatchSummary,
+        body: Bytes,
+        profile: usize,
+        mut until: Option<Until>,
+        now_ms: i64,
+        required_space: RequiredSpace,
+    ) -> Result<Accepted, Refused> {
+        if required_space == RequiredSpace::Reserve {
+            self.check_space_for(body.len() as u64)?;
+        }
+        let mut body = stamped(batch, body)?;
+        // Followers get it before the write-ahead log has made its copy.
+        let ahead = self.acknowledges_early.load(Ordering::Relaxed).then(|| BytesMut::from(&body[..]));
+        let mut state = self.state();
+        check_writable(&state)?;
+        let log_start = state.log.first_offset();
+        let wait_for = |state: &mut State, last_offset, until: Option<Until>| {
+            let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
+                return Acknowledge::Now;
+            };
+            let for_others = until != Until::Durable && state.log.has_other_replicas();
+            let (waiter, waiting) = Confirmation::begin(for_others);
+            state.wait(last_offset, until, waiter);
+            Acknowledge::When(waiting)
+        };
+        match state.append(batch, now_ms)? {
+            Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
+                plant!(DuplicatesNotCommitted => until = Some(Until::Durable));
+                plant!(AnswerDuplicatesEarly => until = None);
+                let acknowledge = wait_for(&mut state, last_offset, until);
+                Ok(Accepted {
+                    base_offset,
+                    append_time_ms,
+                    log_start,
+                    acknowledge,
+                    queued: false,
+                    original_crc: crc.0,
+                })
+            }
+            Appended::New { base_offset, last_offset, leader_epoch, append_time_ms } => {
+                let acknowledge = wait_for(&mut state, last_offset, until);
+                let is_sent_ahead = ahead.is_some();
+                if let Some(mut copy) = ahead
+                    && patch_base(&mut copy, base_offset, leader_epoch).is_ok()
+                {
+                    body = copy.freeze();
+                    state.log.send_ahead(base_offset, body.clone());
+                }
+                // Submit while the lock is held, so that entries are in the order of their offsets.
+                self.disk.wal.submit(Entry {
+                    kind: EntryKind::Append,
+                    tp: self.id,
+                    first: base_offset,
+                    last: last_offset,
+                    leader_epoch,
+                    records: batch.record_count as u32,
+                    patch: true,
+                    body,
+                    profile,
+                    client: self.clone(),
+                });
+                drop(state);
+                if is_sent_ahead {
+                    self.notify_subscribers();
+                }
+                Ok(Accepted {
+                    base_offset,
+                    append_time_ms,
+                    log_start,
+                    acknowledge,
+                    queued: true,
+                    original_crc: None,
+                })
+            }
+        }
+    }
+
+    /// The result resolves when the records below `end`, which were acknowledged, are committed. `None` if they already are.
+    pub fn until_committed(&self, end: Offset) -> Option<Confirmation> {
+        let mut state = self.state();
+        let last_offset = end.min(state.log.acknowledged_end()).saturating_sub(1);
+        (!state.has_reached(last_offset, Until::Committed)).then(|| {
+            let (waiter, committed) = Confirmation::begin(true);
+            state.wait(last_offset, Until::Committed, waiter);
+            committed
+        })
+    }
+}
+
+pub(super) fn check_writable(state: &State) -> Result<(), Refused> {
+    check_open(state, Refused::Deleted, Refused::Storage)
+}
+
+/// Validates a batch that the broker itself writes.
+pub(crate) fn check_own(batch: &[u8], now_ms: i64) -> Result<BatchSummary, Refused> {
+    let limits = BatchLimits {
+        max_message_bytes: usize::MAX,
+        before_max_ms: i64::MAX,
+        after_max_ms: i64::MAX,
+        timestamp_type: TimestampType::CreateTime,
+        now_ms,
+        needs_keys: true,
+        origin: Origin::Coordinator,
+    };
+    check_produced(batch, &limits).map_err(|e| Refused::Storage(e.to_string()))
+}
+
+/// Sets the batch's timestamp if the broker has to (LogAppendTime), which requires a copy. Offset and leader epoch are set
+/// later, in the copy that the write-ahead log makes.
+fn stamped(batch: &BatchSummary, body: Bytes) -> Result<Bytes, Refused> {
+    if batch.stamp == Stamp::Keep {
+        return Ok(body);
+    }
+    let mut copy = BytesMut::from(&body[..]);
+    batch.patch(&mut copy, 0, LeaderEpoch(-1)).map_err(|e| Refused::Storage(e.to_string()))?;
+    Ok(copy.freeze())
+}

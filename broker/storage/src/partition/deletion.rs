@@ -1,0 +1,64 @@
+//! Advances the log start offset, for DeleteRecords and retention.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+
+use super::waiting::Confirmation;
+use super::{DeleteRefused, Partition, State, check_open};
+use crate::wal::Entry;
+
+impl Partition {
+    /// Deletes all records below `offset` (DeleteRecords). The result resolves when that is committed, like a record. `None` if
+    /// it already is.
+    ///
+    /// # Errors
+    /// As [`Partition::begin_deletion`].
+    pub fn delete_before(self: &Arc<Self>, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
+        let mut state = self.state();
+        if (state.log.deletable_end(self.settings().topic.tier.is_enabled)..state.log.high_watermark())
+            .contains(&offset.saturating_sub(1))
+        {
+            // The tier was turned on after the client's request began. It asks again.
+            return Err(DeleteRefused::NotHere);
+        }
+        self.begin_deletion(&mut state, offset)?;
+        if state.committed_start() >= offset {
+            return Ok(None);
+        }
+        let (waiter, deleted) = Confirmation::begin(state.log.has_other_replicas());
+        state.wait_for_deletion(offset, waiter);
+        Ok(Some(deleted))
+    }
+
+    /// Deletes all records below `offset` on this broker. The new log start takes effect when it is durable in the write-ahead
+    /// log. False if the log already starts at or after `offset`, or is about to.
+    ///
+    /// # Errors
+    /// When `offset` is beyond the high watermark, or the partition is not served.
+    pub(crate) fn begin_deletion(
+        self: &Arc<Self>,
+        state: &mut State,
+        offset: Offset,
+    ) -> Result<bool, DeleteRefused> {
+        check_open(state, DeleteRefused::NotHere, DeleteRefused::Storage)?;
+        if !state.delete_before(offset).map_err(|_| DeleteRefused::OutOfRange)? {
+            return Ok(false);
+        }
+        self.disk.wal.submit(Entry {
+            kind: EntryKind::LogStart,
+            tp: self.id,
+            first: offset,
+            last: offset,
+            leader_epoch: LeaderEpoch(-1),
+            records: 0,
+            patch: false,
+            body: Bytes::new(),
+            profile: self.settings().profile.index,
+            client: self.clone(),
+        });
+        Ok(true)
+    }
+}

@@ -1,0 +1,58 @@
+//! Where a record becomes durable: the WAL thread reports each flushed run to its partition, which acknowledges the requests
+//! that wait for it, and wakes consumers and other replicas.
+
+use std::sync::Arc;
+
+use chronik_core::log::{Closed, Effect};
+use chronik_core::wal::format::EntryKind;
+
+use super::Partition;
+use super::waiting::Waiter;
+use crate::wal::{LoggedRun, WalClient};
+
+impl WalClient for Partition {
+    fn sealed(&self, run: LoggedRun) {
+        let is_sent = self.state().sealed(&run.item, run.position, run.bytes);
+        if is_sent {
+            self.notify_subscribers();
+        }
+    }
+
+    fn durable(self: Arc<Self>, run: LoggedRun) {
+        if run.item.kind == EntryKind::Truncate {
+            return self.disk.work.request(|tasks| tasks.truncations.push((self.clone(), run)));
+        }
+        let LoggedRun { item, position, bytes } = run;
+        let len = bytes.len();
+        // Sending fails if the request was cancelled.
+        let answer = |waiter: Waiter| _ = waiter.send(Ok(()));
+        let (effect, has_other_replicas) = self
+            .change(|state| (state.durable(&item, position, bytes, answer), state.log.has_other_replicas()));
+        match effect {
+            Ok(Effect::Records) => {
+                self.listeners.wake();
+                if has_other_replicas {
+                    self.notify_subscribers();
+                }
+                self.disk.cached(&self, item.last, len);
+                self.list();
+            }
+            Ok(Effect::LogStart) => {
+                self.listeners.wake();
+                if has_other_replicas {
+                    // Followers delete the same, and a leader must know which of them has what.
+                    self.notify_subscribers();
+                }
+                // Files whose records are all deleted are removed after the next checkpoint. Their space may be needed soon.
+                self.disk.work.request(|tasks| tasks.checkpoint_soon = true);
+            }
+            Ok(Effect::None | Effect::Truncated) => {}
+            // The entry was made from this very log, so its state can no longer be trusted. A restart rebuilds it from the disk.
+            Err(e) => panic!("a durable WAL entry does not match the log of {}: {e}", self.name()),
+        }
+    }
+
+    fn failed(self: Arc<Self>) {
+        self.close(Closed::Failed);
+    }
+}

@@ -1,0 +1,262 @@
+//! The follower's side of replication: builds fetch requests, and applies the leader's answers to the log.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
+use chronik_core::internal_topics::INTERNAL_TOPICS;
+use chronik_core::log::Closed;
+use chronik_core::plant;
+use chronik_core::replication::{
+    Answer, Fetch, FetchResult, FollowError, Follower, RestartReason, Step, Window,
+};
+use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::{BrokerId, Offset};
+use chronik_protocol::record_batch::{Batches, Crc};
+
+use super::set_aside::{Divergence, may_have_lost_records};
+use super::{Assignment, Role, answer, is_flushed};
+use crate::clock::now_ms;
+use crate::partition::disk::free_space;
+use crate::partition::{Partition, State};
+
+/// What a follower did with its leader's answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Appended {
+    /// Records are being written. The partition is queued for its fetcher when they are flushed.
+    Records,
+    /// There were no records to wait for, or this replica has caught up.
+    NothingToWaitFor,
+    /// The answer does not continue this log. The follower has to ask again, when there is news.
+    Mismatch,
+}
+
+/// Why a follower does not append what its leader has sent.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AppendRefused {
+    #[error("{}", free_space::REFUSED)]
+    NoSpace,
+    #[error(transparent)]
+    Invalid(#[from] chronik_core::log::ReplicationError),
+}
+
+impl Partition {
+    /// What to ask the leader, if that is `leader`, and if this replica [is behind](Self::is_behind), or is not. `None` while
+    /// records are being removed or, if it is behind, written: the partition is queued for its fetcher afterwards.
+    pub fn next_fetch(&self, leader: BrokerId, behind: bool) -> Option<Fetch> {
+        let mut assignment = self.assignment();
+        let Assignment { image, role: Role::Follower { follower, is_behind }, .. } = assignment.as_mut()?
+        else {
+            return None;
+        };
+        let state = self.state();
+        let is_ready = (image.leader, *is_behind) == (leader, behind) && state.can_follow();
+        // The flush of a log that is to be replaced may wait for the WAL files that this log holds.
+        if is_ready && (!behind || is_flushed(&state) || state.log.is_incomplete()) {
+            follower.next(&state.log)
+        } else {
+            None
+        }
+    }
+
+    /// Whether everything below `end` is flushed, or does not exist any more.
+    pub fn has_flushed(&self, end: Offset) -> bool {
+        let state = self.state();
+        state.closed().is_some() || state.log.durable_end() >= end.min(state.log.log_end())
+    }
+
+    /// How many bytes a follower takes beyond its window before it has flushed them, so that its disk delays no early acknowledgement.
+    pub fn unflushed_bytes_max(&self) -> usize {
+        let profile = &self.settings().topic.wal_profile;
+        let bytes = usize::try_from(profile.max_queue_bytes).unwrap_or(usize::MAX);
+        if profile.ack.is_early() { bytes.min(Window::BYTES_MAX) } else { 0 }
+    }
+
+    /// For a replica that is behind: its leader, and whether the partition has too few replicas in sync.
+    pub fn is_behind(&self) -> Option<(BrokerId, bool)> {
+        let assignment = self.assignment();
+        let Assignment { image, min_in_sync, role: Role::Follower { is_behind: true, .. }, .. } =
+            assignment.as_ref()?
+        else {
+            return None;
+        };
+        Some((image.leader, image.isr.len() < *min_in_sync))
+    }
+
+    /// The leader's answer has arrived.
+    ///
+    /// # Errors
+    /// The reason why this replica cannot continue at the moment.
+    pub fn fetch_answered(self: &Arc<Self>, mut answer: Answer) -> Result<Appended, AppendRefused> {
+        if let FetchResult::Records { batches, .. } = &mut answer.found
+            && !batches.is_empty()
+            && !self.has_space_for(batches)
+        {
+            // A later start of the log still applies, and may free the space.
+            batches.clear();
+            return self.apply_answer(answer, true).and(Err(AppendRefused::NoSpace));
+        }
+        self.apply_answer(answer, false)
+    }
+
+    /// Whether a follower takes these records. If its disk is full, it tells the leader, which continues without it or refuses
+    /// producers. Until then, and where the partition depends on it, it takes them from the reserve. Markers, like
+    /// the records of internal topics, need no free space: the write-ahead log is preallocated.
+    fn has_space_for(&self, batches: &[u8]) -> bool {
+        let bytes = batches.len() as u64;
+        // Without a lock, since it may ask the file system.
+        if self.disk.space.admits(bytes) {
+            return true;
+        }
+        let mut assignment = self.assignment();
+        let Some(Assignment {
+            queues,
+            image,
+            min_in_sync,
+            role: Role::Follower { follower, .. },
+            subscribers,
+            ..
+        }) = assignment.as_mut()
+        else {
+            return false;
+        };
+        let is_in_sync = image.isr.contains(&queues.me);
+        if INTERNAL_TOPICS.contains(&&*self.topic) {
+            return is_in_sync && !self.disk.is_exhausted() || self.disk.space.admits_from_reserve(bytes);
+        }
+        if !std::mem::replace(&mut follower.is_full, true) {
+            subscribers.iter().for_each(|leader| leader.add(self.id));
+        }
+        let are_markers =
+            || Batches::new(batches, Crc::Skip).flatten().all(|(header, _)| header.is_control());
+        (is_in_sync || image.isr.len() < *min_in_sync)
+            && (are_markers() || self.disk.space.admits_from_reserve(bytes))
+    }
+
+    /// Tells the leader if this replica has space again. To be called regularly.
+    pub fn check_space(&self) {
+        if let Some(Assignment { role: Role::Follower { follower, .. }, subscribers, .. }) =
+            self.assignment().as_mut()
+            && follower.is_full
+            && !self.disk.space.has_refused()
+        {
+            follower.is_full = false;
+            subscribers.iter().for_each(|leader| leader.add(self.id));
+        }
+    }
+
+    fn apply_answer(
+        self: &Arc<Self>,
+        answer: Answer,
+        lacks_records: bool,
+    ) -> Result<Appended, AppendRefused> {
+        let mut assignment = self.assignment();
+        let Some(Assignment { queues, image, role, to_set_aside, matched_in, subscribers, .. }) =
+            assignment.as_mut()
+        else {
+            return Ok(Appended::Mismatch);
+        };
+        let Role::Follower { follower, is_behind } = role else { return Ok(Appended::Mismatch) };
+        let mut state = self.state();
+        if state.log.is_incomplete() && may_have_lost_records(&state.log, *matched_in, image) {
+            let end = state.log.log_start();
+            (*role, *to_set_aside) =
+                (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end: end }));
+            queues.set_aside.add(self.id);
+            return Ok(Appended::Mismatch);
+        }
+        match follower.answered(&answer, &mut state.log, now_ms()) {
+            Ok(Step::Ignore) => Ok(Appended::Mismatch),
+            Ok(Step::Truncate(end)) => {
+                self.log_truncation(&state, &answer.found, end, image.leader);
+                self.submit(EntryKind::Truncate, end..end, follower.epoch(), 0, Bytes::new());
+                Ok(Appended::Mismatch)
+            }
+            Ok(Step::Append) => {
+                *matched_in = Some(image.leader_epoch);
+                let (writes, high_watermark) = self.replicate(&mut state, answer.found)?;
+                if *is_behind && !lacks_records && (!writes || state.log.log_end() >= high_watermark) {
+                    // From here on, it keeps up with those that are in sync, and may join them.
+                    *is_behind = false;
+                    *subscribers = vec![queues.fetcher(image.leader, false)];
+                    subscribers.iter().for_each(|leader| leader.add(self.id));
+                    return Ok(Appended::NothingToWaitFor);
+                }
+                let mut reports_receipt = writes && !*is_behind && !image.early_acks.is_none();
+                plant!(UnflushedEndsCounted => reports_receipt = true);
+                if reports_receipt {
+                    subscribers.iter().for_each(|leader| leader.add(self.id));
+                }
+                Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
+            }
+            Err(FollowError::UncleanElection { end, .. })
+                if self.settings().topic.unclean_election
+                    && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL =>
+            {
+                let common_end = Follower::common_end(&answer.found, end, &state.log);
+                (*role, *to_set_aside) =
+                    (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end }));
+                queues.set_aside.add(self.id);
+                Ok(Appended::Mismatch)
+            }
+            Err(why) => {
+                queues.controller.add(self.id);
+                drop(state);
+                drop(assignment);
+                tracing::error!(
+                    partition = self.name(),
+                    "this replica is fenced and keeps its records: {why}. `chronik cluster recopy` replaces them by the leader's"
+                );
+                self.close(Closed::Fenced(why.to_string()));
+                Ok(Appended::Mismatch)
+            }
+        }
+    }
+
+    fn log_truncation(&self, state: &State, found: &FetchResult, end: Offset, leader: BrokerId) {
+        let (partition, log_end) = (self.name(), state.log.log_end());
+        let why = match found {
+            FetchResult::Deleted { restart: Some(restart), .. } => restart.why,
+            _ if state.log.is_incomplete() => RestartReason::Incomplete,
+            FetchResult::Deleted { restart: None, .. } => RestartReason::Deleted,
+            FetchResult::Records { .. } | FetchResult::Diverges { .. } => {
+                return tracing::info!(
+                    partition,
+                    "the log ends at offset {log_end}, but the leader's at {end}: the rest was never committed, and is removed"
+                );
+            }
+        };
+        match why {
+            RestartReason::Incomplete => {
+                tracing::warn!(
+                    partition,
+                    "committed records may be missing in this replica: it is copied anew from broker {leader}"
+                );
+            }
+            _ if log_end == 0 => tracing::debug!(partition, "this replica begins at offset {end}"),
+            _ => tracing::info!(partition, "this replica is copied anew from broker {leader}, since {why}"),
+        }
+    }
+
+    /// Appends what the leader has sent, and follows the start of its log. Returns whether there were any records, and the leader's
+    /// high watermark.
+    fn replicate(
+        self: &Arc<Self>,
+        state: &mut State,
+        found: FetchResult,
+    ) -> Result<(bool, Offset), AppendRefused> {
+        let FetchResult::Records { batches, high_watermark, log_start, .. } = found else {
+            return Ok((false, 0));
+        };
+        let entries = state.replicate(&batches, now_ms())?;
+        self.submit_all(&batches, &entries);
+        if state.set_commit_limit(high_watermark, answer) {
+            self.listeners.wake();
+        }
+        let log_start = log_start.min(state.log.high_watermark());
+        // An error means that the partition was closed.
+        let _ = self.begin_deletion(state, log_start);
+        Ok((!entries.is_empty(), high_watermark))
+    }
+}

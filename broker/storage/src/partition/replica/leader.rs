@@ -1,0 +1,181 @@
+//! The leader's side of replication: answers followers, advances the high watermark, and proposes changes of the ISR.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use chronik_core::compaction::Hold;
+use chronik_core::controller::IsrChange;
+use chronik_core::feature_level::INTEGRITY_LEVEL;
+use chronik_core::plant;
+use chronik_core::replication::{Fetch, FetchResult, IsrProposal};
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+
+use super::fetchers::FetcherQueues;
+use super::{Assignment, Role, answer, not_leader};
+use crate::clock::steady_ms;
+use crate::partition::{Partition, State};
+
+/// Beyond any time for which a replica may be out of sync.
+const NEVER_MS: i64 = i64::MAX / 2;
+
+impl Partition {
+    /// The leader has learned something that may commit records.
+    pub(super) fn commit(&self, state: &mut State, role: &Role, subscribers: &[Arc<FetcherQueues>]) {
+        let Role::Leader { leader, .. } = role else { return };
+        self.has_full_replica.store(leader.full_replica().is_some(), Ordering::Relaxed);
+        let committed = state.log.high_watermark();
+        if leader.commit(state, answer) {
+            self.listeners.wake();
+        }
+        if state.log.high_watermark() > committed {
+            subscribers.iter().for_each(|follower| follower.add(self.id));
+        }
+        self.acknowledges_early.store(state.log.acknowledges_early(), Ordering::Relaxed);
+    }
+
+    /// A follower says what it has. The result is where its next records begin, or where the logs differ. `None` if this broker
+    /// does not lead the partition in the follower's epoch.
+    pub fn fetched(
+        &self,
+        (follower, broker_epoch): (BrokerId, BrokerEpoch),
+        fetch: &Fetch,
+        now_ms: i64,
+    ) -> Option<Result<Offset, FetchResult>> {
+        let mut assignment = self.assignment();
+        let assignment = assignment.as_mut()?;
+        let Assignment { queues, image, role, successor, subscribers, .. } = assignment;
+        let Role::Leader { leader, followers } = role else { return None };
+        let known = followers.entry(follower).or_insert(broker_epoch);
+        if broker_epoch < *known {
+            // A late request of an earlier incarnation.
+            return None;
+        }
+        plant!(StaleIncarnationInSync => *known = broker_epoch);
+        if std::mem::replace(known, broker_epoch) != broker_epoch {
+            // It may have lost its disk since (KIP-903).
+            leader.forget(follower);
+        }
+        let mut state = self.state();
+        if leader.should_hand_over(follower, fetch, &state.log)
+            && queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
+        {
+            // Under this lock, so that nothing is committed any more.
+            state.resign().into_iter().for_each(not_leader);
+            let known = state.log.high_watermark();
+            state.set_commit_limit(known, answer);
+            drop(state);
+            tracing::warn!(
+                partition = self.name(),
+                "broker {follower} has committed records that this replica lacks, and is to lead instead"
+            );
+            (*role, *successor) = (Role::None, Some((follower, broker_epoch)));
+            self.take_role(assignment);
+            return None;
+        }
+        let found = leader.fetched(follower, fetch, &state.log, now_ms)?;
+        let pause_ms = leader.pause_ms(follower, now_ms);
+        if pause_ms > 0 {
+            self.paused_until_ms.fetch_max(now_ms + pause_ms, Ordering::Relaxed);
+        }
+        let may_change =
+            image.isr.len() < image.replicas.len() || fetch.is_full || leader.may_change_ack_rule();
+        if may_change && leader.proposal(&state.log, now_ms, NEVER_MS, &queues.draining.load()).is_some() {
+            queues.controller.add(self.id);
+        }
+        self.commit(&mut state, role, subscribers);
+        Some(found)
+    }
+
+    /// The answer to a follower, with the records that were read for it. `None` if this broker was deposed meanwhile: its high
+    /// watermark is that of another leader's log then.
+    pub fn found(&self, to: &Fetch, batches: Bytes) -> Option<FetchResult> {
+        let (level, state) = (self.disk.live.load().feature_level, self.state());
+        (state.log.leading() == Some(to.leader_epoch))
+            .then(|| FetchResult::records(to, batches, &state.log, level))
+    }
+
+    /// Whether there are records for followers from `offset` on.
+    pub fn has_beyond(&self, offset: Offset) -> bool {
+        self.state().log.sealed_end() > offset
+    }
+
+    /// The answer to a follower that has all records, if this broker leads in this epoch.
+    pub fn bounds(&self, epoch: LeaderEpoch) -> Option<FetchResult> {
+        let state = self.state();
+        (state.log.leading() == Some(epoch)).then(|| FetchResult::bounds(Bytes::new(), &state.log))
+    }
+
+    /// The tombstones and markers that compaction has to keep for other replicas, and for the tier.
+    pub(crate) fn hold(&self, wait_ms: i64) -> Hold {
+        let assignment = self.assignment();
+        let state = self.state();
+        let needed_from = match assignment.as_ref().map(|assignment| &assignment.role) {
+            Some(Role::Leader { leader, .. }) => leader.needed_from(&state.log, steady_ms()),
+            _ => Offset::MAX,
+        };
+        Hold::of(&state.log, wait_ms, needed_from.min(self.needed_by_tier(&state.log)))
+    }
+
+    /// The in-sync replicas that this broker wants as the leader. `epoch_of` is for those that have not asked it yet.
+    pub fn isr_change(
+        &self,
+        now_ms: i64,
+        lag_max_ms: i64,
+        epoch_of: impl Fn(BrokerId) -> BrokerEpoch,
+    ) -> Option<(IsrProposal, IsrChange)> {
+        let mut assignment = self.assignment();
+        let Assignment { queues, role, subscribers, .. } = assignment.as_mut()?;
+        let Role::Leader { leader, followers } = role else { return None };
+        let mut state = self.state();
+        let proposal = leader.proposal(&state.log, now_ms, lag_max_ms, &queues.draining.load())?;
+        let epoch_of = |id: &BrokerId| followers.get(id).copied().unwrap_or_else(|| epoch_of(*id));
+        let change = IsrChange {
+            partition: self.id,
+            leader_epoch: proposal.leader_epoch,
+            partition_epoch: proposal.partition_epoch,
+            isr: proposal.isr.iter().map(|id| (*id, epoch_of(id))).collect(),
+            acks: proposal.acks,
+        };
+        self.commit(&mut state, role, subscribers);
+        Some((proposal, change))
+    }
+
+    /// The controller has refused such a change.
+    pub fn isr_refused(&self, proposal: &IsrProposal) {
+        let mut assignment = self.assignment();
+        let Some(Assignment { role, subscribers, .. }) = assignment.as_mut() else { return };
+        if let Role::Leader { leader, .. } = role {
+            leader.refused(proposal);
+            self.commit(&mut self.state(), role, subscribers);
+        }
+    }
+
+    /// As [`chronik_core::replication::Leader::preferred_read_replica`], if this broker leads the partition.
+    pub fn preferred_read_replica(
+        &self,
+        offset: Offset,
+        is_near: impl Fn(BrokerId) -> bool,
+    ) -> Option<BrokerId> {
+        let assignment = self.assignment();
+        let Role::Leader { leader, .. } = &assignment.as_ref()?.role else { return None };
+        leader.preferred_read_replica(offset, is_near)
+    }
+
+    /// How many records the slowest other replica has not flushed yet, if this broker leads the partition.
+    pub fn replica_lag(&self) -> Option<Offset> {
+        let assignment = self.assignment();
+        let Role::Leader { leader, .. } = &assignment.as_ref()?.role else { return None };
+        Some(leader.lag(&self.state().log))
+    }
+
+    /// From where all replicas have the records, as far as this one knows as their leader.
+    pub fn common_start(&self) -> Offset {
+        let assignment = self.assignment();
+        let of_others = match assignment.as_ref().map(|assignment| &assignment.role) {
+            Some(Role::Leader { leader, .. }) => leader.highest_start(),
+            _ => 0,
+        };
+        self.state().next_start().max(of_others)
+    }
+}

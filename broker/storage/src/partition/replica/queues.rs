@@ -1,0 +1,66 @@
+//! The queues through which replicated partitions wake the server's replication tasks.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::AtomicU16;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arc_swap::ArcSwap;
+use chronik_core::metadata::PartitionImage;
+use chronik_protocol::ids::BrokerId;
+
+use super::fetchers::FetcherQueues;
+use crate::partition::changed::ChangedPartitions;
+
+/// Whom the replicated partitions of this broker have something to tell.
+#[derive(Debug, Default)]
+pub struct ReplicaQueues {
+    pub me: BrokerId,
+    /// By the leader that this broker follows: partitions that have something to ask or to report, unless they are
+    /// [behind](ReplicaQueues::behind).
+    leaders: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
+    /// By follower: partitions led here that have new records, or a new high watermark.
+    followers: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
+    /// By the leader that this broker follows: partitions that are behind. They have a single fetcher.
+    behind: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
+    /// Partitions that have a change of their in-sync replicas to ask for.
+    pub controller: Arc<ChangedPartitions>,
+    /// Partitions that have records to [set aside](super::set_aside_pending).
+    pub set_aside: Arc<ChangedPartitions>,
+    /// Partitions whose logs have to be [compared](crate::partition::Partition::log_report) to find a leader.
+    pub comparisons: Arc<ChangedPartitions>,
+    /// Brokers whose replicas are not proposed to the controller, unless they are needed.
+    pub draining: ArcSwap<BTreeSet<BrokerId>>,
+    /// That of the cluster.
+    pub feature_level: AtomicU16,
+}
+
+impl ReplicaQueues {
+    pub fn new(me: BrokerId) -> ReplicaQueues {
+        ReplicaQueues { me, ..ReplicaQueues::default() }
+    }
+
+    pub fn leader(&self, id: BrokerId) -> Arc<FetcherQueues> {
+        changes_for(&self.leaders, id)
+    }
+
+    pub fn follower(&self, id: BrokerId) -> Arc<FetcherQueues> {
+        changes_for(&self.followers, id)
+    }
+
+    pub(super) fn followers_of(&self, image: &PartitionImage) -> Vec<Arc<FetcherQueues>> {
+        image.replicas.iter().filter(|id| **id != self.me).map(|id| self.follower(*id)).collect()
+    }
+
+    pub fn behind(&self, leader: BrokerId) -> Arc<FetcherQueues> {
+        changes_for(&self.behind, leader)
+    }
+
+    /// Where a follower of `leader` says that it has a request to send.
+    pub(super) fn fetcher(&self, leader: BrokerId, is_behind: bool) -> Arc<FetcherQueues> {
+        if is_behind { self.behind(leader) } else { self.leader(leader) }
+    }
+}
+
+fn changes_for(all: &Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>, id: BrokerId) -> Arc<FetcherQueues> {
+    all.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().clone()
+}

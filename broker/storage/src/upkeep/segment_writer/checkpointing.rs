@@ -1,0 +1,138 @@
+//! Takes a checkpoint: applies truncations, collects the state of all partitions, and releases WAL files once it is durable.
+//! `upkeep/checkpoints` writes its files.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chronik_core::log::Closed;
+use chronik_core::plant;
+use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
+use chronik_protocol::ids::{TopicIdPartition, WalPosition};
+
+use super::{SegmentWriter, is_full};
+use crate::partition::Partition;
+use crate::partition::replica::truncation;
+
+/// Unless WAL files are needed, the log grows by this multiple of a checkpoint's size before the next one.
+const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
+
+impl SegmentWriter {
+    /// Copies all data that is only in the WAL into segments, writes a checkpoint, and releases WAL files. Without `copy`,
+    /// only the checkpoint is written, which releases files that are no longer needed.
+    pub(crate) fn checkpoint(&mut self, copy: bool) -> io::Result<()> {
+        self.checkpoint_at = Instant::now();
+        let truncated = self.truncate();
+        let copied = if copy { self.copy_all() } else { Ok(()) };
+        // Write the checkpoint even if copying fails: it releases files, which may free the space that is missing.
+        let written = truncated.and(copied).and(self.write_checkpoint());
+        if self.truncating {
+            // Until there is a checkpoint, these partitions cannot continue.
+            self.disk.work.lock().checkpoint_soon = true;
+        }
+        written
+    }
+
+    /// Truncates the logs of followers. What is left of them is copied, since the next checkpoint says that everything of
+    /// these partitions that is in the write-ahead log so far does not count.
+    fn truncate(&mut self) -> io::Result<()> {
+        let truncations = std::mem::take(&mut self.disk.work.lock().truncations);
+        self.truncating |= !truncations.is_empty();
+        let mut truncated = std::mem::take(&mut self.truncated);
+        truncated.extend(
+            truncations
+                .into_iter()
+                .filter_map(|(partition, run)| truncation::truncate(&partition, run).then_some(partition)),
+        );
+        // Two threads must not copy the same partition.
+        truncated.sort_by_key(|partition| partition.id);
+        truncated.dedup_by_key(|partition| partition.id);
+        // Nothing is appended to a log while it is being truncated.
+        truncated.retain(|partition| partition.state().log.is_truncating());
+        let copied = self.copy(&truncated, WalPosition(u64::MAX), usize::MAX).map(drop);
+        if copied.is_err() {
+            self.truncated = truncated;
+        }
+        copied
+    }
+
+    fn write_checkpoint(&mut self) -> io::Result<()> {
+        let delivered = self.disk.wal.delivered();
+        let all: HashMap<TopicIdPartition, Arc<Partition>> = self.partitions.load().as_ref().clone();
+        for partition in all.values() {
+            let log_start = partition.state().log.log_start();
+            partition.on_disk().segments.trim(log_start);
+        }
+        // Files released after this point may be part of this checkpoint, and have to wait for the next one.
+        self.released.extend(all.values().flat_map(|p| {
+            let is_needed = self.disk.space.missing_headroom() > 0 && p.tier().is_some();
+            let delay = if is_needed { 0 } else { p.settings().topic.file_delete_delay_ms.unsigned_abs() };
+            let due = Instant::now() + Duration::from_millis(delay.min(1 << 40));
+            let files = p.on_disk().segments.take_released();
+            files.into_iter().map(move |path| (path, due))
+        }));
+        plant!(DeleteBeforeLogged => self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path)));
+        // Read the positions before the states: if data is copied meanwhile, the position is only lower than necessary.
+        let is_wal_short = self.disk.wal.is_short();
+        let needed = all.values().filter_map(|partition| {
+            // The entry that replaces such a log may be waiting for the very files that its unreadable records hold.
+            let log = &partition.state().log;
+            log.oldest_needed().filter(|_| !(is_wal_short && log.is_incomplete() && log.awaits_replacement()))
+        });
+        let position = Checkpoint::position_for(delivered, needed).max(self.released_to);
+        assert!(position <= self.disk.wal.delivered(), "a checkpoint must not be ahead of the durable WAL");
+        let partitions = all.values().map(|p| (p.id, state_of(p))).collect();
+        let checkpoint = Checkpoint { position, partitions };
+        let pressure = self.upkeep_pressure();
+        let bytes = self.checkpoints.write(&self.disk, &checkpoint, pressure)?;
+        self.released_to = position;
+        self.obsolete.append(&mut self.released);
+        if self.truncating {
+            self.remove_obsolete_of(all.values().filter(|p| p.state().log.is_truncating()));
+        }
+        let completed = checkpoint
+            .partitions
+            .iter()
+            .filter_map(|(id, state)| Some(truncation::complete(all.get(id)?, state.truncated_at)));
+        let completed = first_error(completed);
+        self.truncating = self.truncating && all.values().any(|p| p.state().log.is_truncating());
+        self.retention_checked = false;
+        self.disk.wal.recycle(position);
+        self.next_checkpoint = WalPosition(delivered.0 + bytes as u64 * BYTES_PER_CHECKPOINT_BYTE);
+        completed
+    }
+}
+
+/// Runs the attempts and returns the first error. An error of one partition must not hold up the others, but a full disk concerns
+/// them all.
+fn first_error(attempts: impl Iterator<Item = io::Result<()>>) -> io::Result<()> {
+    let mut first = Ok(());
+    for result in attempts {
+        let is_hopeless = result.as_ref().is_err_and(is_full);
+        first = first.and(result);
+        if is_hopeless {
+            break;
+        }
+    }
+    first
+}
+
+fn state_of(partition: &Partition) -> PartitionState {
+    partition.forget_expired_producers();
+    let producers = partition.segment_producers();
+    // Under both locks: a repair replaces segments together with their aborted transactions.
+    let (segments, cleaned_to, state) = {
+        let on_disk = partition.on_disk();
+        (on_disk.segments.states(), on_disk.cleaned_to, partition.state())
+    };
+    let fenced = match state.closed() {
+        // Unless this checkpoint completes its replacement.
+        Some(Closed::Fenced(why)) if !state.log.is_being_replaced() => Some(why.clone()),
+        _ => None,
+    };
+    let mut stored =
+        PartitionState { fenced, ..PartitionState::of(&state.log, producers, segments, cleaned_to) };
+    plant!(SnapshotAheadOfLog => stored.producers = Some(state.log.producers().clone()));
+    stored
+}
