@@ -137,11 +137,28 @@ async fn ask_controller(metadata: &MetadataStore, relayed: Relayed) -> Option<Fr
     None
 }
 
+/// Why this broker has not served a relayed request.
+#[derive(Debug, thiserror::Error)]
+pub enum RelayError {
+    #[error("API key {api_key} version {version} is not one for the controller")]
+    NotRelayable { api_key: i16, version: i16 },
+    #[error("this broker is not the active controller")]
+    NotController,
+    #[error(transparent)]
+    Malformed(#[from] guard::GuardError),
+    #[error(transparent)]
+    Handler(#[from] Close),
+}
+
 /// Serves the request of a client that is connected to the broker `via`.
 ///
 /// # Errors
 /// When this broker is not the active controller, or the request is invalid.
-pub async fn answer(broker: Arc<Broker>, via: BrokerId, relayed: Relayed) -> Result<PeerResponse, String> {
+pub async fn answer(
+    broker: Arc<Broker>,
+    via: BrokerId,
+    relayed: Relayed,
+) -> Result<PeerResponse, RelayError> {
     let Relayed {
         api_key,
         version,
@@ -155,12 +172,12 @@ pub async fn answer(broker: Arc<Broker>, via: BrokerId, relayed: Relayed) -> Res
     } = relayed;
     let serve = match find(api_key).map(|api| &api.serve) {
         Some(Serve::Controller(serve)) if is_served(api_key, version) => serve,
-        _ => return Err(format!("API key {api_key} version {version} is not one for the controller")),
+        _ => return Err(RelayError::NotRelayable { api_key, version }),
     };
     if !broker.metadata.leads() {
-        return Err("this broker is not the active controller".to_string());
+        return Err(RelayError::NotController);
     }
-    guard::check_body(api_key, version, &body, &guard::Limits::default()).map_err(|e| e.to_string())?;
+    guard::check_body(api_key, version, &body, &guard::Limits::default())?;
     let metadata = broker.metadata.clone();
     let request = Request {
         broker,
@@ -180,8 +197,7 @@ pub async fn answer(broker: Arc<Broker>, via: BrokerId, relayed: Relayed) -> Res
         permit: RequestPermit::none(),
         received: Instant::now(),
     };
-    let reply = serve(request).map_err(|Close(why)| why)?;
-    let frame = response_of(reply).await.map_err(|Close(why)| why)?;
+    let frame = response_of(serve(request)?).await?;
     let response = Blob(Bytes::from(frame.pieces.concat()));
     Ok(PeerResponse::Relayed { response, offset: metadata.applied_offset() })
 }

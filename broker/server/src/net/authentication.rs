@@ -18,7 +18,7 @@ use crate::api::{self, Close, Frame, Reply, Request, RequestHead, RequestPermit}
 use crate::audit::{Actor, Event, Kind, Outcome};
 use crate::broker::{Broker, ConnectionInfo};
 use crate::logging::LineLimit;
-use crate::sasl::{Exchange, Proved, Sasl};
+use crate::sasl::{AuthError, Exchange, Proved, Sasl};
 
 /// For the first authentication only: the answers of a later one may wait behind those of long requests.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -75,6 +75,20 @@ enum State<'a> {
     },
 }
 
+/// Why a message of the mechanism has ended the authentication.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error("no handshake")]
+    NoHandshake,
+    #[error("{mechanism}: {cause}")]
+    Rejected { mechanism: String, cause: AuthError },
+    #[error("the name {0:?} is reserved, like all that begin with {prefix:?}", prefix = RESERVED_PREFIX)]
+    ReservedName(String),
+    #[error("a connection of {first:?} cannot continue as {user:?}")]
+    UserChanged { first: String, user: String },
+}
+
+/// A failed authentication: the reason for the log, and the last response.
 struct Failure {
     why: String,
     response: Reply,
@@ -83,6 +97,12 @@ struct Failure {
 impl From<String> for Failure {
     fn from(why: String) -> Failure {
         Failure { why, response: Reply::None }
+    }
+}
+
+impl From<StepError> for Failure {
+    fn from(error: StepError) -> Failure {
+        error.to_string().into()
     }
 }
 
@@ -217,29 +237,29 @@ impl<'a> Session<'a> {
                 let message =
                     "Authentication failed: wrong user, password or token. The broker's log has the cause";
                 response.error_message = Some(StrBytes::from_static_str(message));
-                Some((ResponseError::SaslAuthenticationFailed, why))
+                Some((ResponseError::SaslAuthenticationFailed, why.to_string()))
             }
         };
         respond(request, refusal, |code| response.with_error_code(code))
     }
 
     /// The answer to a message of the mechanism, and the lifetime of a session that begins with it.
-    async fn step(&mut self, message: &[u8]) -> Result<(String, Option<Duration>), String> {
+    async fn step(&mut self, message: &[u8]) -> Result<(String, Option<Duration>), StepError> {
         let State::Exchanging { exchange, .. } = &mut self.state else {
-            return Err("no handshake".to_owned());
+            return Err(StepError::NoHandshake);
         };
         let (mechanism, image) = (exchange.mechanism, self.broker.metadata.image());
-        let (answer, proved) =
-            exchange.step(message, &image).await.map_err(|why| format!("{}: {why}", mechanism.name))?;
+        let (answer, proved) = exchange
+            .step(message, &image)
+            .await
+            .map_err(|cause| StepError::Rejected { mechanism: mechanism.name.clone(), cause })?;
         let Some(Proved { user, valid_for }) = proved else { return Ok((answer, None)) };
         if user.starts_with(RESERVED_PREFIX) {
-            return Err(format!(
-                "the name {user:?} is reserved, like all that begin with {RESERVED_PREFIX:?}"
-            ));
+            return Err(StepError::ReservedName(user));
         }
         let first = self.conn.authenticated.get_or_init(|| user.clone());
         if *first != user {
-            return Err(format!("a connection of {first:?} cannot continue as {user:?}"));
+            return Err(StepError::UserChanged { first: first.clone(), user });
         }
         let lifetime =
             valid_for.into_iter().chain(mechanism.session_max).min().map(|time| time.min(SESSION_MAX));

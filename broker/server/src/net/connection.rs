@@ -247,7 +247,7 @@ pub async fn serve(
     };
     let Some(stream) = accepted else { return };
     if let Err(why) = super::tls::identify(&stream, &broker, &conn) {
-        return authentication::log_failure(&broker, &conn, &why);
+        return authentication::log_failure(&broker, &conn, &why.to_string());
     }
     let (mut read, mut write) = tokio::io::split(stream);
     serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;

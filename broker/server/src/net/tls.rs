@@ -47,17 +47,24 @@ pub async fn accept(
     None
 }
 
+/// Why a client's certificate names no user.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    #[error("an unreadable certificate: {0}")]
+    Unreadable(std::io::Error),
+    #[error("ssl.principal.mapping.rules give no name for {0:?}")]
+    Unmapped(String),
+}
+
 /// Takes the user from the client's certificate, if it has one and the listener has no SASL.
 ///
 /// # Errors
-/// Why the certificate names no user.
-pub fn identify(stream: &TlsStream, broker: &Broker, conn: &ConnectionInfo) -> Result<(), String> {
+/// If the certificate names no user.
+pub fn identify(stream: &TlsStream, broker: &Broker, conn: &ConnectionInfo) -> Result<(), CertificateError> {
     let Some(rules) = broker.config.authentication.certificates.get(&*conn.listener) else { return Ok(()) };
     let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() else { return Ok(()) };
-    let subject = chronik_tls::subject(certificate).map_err(|e| format!("an unreadable certificate: {e}"))?;
-    let user = rules
-        .user(&subject)
-        .ok_or_else(|| format!("ssl.principal.mapping.rules give no name for {subject:?}"))?;
+    let subject = chronik_tls::subject(certificate).map_err(CertificateError::Unreadable)?;
+    let user = rules.user(&subject).ok_or_else(|| CertificateError::Unmapped(subject.clone()))?;
     tracing::debug!(peer = %conn.peer, "authenticated as {user:?} by a certificate");
     let _ = conn.authenticated.set(user);
     Ok(())

@@ -20,9 +20,26 @@ use chronik_core::security::users::{ScramMechanism, messages};
 pub const PLAIN: &str = "PLAIN";
 pub const OAUTHBEARER: &str = "OAUTHBEARER";
 
-const MALFORMED: &str = "the message is malformed, or asks to act as another user";
-/// Without the name, which may be a password in the wrong place.
-const UNKNOWN_USER: &str = "an unknown user";
+/// Why a mechanism has rejected a client. It is for the log only: it tells whether the user exists.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthError {
+    #[error("the message is malformed, or asks to act as another user")]
+    Malformed,
+    /// The name is left out, because it may be a password in the wrong field.
+    #[error("an unknown user")]
+    UnknownUser,
+    #[error("a wrong password for {0:?}")]
+    WrongPassword(String),
+    #[error("the nonce is that of another exchange")]
+    WrongNonce,
+    #[error("the token is not a signed JWT")]
+    NotSignedJwt,
+    #[error("the token is not signed with a key of sasl.oauthbearer.jwks.endpoint.url")]
+    UnknownSigningKey,
+    /// The token is signed correctly, but one of its claims is not accepted.
+    #[error("{0}")]
+    Claims(String),
+}
 
 /// The SASL of one listener.
 #[derive(Debug)]
@@ -80,22 +97,22 @@ impl Exchange<'_> {
     /// The answer to a message, and after the last one, the user.
     ///
     /// # Errors
-    /// The cause, for the log only: it tells whether the user exists.
+    /// If the client is rejected. The cause must not be sent to it.
     pub async fn step(
         &mut self,
         message: &[u8],
         image: &MetadataImage,
-    ) -> Result<(String, Option<Proved>), String> {
-        let message = str::from_utf8(message).map_err(|_| MALFORMED)?;
+    ) -> Result<(String, Option<Proved>), AuthError> {
+        let message = str::from_utf8(message).map_err(|_| AuthError::Malformed)?;
         let (answer, user) = match (&self.mechanism.verifier, self.challenge.take()) {
             (Verifier::Plain(passwords), _) => {
-                let (user, password) = messages::plain(message).ok_or(MALFORMED)?;
+                let (user, password) = messages::plain(message).ok_or(AuthError::Malformed)?;
                 let known = passwords.get(user).map(String::as_bytes);
                 verdict(user, known.is_some(), is_equal(password.as_bytes(), known.unwrap_or_default()))?;
                 (String::new(), user.to_owned())
             }
             (Verifier::PlainStored, _) => {
-                let (user, password) = messages::plain(message).ok_or(MALFORMED)?;
+                let (user, password) = messages::plain(message).ok_or(AuthError::Malformed)?;
                 scram::verify_password(user, password, image).await?;
                 (String::new(), user.to_owned())
             }
@@ -112,11 +129,11 @@ impl Exchange<'_> {
 }
 
 /// Callers do the same work for an unknown user as for a wrong password, and decide only here.
-fn verdict(user: &str, exists: bool, is_right: bool) -> Result<(), String> {
+fn verdict(user: &str, exists: bool, is_right: bool) -> Result<(), AuthError> {
     match (exists, is_right) {
         (true, true) => Ok(()),
-        (true, false) => Err(format!("a wrong password for {user:?}")),
-        (false, _) => Err(UNKNOWN_USER.to_owned()),
+        (true, false) => Err(AuthError::WrongPassword(user.to_owned())),
+        (false, _) => Err(AuthError::UnknownUser),
     }
 }
 

@@ -10,7 +10,7 @@ use chronik_storage::clock::now_ms;
 use serde_json::Value;
 
 use super::key_set::KeySet;
-use super::{MALFORMED, Proved};
+use super::{AuthError, Proved};
 
 /// Checks the tokens of one listener.
 pub struct OAuth {
@@ -19,22 +19,21 @@ pub struct OAuth {
 }
 
 impl OAuth {
-    pub(super) async fn verify(&self, message: &str) -> Result<Proved, String> {
-        let (acts_as, token) = messages::bearer(message).ok_or(MALFORMED)?;
-        let token = Token::parse(token).ok_or("the token is not a signed JWT")?;
+    pub(super) async fn verify(&self, message: &str) -> Result<Proved, AuthError> {
+        let (acts_as, token) = messages::bearer(message).ok_or(AuthError::Malformed)?;
+        let token = Token::parse(token).ok_or(AuthError::NotSignedJwt)?;
         let is_signed = || self.keys.current().iter().any(|key| token.verify(key).is_some());
         if !is_signed() {
             // The issuer may have a new key.
             self.keys.refresh().await;
             if !is_signed() {
-                return Err(
-                    "the token is not signed with a key of sasl.oauthbearer.jwks.endpoint.url".to_owned()
-                );
+                return Err(AuthError::UnknownSigningKey);
             }
         }
-        let (user, left_ms) = self.expected.check(&token.claims, now_ms())?;
+        let checked = self.expected.check(&token.claims, now_ms());
+        let (user, left_ms) = checked.map_err(|why| AuthError::Claims(why.to_string()))?;
         if acts_as.is_some_and(|name| name != user) {
-            return Err(MALFORMED.to_owned());
+            return Err(AuthError::Malformed);
         }
         Ok(Proved { user, valid_for: Some(Duration::from_millis(left_ms)) })
     }

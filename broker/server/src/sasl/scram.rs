@@ -10,7 +10,7 @@ use chronik_core::security::users::{Credential, ITERATIONS, ScramMechanism};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use super::{MALFORMED, is_equal, verdict};
+use super::{AuthError, is_equal, verdict};
 
 pub(super) const CLIENT_KEY: &str = "Client Key";
 
@@ -90,7 +90,11 @@ fn look_up(mechanism: ScramMechanism, user: &str, image: &MetadataImage) -> (Cre
 }
 
 /// Checks a password itself, as PLAIN sends it, against the user's credential.
-pub(super) async fn verify_password(user: &str, password: &str, image: &MetadataImage) -> Result<(), String> {
+pub(super) async fn verify_password(
+    user: &str,
+    password: &str,
+    image: &MetadataImage,
+) -> Result<(), AuthError> {
     // Hashing is slow on purpose. Clients that are not authenticated must not get more than one processor with it.
     static HASHING: Semaphore = Semaphore::const_new(1);
     let stored =
@@ -122,8 +126,8 @@ impl Challenge {
         mechanism: ScramMechanism,
         message: &str,
         image: &MetadataImage,
-    ) -> Result<(Challenge, String), String> {
-        let first = ClientFirst::parse(message).ok_or(MALFORMED)?;
+    ) -> Result<(Challenge, String), AuthError> {
+        let first = ClientFirst::parse(message).ok_or(AuthError::Malformed)?;
         let (Credential { salt, iterations, .. }, _) = look_up(mechanism, &first.user, image);
         let nonce = format!("{}{}", first.nonce, nonce());
         let answer = format!("r={nonce},s={},i={iterations}", BASE64_STANDARD.encode(salt));
@@ -139,21 +143,23 @@ impl Challenge {
     }
 
     /// Answers the second one. The user is looked up again, so that a client cannot keep an old password by waiting.
-    pub fn verify(&self, message: &str, image: &MetadataImage) -> Result<String, String> {
-        let last = ClientFinal::parse(message).filter(|last| last.header == self.header).ok_or(MALFORMED)?;
+    pub fn verify(&self, message: &str, image: &MetadataImage) -> Result<String, AuthError> {
+        let last = ClientFinal::parse(message)
+            .filter(|last| last.header == self.header)
+            .ok_or(AuthError::Malformed)?;
         // Older versions of librdkafka repeat their own nonce in front.
         if !last
             .nonce
             .strip_suffix(&self.nonce)
             .is_some_and(|front| ["", &self.client_nonce].contains(&front))
         {
-            return Err("the nonce is that of another exchange".to_owned());
+            return Err(AuthError::WrongNonce);
         }
         let (credential, exists) = look_up(self.mechanism, &self.user, image);
         let transcript = format!("{},{}", self.transcript, last.without_proof);
         let signature = sign(self.mechanism, &credential.stored_key, &transcript);
         let proof = BASE64_STANDARD.decode(last.proof).ok().filter(|proof| proof.len() == signature.len());
-        let client_key = xor(&proof.ok_or(MALFORMED)?, &signature);
+        let client_key = xor(&proof.ok_or(AuthError::Malformed)?, &signature);
         verdict(&self.user, exists, is_equal(&hash(self.mechanism, &client_key), &credential.stored_key))?;
         Ok(server_final(self.mechanism, &credential, &transcript))
     }

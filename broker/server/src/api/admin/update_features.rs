@@ -5,6 +5,7 @@
 
 use chronik_controller::{ControllerError, FEATURE_NAME, raise_level};
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::update_features_response::UpdatableFeatureResult;
@@ -74,7 +75,7 @@ fn decide(
             );
             ControllerError::new(ResponseError::InvalidUpdateVersion, why)
         };
-        check(image, update).map_err(rejected)?;
+        check(image, update).map_err(|e| rejected(e.to_string()))?;
         if feature == FEATURE_NAME {
             let raised = raise_level(image, level.unsigned_abs(), |id| controller?.feature_level(image, id));
             records = raised.map_err(|e| rejected(e.message))?;
@@ -83,8 +84,31 @@ fn decide(
     Ok(records)
 }
 
+/// Why the level of a feature cannot be changed. The texts are Kafka's, except that of `FixedLevel`.
+#[derive(Debug, thiserror::Error)]
+enum InvalidUpdate {
+    #[error("The controller does not support the given upgrade type.")]
+    UnknownUpgradeType,
+    #[error("A feature version cannot be less than 0.")]
+    NegativeLevel,
+    #[error("Feature {0} not found.")]
+    NotFound(String),
+    #[error("Local controller {0} does not support this feature.")]
+    UnsupportedFeature(BrokerId),
+    #[error("Local controller {broker_id} only supports versions {min}-{max}")]
+    UnsupportedLevel { broker_id: BrokerId, min: i16, max: i16 },
+    #[error(
+        "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe downgrade."
+    )]
+    DowngradeAsUpgrade,
+    #[error("Can't downgrade to a newer version.")]
+    UpgradeAsDowngrade,
+    #[error("This version runs at level {0} only.")]
+    FixedLevel(i16),
+}
+
 /// Validates one change against the features that ApiVersions advertises.
-fn check(image: &MetadataImage, update: &FeatureUpdateKey) -> Result<(), String> {
+fn check(image: &MetadataImage, update: &FeatureUpdateKey) -> Result<(), InvalidUpdate> {
     let known = api_versions::with_features(
         ApiVersionsResponse::default(),
         api_versions::LEVEL_0_FROM,
@@ -93,34 +117,29 @@ fn check(image: &MetadataImage, update: &FeatureUpdateKey) -> Result<(), String>
     let broker_id = image.local().broker_id;
     let level = update.max_version_level;
     if !UPGRADE_TYPES.contains(&update.upgrade_type) {
-        return Err("The controller does not support the given upgrade type.".to_string());
+        return Err(InvalidUpdate::UnknownUpgradeType);
     }
     if level < 0 {
-        return Err("A feature version cannot be less than 0.".to_string());
+        return Err(InvalidUpdate::NegativeLevel);
     }
     let Some(supported) = known.supported_features.iter().find(|f| f.name == update.feature) else {
         return Err(match level {
-            0 => format!("Feature {} not found.", update.feature),
-            _ => format!("Local controller {broker_id} does not support this feature."),
+            0 => InvalidUpdate::NotFound(update.feature.to_string()),
+            _ => InvalidUpdate::UnsupportedFeature(broker_id),
         });
     };
     let (min, max) = (supported.min_version, supported.max_version);
     if !(min..=max).contains(&level) {
-        return Err(format!("Local controller {broker_id} only supports versions {min}-{max}"));
+        return Err(InvalidUpdate::UnsupportedLevel { broker_id, min, max });
     }
     let finalized = known.finalized_features.iter().find(|f| f.name == update.feature);
     let current = finalized.map_or(0, |f| f.max_version_level);
     match (level.cmp(&current), update.upgrade_type) {
         (std::cmp::Ordering::Equal, _) => Ok(()),
-        (std::cmp::Ordering::Less, UPGRADE) => Err(
-            "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe downgrade."
-                .to_string(),
-        ),
-        (std::cmp::Ordering::Greater, kind) if kind != UPGRADE => {
-            Err("Can't downgrade to a newer version.".to_string())
-        }
+        (std::cmp::Ordering::Less, UPGRADE) => Err(InvalidUpdate::DowngradeAsUpgrade),
+        (std::cmp::Ordering::Greater, kind) if kind != UPGRADE => Err(InvalidUpdate::UpgradeAsDowngrade),
         _ if update.feature.as_str() == FEATURE_NAME => Ok(()),
-        _ => Err(format!("This version runs at level {current} only.")),
+        _ => Err(InvalidUpdate::FixedLevel(current)),
     }
 }
 
