@@ -13,7 +13,7 @@ use chronik_broker::cli::configs::{self, ConfigsArgs};
 use chronik_broker::cli::consume::{self, ConsumeArgs};
 use chronik_broker::cli::dev_cluster::{self, DevClusterArgs};
 use chronik_broker::cli::groups::{self, GroupsArgs};
-use chronik_broker::cli::kafka_flags::{with_client_files, with_familiar_flags};
+use chronik_broker::cli::kafka_flags::{with_command_config, with_kafka_flags};
 use chronik_broker::cli::link::{self, LinkArgs};
 use chronik_broker::cli::log_dirs::{self, LogDirsArgs};
 use chronik_broker::cli::produce::{self, ProduceArgs};
@@ -113,8 +113,8 @@ enum ConfigCommand {
 }
 
 fn main() {
-    let mut program = with_familiar_flags(Cli::command());
-    let parsed = program.try_get_matches_from_mut(with_client_files(std::env::args_os()));
+    let mut program = with_kafka_flags(Cli::command());
+    let parsed = program.try_get_matches_from_mut(with_command_config(std::env::args_os()));
     let cli = parsed.and_then(|found| Cli::from_arg_matches(&found)).unwrap_or_else(|error| error.exit());
     let result = match cli.command {
         None => run_broker(&cli.broker),

@@ -73,7 +73,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time limit for reconnecting, which blocks the other producers.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The run is aborted if no server accepts a connection for this long.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
+const ABORT_AFTER: Duration = Duration::from_secs(30);
 /// The maximum time between two checks of the clock.
 const TICK_NS: i64 = 50_000_000;
 /// Kafka's DUPLICATE_SEQUENCE_NUMBER: the records were stored before, but their offset is no longer known.
@@ -82,7 +82,7 @@ const DUPLICATE: i16 = 46;
 const TIMER: u64 = u64::MAX;
 
 /// Why a connection is closed.
-enum Lost {
+enum Disconnect {
     /// The broker rejected a batch of an idempotent producer. It would also reject the following ones because of their
     /// sequence numbers, so all of them are sent again in order.
     Refused,
@@ -90,7 +90,7 @@ enum Lost {
     Broken(io::Error),
 }
 
-impl From<io::Error> for Lost {
+impl From<io::Error> for Disconnect {
     fn from(error: io::Error) -> Self {
         Self::Broken(error)
     }
@@ -211,8 +211,8 @@ impl<'a> Engine<'a> {
                 next_connection_check = now + RECONNECT_EVERY.as_nanos() as u64;
                 if self.check_connections(now) {
                     last_alive = now;
-                } else if now - last_alive > GIVE_UP_AFTER.as_nanos() as u64 {
-                    bail!("no server has accepted a connection for {} s", GIVE_UP_AFTER.as_secs());
+                } else if now - last_alive > ABORT_AFTER.as_nanos() as u64 {
+                    bail!("no server has accepted a connection for {} s", ABORT_AFTER.as_secs());
                 }
             }
         }
@@ -273,7 +273,7 @@ impl<'a> Engine<'a> {
         flags: epoll::EventFlags,
         measured_from: u64,
         ends: u64,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), Disconnect> {
         let producer = &mut self.producers[index];
         let Some(wire) = &mut producer.wire else { return Ok(()) };
         if flags.contains(epoll::EventFlags::OUT) {
@@ -299,7 +299,7 @@ impl<'a> Engine<'a> {
         result: &ProduceResult,
         now: u64,
         measured: bool,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), Disconnect> {
         let producer = &mut self.producers[index];
         let entry = producer.pending.front().copied();
         let entry = entry
@@ -309,7 +309,7 @@ impl<'a> Engine<'a> {
         if result.code != 0 && !duplicate {
             self.stats.refused(result.code);
             if producer.identity.is_some() {
-                return Err(Lost::Refused);
+                return Err(Disconnect::Refused);
             }
             producer.pending.pop_front();
             return Ok(());
@@ -423,12 +423,12 @@ impl<'a> Engine<'a> {
     }
 
     /// Closes a connection. An idempotent producer keeps its unanswered requests and sends them again later.
-    fn lost(&mut self, index: usize, why: &Lost) {
+    fn lost(&mut self, index: usize, why: &Disconnect) {
         let now = self.now_ns();
         let producer = &mut self.producers[index];
         producer.wire = None;
         producer.retry_at_ns = now + RECONNECT_EVERY.as_nanos() as u64;
-        if let Lost::Broken(error) = why {
+        if let Disconnect::Broken(error) = why {
             self.stats.failed(&format!("connection lost ({error})"), 1);
         }
         if producer.identity.is_none() {

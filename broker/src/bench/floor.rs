@@ -38,7 +38,7 @@ pub enum Flush {
 }
 
 /// Returns an error for file systems in memory, where a flush has no effect.
-pub fn refuse_memory(dir: &Path) -> Result<()> {
+pub fn ensure_on_disk(dir: &Path) -> Result<()> {
     const TMPFS: u64 = 0x0102_1994;
     const RAMFS: u64 = 0x8584_58f6;
     let kind = rustix::fs::statfs(dir).with_context(|| format!("cannot access {}", dir.display()))?.f_type;
@@ -113,7 +113,7 @@ impl Drop for Floor {
 /// # Errors
 /// When the directory does not support direct writes, or a write or flush fails.
 pub fn serve(dir: &Path, flush: Flush) -> Result<()> {
-    refuse_memory(dir)?;
+    ensure_on_disk(dir)?;
     let mut log = Log::create(dir, flush)?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
     listener.set_nonblocking(true)?;
@@ -315,10 +315,10 @@ mod tests {
 
     #[test]
     fn only_file_systems_on_disk_are_accepted() {
-        let refused = refuse_memory(Path::new("/dev/shm"));
+        let refused = ensure_on_disk(Path::new("/dev/shm"));
         // Without /dev/shm, this is an error as well.
         assert!(refused.is_err());
-        assert!(refuse_memory(Path::new("/dev/null/no")).is_err());
-        assert!(refuse_memory(Path::new(env!("CARGO_MANIFEST_DIR"))).is_ok());
+        assert!(ensure_on_disk(Path::new("/dev/null/no")).is_err());
+        assert!(ensure_on_disk(Path::new(env!("CARGO_MANIFEST_DIR"))).is_ok());
     }
 }

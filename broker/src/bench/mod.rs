@@ -33,7 +33,7 @@ use tokio::sync::watch;
 
 pub use dial::Dialer;
 pub use engine::{Engine, Load, Outcome};
-pub use floor::{Flush, refuse_memory};
+pub use floor::{Flush, ensure_on_disk};
 pub use plan::{Plan, Target};
 pub use report::{FloorGroups, Latency, Report, grouped};
 pub use verify::Verification;
@@ -264,9 +264,9 @@ fn run_broker(args: &BenchArgs) -> Result<()> {
     if temporary {
         temporary_topic::delete_on_signal(&args.server, &topic.name)?;
     }
-    let mut is_evidence = false;
-    let measured = args.measure(&runtime, &mut client, &topic, &load, &mut is_evidence);
-    match temporary && !is_evidence {
+    let mut verification_failed = false;
+    let measured = args.measure(&runtime, &mut client, &topic, &load, &mut verification_failed);
+    match temporary && !verification_failed {
         true => measured.and(runtime.block_on(temporary_topic::delete(&args.server, &topic.name))),
         false => measured,
     }
@@ -286,14 +286,14 @@ impl BenchArgs {
         }
     }
 
-    /// Runs the load and prints the results. Sets `is_evidence` if the topic shows that the broker has lost records.
+    /// Runs the load and prints the results. Sets `verification_failed` if the topic shows that the broker has lost records.
     fn measure(
         &self,
         runtime: &Runtime,
         client: &mut Client,
         topic: &NewTopic,
         load: &Load,
-        is_evidence: &mut bool,
+        verification_failed: &mut bool,
     ) -> Result<()> {
         let identities = self.idempotent.then_some(load.producers as usize);
         let plan = runtime.block_on(plan::prepare(client, topic, identities))?;
@@ -313,7 +313,7 @@ impl BenchArgs {
             }
         }
         let good = report.verification.as_ref().is_none_or(Verification::is_good);
-        *is_evidence = read.is_err() || !good;
+        *verification_failed = read.is_err() || !good;
         // Print the measurements even if reading back has failed. That and missing records matter more than the output.
         let published = self.load.publish(&report);
         read?;
@@ -369,7 +369,7 @@ fn run_floor(args: &FloorArgs) -> Result<()> {
     if args.serve {
         return floor::serve(&args.dir, args.flush);
     }
-    refuse_memory(&args.dir)?;
+    ensure_on_disk(&args.dir)?;
     let load = args.load.load(Acks::Leader, false)?;
     let floor = floor::Floor::start(&args.dir, args.flush)?;
     let plan = Plan {

@@ -22,7 +22,7 @@ use maintenance::MaintenanceArgs;
 use members::MemberArgs;
 use plan::MoveOptions;
 
-use super::{Server, Steady, runtime};
+use super::{DeferredErrorWriter, Server, runtime};
 
 /// Show the state of a cluster, move replicas, and take brokers out of service
 #[derive(Debug, Args)]
@@ -95,7 +95,7 @@ enum Command {
 pub fn run(args: ClusterArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect().await?;
-        let mut out = Steady::new(std::io::stdout().lock());
+        let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
         execute(&mut client, args.command, &mut out).await?;
         Ok(out.finish()?)
     })

@@ -13,7 +13,7 @@ use super::{Server, Table, key_value, runtime};
 /// Show and alter settings
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
-// Here, `--config` is also for settings: see `familiar::with_client_files`.
+// Here, `--config` is also for settings: see `kafka_flags::with_command_config`.
 #[command(mut_arg("client_config", |arg| arg.alias(None)))]
 pub struct ConfigsArgs {
     #[command(flatten)]
@@ -27,7 +27,7 @@ enum Command {
     /// Show settings
     Describe {
         #[command(flatten)]
-        of: Of,
+        of: ResourceArgs,
         /// Show only these settings, with their meaning and where their values come from
         #[arg(value_name = "NAME")]
         names: Vec<String>,
@@ -41,7 +41,7 @@ enum Command {
     /// Alter settings while the broker runs
     Alter {
         #[command(flatten)]
-        of: Of,
+        of: ResourceArgs,
         /// Set a setting
         #[arg(long, short, value_name = "NAME=VALUE", value_parser = key_value)]
         config: Vec<(String, String)>,
@@ -53,7 +53,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Of {
+struct ResourceArgs {
     /// The cluster-wide default of all brokers
     #[arg(long)]
     cluster: bool,
@@ -74,15 +74,15 @@ struct Of {
     client_metrics: Option<String>,
 }
 
-impl Of {
+impl ResourceArgs {
     fn resource(self) -> Box<dyn Configurable> {
         Box::new(match self {
-            Of { group: Some(id), .. } => return Box::new(GroupResource(id)),
-            Of { topic: Some(topic), .. } => Resource::Topic(topic),
-            Of { broker: Some(id), .. } => Resource::Broker(id),
-            Of { loggers: Some(id), .. } => Resource::Loggers(id),
-            Of { client_metrics: Some(name), .. } => Resource::ClientMetrics(name),
-            Of { .. } => Resource::ClusterDefault,
+            ResourceArgs { group: Some(id), .. } => return Box::new(GroupResource(id)),
+            ResourceArgs { topic: Some(topic), .. } => Resource::Topic(topic),
+            ResourceArgs { broker: Some(id), .. } => Resource::Broker(id),
+            ResourceArgs { loggers: Some(id), .. } => Resource::Loggers(id),
+            ResourceArgs { client_metrics: Some(name), .. } => Resource::ClientMetrics(name),
+            ResourceArgs { .. } => Resource::ClusterDefault,
         })
     }
 }

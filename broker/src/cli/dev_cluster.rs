@@ -74,11 +74,11 @@ enum Command {
 /// How often to look for brokers that have ended, are ready, or are to be started again.
 const TICK: Duration = Duration::from_millis(50);
 /// How long the brokers of a command that was killed may take to end.
-const STOPPING: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a broker that is ready may take to describe the quorum.
-const ANSWER: Duration = Duration::from_secs(1);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time, the user is told which brokers are not ready.
-const PATIENCE: Duration = Duration::from_secs(10);
+const SLOW_START_AFTER: Duration = Duration::from_secs(10);
 const PEER_PORTS: u16 = 100;
 const ADMIN_PORTS: u16 = 200;
 
@@ -141,7 +141,7 @@ impl ClusterArgs {
         for member in &mut *members {
             member.start(&self.settings(member.id)?)?;
         }
-        let (started, mut announced, mut patient) = (Instant::now(), false, true);
+        let (started, mut announced, mut warned) = (Instant::now(), false, false);
         loop {
             for member in &mut *members {
                 match member.watch().await? {
@@ -153,7 +153,7 @@ impl ClusterArgs {
                             "broker {id} has ended ({how}); to start it again: chronik dev-cluster restart {id} --data-dir {dir}"
                         ));
                     }
-                    Some(Change::Wanted) => member.start(&self.settings(member.id)?)?,
+                    Some(Change::StartRequested) => member.start(&self.settings(member.id)?)?,
                     None => {}
                 }
             }
@@ -163,7 +163,7 @@ impl ClusterArgs {
                 note(format_args!("{} running; Ctrl-C stops the cluster", count(members.len(), "broker")));
                 announced = true;
             }
-            if !announced && patient && started.elapsed() > PATIENCE {
+            if !announced && !warned && started.elapsed() > SLOW_START_AFTER {
                 let slow =
                     members.iter().filter(|member| !member.is_ready()).map(|member| member.id.to_string());
                 let slow = match slow.collect::<Vec<_>>().join(", ") {
@@ -171,7 +171,7 @@ impl ClusterArgs {
                     slow => format!("broker {slow}"),
                 };
                 note(format_args!("still waiting for {slow}; see {}/broker-*/log", self.dir().display()));
-                patient = false;
+                warned = true;
             }
             tokio::time::sleep(TICK).await;
         }
@@ -181,7 +181,7 @@ impl ClusterArgs {
     async fn has_voters(&self, members: &[Member]) -> bool {
         let needed = if self.brokers < 3 { 1 } else { 3 };
         let Some(member) = members.first() else { return false };
-        let Ok(mut client) = Client::connect(&member.bound, ANSWER).await else { return false };
+        let Ok(mut client) = Client::connect(&member.bound, QUORUM_TIMEOUT).await else { return false };
         let quorum = client.quorum().await;
         quorum.is_ok_and(|quorum| quorum.replicas.iter().filter(|replica| replica.votes).count() >= needed)
     }
@@ -245,7 +245,7 @@ impl ClusterArgs {
         let started = Instant::now();
         loop {
             match identity::lock(&self.data_dir_of(broker)) {
-                Err(IdentityError::Locked(_)) if started.elapsed() < STOPPING => {
+                Err(IdentityError::Locked(_)) if started.elapsed() < STOP_TIMEOUT => {
                     tokio::time::sleep(TICK).await
                 }
                 locked => return locked.map(drop),

@@ -22,7 +22,7 @@ pub struct GroupsArgs {
 
 /// The id of a group, as an argument or with `--group`, as in Kafka's tools.
 #[derive(Debug, Args)]
-struct Id {
+struct GroupArg {
     /// Id of the group
     #[arg(required = true)]
     group: Option<String>,
@@ -30,8 +30,8 @@ struct Id {
     group_flag: Option<String>,
 }
 
-impl From<Id> for String {
-    fn from(id: Id) -> String {
+impl From<GroupArg> for String {
+    fn from(id: GroupArg) -> String {
         id.group.or(id.group_flag).unwrap_or_default()
     }
 }
@@ -47,7 +47,7 @@ enum Command {
     /// Show a group's members, offsets and lag
     Describe {
         #[command(flatten)]
-        group: Id,
+        group: GroupArg,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -55,7 +55,7 @@ enum Command {
     /// Delete a group without members, including its offsets
     Delete {
         #[command(flatten)]
-        group: Id,
+        group: GroupArg,
     },
     /// Reset the offsets of a group without members
     ResetOffsets(ResetArgs),
@@ -64,12 +64,12 @@ enum Command {
 #[derive(Debug, Args)]
 struct ResetArgs {
     #[command(flatten)]
-    group: Id,
+    group: GroupArg,
     /// Topics or single partitions [default: all for which the group has offsets]
     #[arg(long, short, value_name = "TOPIC[:PARTITION,...]")]
     topic: Vec<String>,
     #[command(flatten)]
-    to: To,
+    to: ResetTarget,
     /// If there is no such group yet, create a share group
     #[arg(long)]
     share: bool,
@@ -83,7 +83,7 @@ struct ResetArgs {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct To {
+struct ResetTarget {
     /// To the first available record
     #[arg(long)]
     to_earliest: bool,
@@ -170,13 +170,13 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
 
 /// A group's offsets, and the lags if it is a share group.
 async fn offsets_of(client: &mut Client, group: &Group) -> Result<Vec<(CommittedOffset, Option<i64>)>> {
-    Ok(match is_shared(group) {
+    Ok(match is_share_group(group) {
         true => client.share_offsets(&group.id).await?.into_iter().map(|it| (it.start, it.lag)).collect(),
         false => client.committed(&group.id).await?.into_iter().map(|at| (at, None)).collect(),
     })
 }
 
-fn is_shared(group: &Group) -> bool {
+fn is_share_group(group: &Group) -> bool {
     kind(group) == "share"
 }
 
@@ -202,7 +202,8 @@ fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
         })
     });
     let partitions = rows.iter().map(|((topic, partition), row)| {
-        let member = row.member.and_then(|number| group.members.get(number)).filter(|_| !is_shared(group));
+        let member =
+            row.member.and_then(|number| group.members.get(number)).filter(|_| !is_share_group(group));
         json!({
             "topic": topic,
             "partition": partition,
@@ -245,7 +246,7 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
     }
     writeln!(out, "Members   {}", group.members.len())?;
     show_reconciliation(group, out)?;
-    if is_shared(group) && has_members {
+    if is_share_group(group) && has_members {
         let header = ["MEMBER", "CLIENT", "HOST", "PARTITIONS"].map(str::to_owned).to_vec();
         let row = |it: &GroupMember| {
             vec![name(it), or_dash(it.client_id.clone()), it.host.clone(), partitions(&it.assigned)]
@@ -260,7 +261,8 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
     let header = ["TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER", "HOST"];
     let mut shown = vec![header.map(str::to_owned).to_vec()];
     for ((topic, partition), row) in rows {
-        let member = row.member.and_then(|number| group.members.get(number)).filter(|_| !is_shared(group));
+        let member =
+            row.member.and_then(|number| group.members.get(number)).filter(|_| !is_share_group(group));
         shown.push(vec![
             topic.clone(),
             partition.to_string(),
@@ -271,7 +273,7 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
             member.map_or("-".to_owned(), |member| member.host.clone()),
         ]);
     }
-    if is_shared(group) {
+    if is_share_group(group) {
         // A partition may have many members.
         shown.iter_mut().for_each(|row| row.truncate(5));
         return table(out, shown);
@@ -288,14 +290,14 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
 fn show_reconciliation(group: &Group, out: &mut impl Write) -> Result<()> {
     let members = group.members.iter().filter_map(|member| Some((member, member.progress.as_ref()?)));
     let mut shown = vec![["MEMBER", "EPOCH", "HOST", "CURRENT", "TARGET"].map(str::to_owned).to_vec()];
-    shown.extend(members.map(|(member, way)| {
-        let classic = if way.classic { " (classic)" } else { "" };
+    shown.extend(members.map(|(member, progress)| {
+        let classic = if progress.classic { " (classic)" } else { "" };
         vec![
             format!("{}{classic}", name(member)),
-            way.epoch.to_string(),
+            progress.epoch.to_string(),
             member.host.clone(),
             partitions(&member.assigned),
-            partitions(&way.target),
+            partitions(&progress.target),
         ]
     }));
     if shown.len() == 1 {
@@ -363,7 +365,7 @@ async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Re
     let active = format!("group {group} has {}; stop them first", count(members, "active member"));
     if !args.dry_run {
         ensure!(members == 0, "{active}");
-        match args.share || is_shared(&described) {
+        match args.share || is_share_group(&described) {
             true => client.set_share_offsets(group, &offsets).await?,
             false => client.commit(group, &offsets).await?,
         }
@@ -398,7 +400,12 @@ fn selections(list: &str) -> Result<Vec<(&str, Option<i32>)>> {
 }
 
 /// The new offset of a partition, limited to the range of its log.
-async fn target(client: &mut Client, at: &(String, i32), known: Option<i64>, to: &To) -> Result<i64> {
+async fn target(
+    client: &mut Client,
+    at: &(String, i32),
+    known: Option<i64>,
+    to: &ResetTarget,
+) -> Result<i64> {
     let (topic, partition) = (at.0.as_str(), at.1);
     let first = client.list_offset(topic, partition, Position::Earliest).await?;
     let end = client.list_offset(topic, partition, Position::Latest).await?;

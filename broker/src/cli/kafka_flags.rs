@@ -8,7 +8,7 @@ use clap::builder::UnknownArgumentValueParser;
 use clap::{Arg, ArgAction, Command};
 
 /// Command, flag, and an option that says the opposite.
-const DONE_ANYWAY: [(&str, &str, Option<&str>); 11] = [
+const NO_OP_FLAGS: [(&str, &str, Option<&str>); 11] = [
     ("consume", "-e", Some("follow")),
     ("consume", "-q", None),
     ("consume", "-u", None),
@@ -22,11 +22,11 @@ const DONE_ANYWAY: [(&str, &str, Option<&str>); 11] = [
     ("topics list", "--exclude-internal", Some("internal")),
 ];
 
-const RECORD: &str = "`--format line` and `--format json` show keys, headers, offsets and timestamps";
-const GROUP: &str =
+const RECORD_TIP: &str = "`--format line` and `--format json` show keys, headers, offsets and timestamps";
+const GROUP_TIP: &str =
     "this command reads without a group; `chronik groups describe` shows what a group has read";
-const INPUT: &str = "`--key-separator TEXT` separates keys, and `--null-marker TEXT` stands for null";
-const ENTITY: &str =
+const INPUT_TIP: &str = "`--key-separator TEXT` separates keys, and `--null-marker TEXT` stands for null";
+const ENTITY_TIP: &str =
     "name it by `--topic NAME`, `--broker ID`, `--loggers ID`, `--client-metrics NAME` or `--cluster`";
 
 /// Command, flag with its value if it takes one, and what to use here.
@@ -38,30 +38,30 @@ const TIPS: [(&str, &str, &str); 34] = [
     ("configs", "--describe", "`chronik configs describe` is a command"),
     ("configs", "--alter", "`chronik configs alter` is a command"),
     ("configs", "--entity-type TYPE", "begin with `chronik configs describe` or `chronik configs alter`"),
-    ("configs describe", "--entity-type TYPE", ENTITY),
-    ("configs describe", "--entity-name NAME", ENTITY),
-    ("configs alter", "--entity-type TYPE", ENTITY),
-    ("configs alter", "--entity-name NAME", ENTITY),
+    ("configs describe", "--entity-type TYPE", ENTITY_TIP),
+    ("configs describe", "--entity-name NAME", ENTITY_TIP),
+    ("configs alter", "--entity-type TYPE", ENTITY_TIP),
+    ("configs alter", "--entity-name NAME", ENTITY_TIP),
     ("configs alter", "--add-config NAME=VALUE", "use `--config NAME=VALUE` for each setting"),
     ("configs alter", "--delete-config NAME", "use `--reset NAME` for each setting"),
     ("consume", "-J", "use `--format json`"),
-    ("consume", "-G GROUP", GROUP),
-    ("consume", "--group GROUP", GROUP),
+    ("consume", "-G GROUP", GROUP_TIP),
+    ("consume", "--group GROUP", GROUP_TIP),
     (
         "consume",
         "--isolation-level LEVEL",
         "this command also prints the records of open and aborted transactions",
     ),
-    ("consume", "--property NAME=VALUE", RECORD),
-    ("consume", "--formatter-property NAME=VALUE", RECORD),
+    ("consume", "--property NAME=VALUE", RECORD_TIP),
+    ("consume", "--formatter-property NAME=VALUE", RECORD_TIP),
     ("groups", "--list", "`chronik groups list` is a command"),
     ("groups", "--describe", "`chronik groups describe GROUP` is a command"),
     ("groups", "--delete", "`chronik groups delete GROUP` is a command"),
     ("groups", "--reset-offsets", "`chronik groups reset-offsets GROUP` is a command"),
     ("produce", "-l", "the file is the standard input: `chronik produce --topic TOPIC < FILE`"),
     ("produce", "-Z", "use `--null-marker ''`"),
-    ("produce", "--property NAME=VALUE", INPUT),
-    ("produce", "--reader-property NAME=VALUE", INPUT),
+    ("produce", "--property NAME=VALUE", INPUT_TIP),
+    ("produce", "--reader-property NAME=VALUE", INPUT_TIP),
     ("topics", "--list", "`chronik topics list` is a command"),
     ("topics", "--create", "`chronik topics create TOPIC` is a command"),
     ("topics", "--describe", "`chronik topics describe TOPIC` is a command"),
@@ -76,8 +76,8 @@ const TIPS: [(&str, &str, &str); 34] = [
 ];
 
 /// Adds these flags to the program's commands. They are hidden from its help.
-pub fn with_familiar_flags(mut program: Command) -> Command {
-    for (command, flag, opposite) in DONE_ANYWAY {
+pub fn with_kafka_flags(mut program: Command) -> Command {
+    for (command, flag, opposite) in NO_OP_FLAGS {
         let flag = hidden(flag).action(ArgAction::SetTrue).conflicts_with_all(opposite);
         program = with_flag(program, command, flag);
     }
@@ -91,7 +91,7 @@ pub fn with_familiar_flags(mut program: Command) -> Command {
 
 /// The program's arguments, in which `--config FILE` is `--command-config FILE` also for the commands that have
 /// `--config NAME=VALUE`. clap cannot choose an option by its value.
-pub fn with_client_files(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+pub fn with_command_config(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments = Vec::from_iter(arguments);
     if !arguments.get(1).is_some_and(|command| command == "topics" || command == "configs") {
         return arguments;

@@ -18,10 +18,10 @@ use tokio::time::{Duration, Instant, sleep};
 
 use self::definition::Definition;
 use super::cluster::admin::{AdminServer, ClusterOptions};
-use super::{Steady, runtime};
+use super::{DeferredErrorWriter, runtime};
 
 /// How long a command waits until the cluster has looked at the source.
-const FIRST_LOOK_LIMIT: Duration = Duration::from_secs(15);
+const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
 pub struct LinkArgs {
@@ -40,7 +40,7 @@ struct Target {
 }
 
 #[derive(Debug, Args)]
-struct SomeTopics {
+struct TopicFilter {
     /// Only those of its topics that match this regular expression
     #[arg(long, value_name = "REGEX")]
     topics: Option<String>,
@@ -49,7 +49,7 @@ struct SomeTopics {
 #[derive(Debug, Args)]
 struct Scope {
     #[command(flatten)]
-    some: SomeTopics,
+    some: TopicFilter,
     #[command(flatten)]
     link: Target,
 }
@@ -98,7 +98,7 @@ enum Command {
     /// Make the topics writable, as soon as the source stands still and all of it is copied
     Promote {
         #[command(flatten)]
-        some: SomeTopics,
+        some: TopicFilter,
         #[command(flatten)]
         options: promote::Options,
         #[command(flatten)]
@@ -117,7 +117,7 @@ enum Command {
 }
 
 /// One link, on an admin server.
-struct Remote {
+struct LinkClient {
     target: Target,
     admin: AdminServer,
 }
@@ -126,9 +126,9 @@ async fn connect(cluster: &ClusterOptions) -> Result<AdminServer> {
     cluster.admin.connect(&mut cluster.server.connect().await?).await
 }
 
-impl Remote {
-    async fn of(target: Target) -> Result<Remote> {
-        Ok(Remote { admin: connect(&target.cluster).await?, target })
+impl LinkClient {
+    async fn of(target: Target) -> Result<LinkClient> {
+        Ok(LinkClient { admin: connect(&target.cluster).await?, target })
     }
 
     async fn call<T: DeserializeOwned>(
@@ -151,7 +151,7 @@ impl Remote {
             return show::preview(&self.call::<Preview>(Method::POST, "/preview", spec).await?, out);
         }
         let (mut status, deadline) =
-            (self.call::<LinkStatus>(Method::PUT, "", spec).await?, Instant::now() + FIRST_LOOK_LIMIT);
+            (self.call::<LinkStatus>(Method::PUT, "", spec).await?, Instant::now() + FIRST_STATUS_TIMEOUT);
         let is_known = |it: &LinkStatus| {
             it.lag.unknown_partitions == 0 || !it.state.is_active() || it.all_problems().next().is_some()
         };
@@ -168,7 +168,7 @@ impl Remote {
 /// # Errors
 /// With a message for the user.
 pub fn run(args: LinkArgs) -> Result<()> {
-    let mut out = Steady::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
     runtime()?.block_on(execute(args.command, &mut out))?;
     Ok(out.finish()?)
 }
@@ -176,20 +176,20 @@ pub fn run(args: LinkArgs) -> Result<()> {
 async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
     match command {
         Command::Create { definition, link } => {
-            let (spec, link) = (definition.apply(LinkSpec::default())?, Remote::of(link).await?);
+            let (spec, link) = (definition.apply(LinkSpec::default())?, LinkClient::of(link).await?);
             let (name, all) = (&link.target.name, link.admin.get::<Vec<LinkStatus>>("/v1/links").await?);
             let is_taken = all.iter().any(|other| other.name == *name && other.spec != spec);
             ensure!(!is_taken, "there is a link {name} already; `chronik link alter {name}` changes it");
             link.define(&spec, definition.dry_run, out).await
         }
         Command::Alter { definition, link } => {
-            let link = Remote::of(link).await?;
+            let link = LinkClient::of(link).await?;
             link.define(&definition.apply(link.status().await?.spec)?, definition.dry_run, out).await
         }
         Command::List { json, cluster } => {
             show::list(&connect(&cluster).await?.get::<Vec<LinkStatus>>("/v1/links").await?, json, out)
         }
-        Command::Status { json, link } => match Remote::of(link).await?.status().await? {
+        Command::Status { json, link } => match LinkClient::of(link).await?.status().await? {
             status if json => Ok(writeln!(out, "{:#}", json!(status))?),
             status => show::status(&status, out),
         },
@@ -199,10 +199,10 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
         Command::Dismiss(scope) => change_state(scope, "/dismiss", out).await,
         Command::Cancel(scope) => change_state(scope, "/cancel", out).await,
         Command::Promote { some, options, link } => {
-            promote::run(Remote::of(link).await?, some.topics, &options, out).await
+            promote::run(LinkClient::of(link).await?, some.topics, &options, out).await
         }
         Command::Delete { delete_topics, link } => {
-            let link = Remote::of(link).await?;
+            let link = LinkClient::of(link).await?;
             link.call::<Value>(Method::DELETE, &format!("?topics={delete_topics}"), &()).await?;
             Ok(writeln!(out, "Deleted link {}.", link.target.name)?)
         }
@@ -211,6 +211,6 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
 
 async fn change_state(Scope { some, link }: Scope, action: &str, out: &mut impl Write) -> Result<()> {
     let selection = Selection { topics: some.topics, force: false };
-    let status: LinkStatus = Remote::of(link).await?.call(Method::POST, action, &selection).await?;
+    let status: LinkStatus = LinkClient::of(link).await?.call(Method::POST, action, &selection).await?;
     Ok(writeln!(out, "{}", show::summary(&status))?)
 }

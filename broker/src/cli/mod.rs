@@ -34,7 +34,7 @@ pub use chronik_server::config::ClientConfig;
 use chronik_server::time;
 use clap::Args;
 
-pub use self::output::{Steady, Table, count, is_closed_pipe, note, table};
+pub use self::output::{DeferredErrorWriter, Table, count, is_closed_pipe, note, table};
 
 /// The servers to connect to.
 #[derive(Debug, Clone, Args)]

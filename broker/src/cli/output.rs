@@ -95,12 +95,12 @@ pub fn note(message: impl Display) {
 
 /// An output for work that must be done to its end, even if nobody reads its messages any more. Writing never fails; the
 /// first error is kept until [`finish`](Self::finish).
-pub struct Steady<W> {
+pub struct DeferredErrorWriter<W> {
     out: W,
     result: io::Result<()>,
 }
 
-impl<W: Write> Steady<W> {
+impl<W: Write> DeferredErrorWriter<W> {
     /// Writes to `out`.
     pub fn new(out: W) -> Self {
         Self { out, result: Ok(()) }
@@ -116,7 +116,7 @@ impl<W: Write> Steady<W> {
     }
 }
 
-impl<W: Write> Write for Steady<W> {
+impl<W: Write> Write for DeferredErrorWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.result.is_ok() {
             self.result = self.out.write_all(bytes);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_steady_output_keeps_its_first_error() {
+    fn the_first_write_error_is_deferred() {
         struct Closed;
         impl Write for Closed {
             fn write(&mut self, _: &[u8]) -> io::Result<usize> {
@@ -188,10 +188,10 @@ mod tests {
                 Err(ErrorKind::Other.into())
             }
         }
-        let mut out = Steady::new(Closed);
+        let mut out = DeferredErrorWriter::new(Closed);
         assert!(writeln!(out, "one").is_ok() && writeln!(out, "two").is_ok());
         assert_eq!(out.finish().unwrap_err().kind(), ErrorKind::BrokenPipe);
-        assert!(Steady::new(Vec::new()).finish().is_ok());
+        assert!(DeferredErrorWriter::new(Vec::new()).finish().is_ok());
     }
 
     #[test]

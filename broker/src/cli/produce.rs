@@ -64,7 +64,7 @@ const FAILED_MAX: u64 = 100;
 
 /// Errors that can be due to a single record of a batch: `MESSAGE_TOO_LARGE`, `RECORD_LIST_TOO_LARGE`,
 /// `INVALID_TIMESTAMP` and `INVALID_RECORD`, such as one without a key for a compacted topic.
-const DUE_TO_A_RECORD: [i16; 4] = [10, 18, 32, 87];
+const RECORD_ERRORS: [i16; 4] = [10, 18, 32, 87];
 
 fn codecs() -> impl TypedValueParser<Value = Codec> {
     PossibleValuesParser::new(["none", "gzip", "snappy", "lz4", "zstd"]).map(|name| match name.as_str() {
@@ -114,7 +114,7 @@ pub fn run(args: ProduceArgs) -> Result<()> {
         if io::stdin().is_terminal() {
             note("Enter one record per line, and Ctrl-D to finish.");
         }
-        let open = partitions.iter().map(|_| Open::default()).collect();
+        let open = partitions.iter().map(|_| PendingBatch::default()).collect();
         let mut sender = Sender { client: &mut client, args: &args, open, turn: 0, sent: 0, failed: 0 };
         let result = sender.run(&lines(args.whole)).await;
         note(format_args!("{} sent to {}.", count(sender.sent, "record"), args.topic));
@@ -200,7 +200,7 @@ struct Entry {
 
 /// The records of a partition that have not been sent yet, and their size.
 #[derive(Default)]
-struct Open {
+struct PendingBatch {
     entries: Vec<Entry>,
     bytes: usize,
 }
@@ -209,7 +209,7 @@ struct Sender<'a> {
     client: &'a mut Client,
     args: &'a ProduceArgs,
     /// By partition.
-    open: Vec<Open>,
+    open: Vec<PendingBatch>,
     /// Counts batches: lines without a key are sent to one partition per batch, in turn.
     turn: usize,
     sent: u64,
@@ -306,7 +306,7 @@ impl Sender<'_> {
             let records = self.batch(batch)?;
             match self.client.produce(topic, partition as i32, *acks, records).await {
                 Ok(_) => self.sent += batch.len() as u64,
-                Err(ClientError::Refused(why)) if DUE_TO_A_RECORD.contains(&why.code) => match batch {
+                Err(ClientError::Refused(why)) if RECORD_ERRORS.contains(&why.code) => match batch {
                     [entry] => self.fail(entry.line, why),
                     _ => {
                         let (first, second) = batch.split_at(batch.len() / 2);

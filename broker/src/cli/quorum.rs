@@ -10,7 +10,7 @@ use chronik_server::quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk}
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::{Steady, Table, count, runtime};
+use super::{DeferredErrorWriter, Table, count, runtime};
 
 const HAVE_MAJORITY: &str =
     "These disks are a majority of the voters: start their brokers. No recovery is needed.";
@@ -87,7 +87,7 @@ impl DiskArgs {
 }
 
 pub fn run(args: QuorumArgs) -> Result<()> {
-    let mut out = Steady::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
     match args.command {
         QuorumCommand::Inspect { disks, json } => inspect(&disks, json, &mut out),
         QuorumCommand::Recover { disks, lost, execute } => {

@@ -34,7 +34,7 @@ enum Command {
     /// List all quotas, or those set for a user, a client id or an address
     List {
         #[command(flatten)]
-        whose: Whose,
+        whose: EntityArgs,
         /// Print JSON, with exact numbers
         #[arg(long)]
         json: bool,
@@ -43,7 +43,7 @@ enum Command {
     #[command(after_help = QUOTAS)]
     Set {
         #[command(flatten)]
-        whose: Whose,
+        whose: EntityArgs,
         /// Such as producer_byte_rate=10MiB
         #[arg(required = true, value_name = "QUOTA=LIMIT", value_parser = limit)]
         limits: Vec<(Kind, f64)>,
@@ -52,7 +52,7 @@ enum Command {
     #[command(after_help = QUOTAS)]
     Remove {
         #[command(flatten)]
-        whose: Whose,
+        whose: EntityArgs,
         /// Which ones [default: all]
         #[arg(value_name = "QUOTA", value_parser = kind)]
         kinds: Vec<Kind>,
@@ -60,7 +60,7 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Whose {
+struct EntityArgs {
     /// This user; ANONYMOUS for clients that do not authenticate
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
@@ -81,7 +81,7 @@ struct Whose {
     default_ip: bool,
 }
 
-impl Whose {
+impl EntityArgs {
     fn filter(self) -> Entity {
         let name =
             |name: Option<String>, default: bool| name.map(Name::Named).or(default.then_some(Name::Default));

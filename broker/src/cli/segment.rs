@@ -12,7 +12,7 @@ use chronik_storage::segments::{self, Extent, index};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{Steady, count};
+use super::{DeferredErrorWriter, count};
 
 #[derive(Args)]
 pub struct SegmentArgs {
@@ -59,7 +59,7 @@ pub fn run(args: SegmentArgs) -> Result<()> {
         SegmentCommand::Inspect { paths, .. } => each(&paths, &mut |path| inspect(path, &mut out))?,
         SegmentCommand::Verify { paths } => {
             // The exit status tells whether files are damaged, also if the output is closed early.
-            let mut out = Steady::new(out);
+            let mut out = DeferredErrorWriter::new(out);
             verify(&paths, &mut out)?;
             return Ok(out.finish()?);
         }
@@ -92,7 +92,7 @@ fn each(paths: &[PathBuf], file: &mut dyn FnMut(&Path) -> Result<()>) -> Result<
 
 /// Statistics of a file.
 #[derive(Default)]
-struct Walked {
+struct FileSummary {
     batches: u64,
     records: u64,
     bytes: u64,
@@ -100,23 +100,23 @@ struct Walked {
     damage: Option<String>,
 }
 
-fn walk(path: &Path, sink: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<()>) -> Result<Walked> {
+fn walk(path: &Path, sink: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<()>) -> Result<FileSummary> {
     let len = std::fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.len();
-    let mut walked = Walked::default();
+    let mut summary = FileSummary::default();
     let damage = segments::walk(path, len, &mut |at, header, batch| {
-        walked.batches += 1;
-        walked.records += u64::from(header.record_count.unsigned_abs());
-        walked.bytes = at + batch.len() as u64;
+        summary.batches += 1;
+        summary.records += u64::from(header.record_count.unsigned_abs());
+        summary.bytes = at + batch.len() as u64;
         sink(at, header, batch).map(|()| true)
     })?;
-    walked.damage = damage.map(|damage| damage.to_string());
-    Ok(walked)
+    summary.damage = damage.map(|damage| damage.to_string());
+    Ok(summary)
 }
 
 /// A file and its batches.
 fn as_json(path: &Path) -> Result<Value> {
     let mut batches = Vec::new();
-    let walked = walk(path, &mut |at, header, batch| {
+    let summary = walk(path, &mut |at, header, batch| {
         let producer = header.has_producer().then(|| {
             let (id, epoch) = (header.producer_id.0, header.producer_epoch.0);
             json!({ "id": id, "epoch": epoch, "sequence": header.base_sequence })
@@ -139,9 +139,9 @@ fn as_json(path: &Path) -> Result<Value> {
     })?;
     Ok(json!({
         "file": path.display().to_string(),
-        "records": walked.records,
-        "bytes": walked.bytes,
-        "damage": walked.damage,
+        "records": summary.records,
+        "bytes": summary.bytes,
+        "damage": summary.damage,
         "batches": batches,
     }))
 }
@@ -152,7 +152,7 @@ fn codec(header: &BatchHeader) -> String {
 
 fn inspect(path: &Path, out: &mut dyn Write) -> Result<()> {
     writeln!(out, "{}", path.display())?;
-    let walked = walk(path, &mut |at, header, batch| {
+    let summary = walk(path, &mut |at, header, batch| {
         write!(
             out,
             "  byte {at}: offsets {} to {}, {}, {} bytes, leader epoch {}, compression {}, latest timestamp {}",
@@ -186,9 +186,9 @@ fn inspect(path: &Path, out: &mut dyn Write) -> Result<()> {
         writeln!(out)?;
         Ok(())
     })?;
-    let (batches, records) = (count(walked.batches, "batch"), count(walked.records, "record"));
-    writeln!(out, "  {batches}, {records}, {} bytes", walked.bytes)?;
-    if let Some(damage) = walked.damage {
+    let (batches, records) = (count(summary.batches, "batch"), count(summary.records, "record"));
+    writeln!(out, "  {batches}, {records}, {} bytes", summary.bytes)?;
+    if let Some(damage) = summary.damage {
         writeln!(out, "  no intact batch at {damage}")?;
     }
     Ok(())
@@ -245,7 +245,7 @@ fn base_offset_of(path: &Path) -> Offset {
 }
 
 fn dump(path: &Path, out: &mut dyn Write) -> Result<()> {
-    let walked = walk(path, &mut |_, header, batch| {
+    let summary = walk(path, &mut |_, header, batch| {
         if let Some(marker) = EndMarker::of(header, batch) {
             let EndMarker { producer_id, producer_epoch, .. } = marker;
             writeln!(
@@ -278,7 +278,7 @@ fn dump(path: &Path, out: &mut dyn Write) -> Result<()> {
         }
         Ok(())
     })?;
-    match walked.damage {
+    match summary.damage {
         None => Ok(()),
         Some(damage) => {
             writeln!(out, "no intact batch at {damage}")?;

@@ -14,7 +14,7 @@ use reqwest::Method;
 
 use self::store::{BackupOptions, StoreOptions};
 use super::cluster::admin::{AdminOptions, ClusterOptions};
-use super::{Steady, count, runtime};
+use super::{DeferredErrorWriter, count, runtime};
 
 #[derive(Debug, Args)]
 pub struct TierArgs {
@@ -70,7 +70,7 @@ enum Command {
 /// # Errors
 /// With a message for the user.
 pub fn run(args: TierArgs) -> Result<()> {
-    let mut out = Steady::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
     runtime()?.block_on(execute(args.command, &mut out))?;
     Ok(out.finish()?)
 }

@@ -8,12 +8,12 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::cluster::plan::{MoveOptions, resize_topic};
-use super::{Server, Steady, Table, count, find_topic, is_refused, key_value, runtime};
+use super::{DeferredErrorWriter, Server, Table, count, find_topic, is_refused, key_value, runtime};
 
 /// List, create, describe, alter and delete topics
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
-// Here, `--config` is also for settings: see `familiar::with_client_files`.
+// Here, `--config` is also for settings: see `kafka_flags::with_command_config`.
 #[command(mut_arg("client_config", |arg| arg.alias(None)))]
 pub struct TopicsArgs {
     #[command(flatten)]
@@ -115,7 +115,7 @@ enum Command {
 pub fn run(args: TopicsArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect().await?;
-        let mut out = Steady::new(std::io::stdout().lock());
+        let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
         execute(&mut client, args.command, &mut out).await?;
         Ok(out.finish()?)
     })

@@ -17,7 +17,7 @@ use chronik_storage::wal::{files, probe};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{Steady, count};
+use super::{DeferredErrorWriter, count};
 
 #[derive(Args)]
 pub struct WalArgs {
@@ -66,15 +66,15 @@ enum WalCommand {
 }
 
 pub fn run(args: WalArgs) -> Result<()> {
-    let mut steady = Steady::new(std::io::stdout().lock());
-    let out = &mut steady;
+    let mut writer = DeferredErrorWriter::new(std::io::stdout().lock());
+    let out = &mut writer;
     match args.command {
         WalCommand::Probe { dir } => measure(&dir, out),
         WalCommand::Inspect { dir, groups, json } => inspect(&dir, groups, json, out),
         WalCommand::Fenced { data_dir, accept_loss, json } => fenced(&data_dir, &accept_loss, json, out),
         WalCommand::Verify { dir, data_dir } => verify(&dir, data_dir.as_deref(), out),
     }?;
-    Ok(steady.finish()?)
+    Ok(writer.finish()?)
 }
 
 fn measure(dir: &Path, out: &mut impl Write) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use chronik_protocol::compression::Codec;
 
-use super::workload::{Batch, Case, Left, Round, Sent};
+use super::workload::{Batch, Case, Remaining, Round, Sent};
 
 /// `delete.retention.ms` of cases whose tombstones must be removed in the second round.
 pub const SHORT_RETENTION_MS: u64 = 500;
@@ -24,8 +24,10 @@ pub const SETTINGS: [(&str, &str); 4] = [
 /// cases. Since it is the least dirty log, it is compacted last.
 pub fn sentinel() -> Case {
     let first: Vec<Sent> = (0..100).map(|n| put(&format!("key-{n}"), "value")).collect();
-    let case =
-        Case::new("last-look", [Round::of([Batch::of(first)], Left::Newest), Round::of([], Left::Newest)]);
+    let case = Case::new(
+        "last-look",
+        [Round::of([Batch::of(first)], Remaining::Newest), Round::of([], Remaining::Newest)],
+    );
     case.with(&SETTINGS)
 }
 
@@ -34,10 +36,10 @@ pub fn all() -> Vec<Case> {
     let mut cases = vec![plain(), times(), headers(), many_keys()];
     let codecs =
         [("gzip", Codec::Gzip), ("snappy", Codec::Snappy), ("lz4", Codec::Lz4), ("zstd", Codec::Zstd)];
-    cases.extend(codecs.map(|(name, codec)| packed(name, codec)));
+    cases.extend(codecs.map(|(name, codec)| compressed(name, codec)));
     cases.extend([
-        tombstones("tombstones-stay", Codec::None, [Left::Newest; 2]),
-        tombstones("tombstones-stay-lz4", Codec::Lz4, [Left::Newest; 2]),
+        tombstones("tombstones-stay", Codec::None, [Remaining::Newest; 2]),
+        tombstones("tombstones-stay-lz4", Codec::Lz4, [Remaining::Newest; 2]),
         tombstones("tombstones-go", Codec::None, TOMBSTONES_REMOVED)
             .with(&[("delete.retention.ms", SHORT_RETENTION)]),
         tombstones("tombstones-go-zstd", Codec::Zstd, TOMBSTONES_REMOVED)
@@ -60,7 +62,7 @@ pub fn all() -> Vec<Case> {
     cases
 }
 
-const TOMBSTONES_REMOVED: [Left; 2] = [Left::Unsure, Left::Values];
+const TOMBSTONES_REMOVED: [Remaining; 2] = [Remaining::Unsure, Remaining::Values];
 
 fn put(key: &str, value: &str) -> Sent {
     Sent::put(key, value)
@@ -76,7 +78,7 @@ fn plain() -> Case {
         Batch::of([put("e", "never again")]),
     ];
     let second = [Batch::of([put("d", "2"), put("f", "1"), put("a", "4")]), Batch::of([put("f", "2")])];
-    Case::new("plain", [Round::of(first, Left::Newest), Round::of(second, Left::Newest)])
+    Case::new("plain", [Round::of(first, Remaining::Newest), Round::of(second, Remaining::Newest)])
 }
 
 /// Unordered timestamps: the record with the latest one is removed, or is the only one that remains. Also tests searching by
@@ -88,7 +90,7 @@ fn times() -> Case {
         Batch::of([put("late", "2").at(200), put("c", "2").at(250)]),
     ];
     let second = [Batch::of([put("d", "2").at(10), put("e", "1").at(5)])];
-    Case::new("times", [Round::of(first, Left::Newest), Round::of(second, Left::Newest)])
+    Case::new("times", [Round::of(first, Remaining::Newest), Round::of(second, Remaining::Newest)])
 }
 
 /// Headers with duplicate names, without values and with empty names, on records whose position in the batch changes.
@@ -103,7 +105,7 @@ fn headers() -> Case {
         Batch::of([with_headers(Sent::tombstone("e"))]),
     ];
     let second = [Batch::of([put("d", "2"), with_headers(put("a", "3")), with_headers(put("f", "1"))])];
-    Case::new("headers", [Round::of(first, Left::Newest), Round::of(second, Left::Newest)])
+    Case::new("headers", [Round::of(first, Remaining::Newest), Round::of(second, Remaining::Newest)])
 }
 
 /// Keys in pseudo-random order, so that records are removed at all positions of batches.
@@ -118,16 +120,16 @@ fn many_keys() -> Case {
             };
             Batch::of((0..500).map(record).collect::<Vec<_>>())
         });
-        Round::of(batches.collect::<Vec<_>>(), Left::Newest)
+        Round::of(batches.collect::<Vec<_>>(), Remaining::Newest)
     };
     Case::new("many-keys", [round(0), round(20)])
 }
 
 /// Compressed batches, which are rewritten with the same codec unless all records remain. Some values are larger than a
 /// block of the codec.
-fn packed(name: &'static str, codec: Codec) -> Case {
+fn compressed(name: &'static str, codec: Codec) -> Case {
     let large: String = (0..25_000).map(|n| char::from(b'a' + (n * n % 23) as u8)).collect();
-    let of = |records: Vec<Sent>| Batch::of(records).packed(codec);
+    let of = |records: Vec<Sent>| Batch::of(records).compressed(codec);
     let first = [
         of(vec![put("a", "1"), put("large", &large), put("b", "1")]),
         of(vec![put("whole", &large), put("alone", &large)]),
@@ -136,13 +138,13 @@ fn packed(name: &'static str, codec: Codec) -> Case {
         Batch::of([put("c", "not compressed")]),
     ];
     let second = [of(vec![put("a", "3"), put("d", "1")]), of(vec![put("large", "small")])];
-    Case::new(name, [Round::of(first, Left::Newest), Round::of(second, Left::Newest)])
+    Case::new(name, [Round::of(first, Remaining::Newest), Round::of(second, Remaining::Newest)])
 }
 
 /// Tombstones in separate batches and among other records, duplicated, overwritten by a value, and for keys without a value.
-fn tombstones(name: &'static str, codec: Codec, left: [Left; 2]) -> Case {
+fn tombstones(name: &'static str, codec: Codec, left: [Remaining; 2]) -> Case {
     let tombstone = Sent::tombstone;
-    let of = |records: Vec<Sent>| Batch::of(records).packed(codec);
+    let of = |records: Vec<Sent>| Batch::of(records).compressed(codec);
     let first = [
         of(vec![put("a", "1"), put("b", "1"), put("c", "1"), put("d", "1").at(20)]),
         of(vec![tombstone("a").at(30)]),
@@ -161,7 +163,7 @@ fn tombstones(name: &'static str, codec: Codec, left: [Left; 2]) -> Case {
 fn overwritten_batches() -> Case {
     let of = |value: &str| Batch::of([put("a", value), put("b", value)]);
     let first = [of("1"), of("2"), Batch::of([put("c", "1")]), of("3"), of("4"), Batch::of([put("c", "2")])];
-    Case::new("gone-batches", [Round::of(first, Left::Newest), Round::of([of("5")], Left::Newest)])
+    Case::new("gone-batches", [Round::of(first, Remaining::Newest), Round::of([of("5")], Remaining::Newest)])
 }
 
 /// The last batch of each idempotent producer is kept with its sequence numbers, even if it has no records left.
@@ -172,14 +174,14 @@ fn producers() -> Case {
     let first = [
         of(0, &["a", "b"]),
         of(1, &["a", "c"]),
-        of(0, &["a"]).packed(Codec::Gzip),
+        of(0, &["a"]).compressed(Codec::Gzip),
         of(2, &["d", "e", "f"]),
         of(1, &["c", "b", "a"]),
         Batch::of([put("a", "of nobody"), put("b", "of nobody")]),
-        of(2, &["d", "g"]).packed(Codec::Zstd),
+        of(2, &["d", "g"]).compressed(Codec::Zstd),
     ];
     let second = [Batch::of([put("c", "of nobody"), put("d", "of nobody"), put("g", "of nobody")])];
-    Case::new("producers", [Round::of(first, Left::Newest), Round::of(second, Left::Newest)])
+    Case::new("producers", [Round::of(first, Remaining::Newest), Round::of(second, Remaining::Newest)])
 }
 
 /// Producers whose last batch contains a tombstone that is removed.
@@ -188,10 +190,11 @@ fn producers_tombstone() -> Case {
     let first = [
         Batch::of([put("a", "1"), put("b", "1")]).by(0),
         Batch::of([tombstone("a").at(10), tombstone("b").at(20)]).by(0),
-        Batch::of([put("c", "1"), tombstone("d").at(30)]).by(1).packed(Codec::Snappy),
-        Batch::of([tombstone("e").at(40)]).by(2).packed(Codec::Lz4),
+        Batch::of([put("c", "1"), tombstone("d").at(30)]).by(1).compressed(Codec::Snappy),
+        Batch::of([tombstone("e").at(40)]).by(2).compressed(Codec::Lz4),
     ];
-    let rounds = [Round::of(first, Left::Unsure), Round::of([Batch::of([put("c", "2")])], Left::Values)];
+    let rounds =
+        [Round::of(first, Remaining::Unsure), Round::of([Batch::of([put("c", "2")])], Remaining::Values)];
     Case::new("producers-tombstone", rounds).with(&[("delete.retention.ms", SHORT_RETENTION)])
 }
 
@@ -199,28 +202,28 @@ fn producers_tombstone() -> Case {
 fn log_append_time() -> Case {
     let first = [
         Batch::of([put("a", "1").at(900), put("b", "1"), put("a", "2").at(-500)]),
-        Batch::of([put("b", "2"), Sent::tombstone("c"), put("d", "1")]).packed(Codec::Gzip),
+        Batch::of([put("b", "2"), Sent::tombstone("c"), put("d", "1")]).compressed(Codec::Gzip),
         Batch::of([put("a", "3"), Sent::tombstone("d")]).by(0),
         Batch::of([put("e", "1"), put("f", "1")]).by(1),
     ];
     let second = [Batch::of([put("a", "4"), put("e", "2"), put("f", "2"), put("b", "3")])];
-    let rounds = [Round::of(first, Left::Newest), Round::of(second, Left::Newest)];
+    let rounds = [Round::of(first, Remaining::Newest), Round::of(second, Remaining::Newest)];
     Case::new("log-append-time", rounds).with(&[("message.timestamp.type", "LogAppendTime")])
 }
 
 /// Records too young to be compacted, until `min.compaction.lag.ms` is altered.
 fn lagging() -> Case {
     let batches = || [Batch::of([put("a", "1"), put("b", "1")]), Batch::of([put("a", "2")])];
-    let second = Round::of(batches(), Left::Newest).altering(&[("min.compaction.lag.ms", "0")]);
-    Case::new("min-lag", [Round::of(batches(), Left::Everything), second])
+    let second = Round::of(batches(), Remaining::Newest).altering(&[("min.compaction.lag.ms", "0")]);
+    Case::new("min-lag", [Round::of(batches(), Remaining::Everything), second])
         .with(&[("min.compaction.lag.ms", DAY)])
 }
 
 /// A log that is not dirty enough, until `max.compaction.lag.ms` is altered.
 fn barely_dirty() -> Case {
     let batches = || [Batch::of([put("a", "1"), put("b", "1")]), Batch::of([put("a", "2")])];
-    let second = Round::of(batches(), Left::Newest).altering(&[("max.compaction.lag.ms", "1000")]);
-    Case::new("dirty-ratio", [Round::of(batches(), Left::Everything), second])
+    let second = Round::of(batches(), Remaining::Newest).altering(&[("max.compaction.lag.ms", "1000")]);
+    Case::new("dirty-ratio", [Round::of(batches(), Remaining::Everything), second])
         .with(&[("min.cleanable.dirty.ratio", "1")])
 }
 
@@ -228,8 +231,8 @@ fn barely_dirty() -> Case {
 fn compact_and_delete() -> Case {
     let first = [Batch::of([put("a", "1"), put("b", "1")]), Batch::of([put("a", "2"), Sent::tombstone("b")])];
     let second = [Batch::of([put("a", "3"), put("c", "1")]), Batch::of([put("c", "2")])];
-    let second = Round::of(second, Left::Newest).altering(&[("retention.ms", HOUR)]).emptying();
-    Case::new("compact-and-delete", [Round::of(first, Left::Newest), second])
+    let second = Round::of(second, Remaining::Newest).altering(&[("retention.ms", HOUR)]).emptying();
+    Case::new("compact-and-delete", [Round::of(first, Remaining::Newest), second])
         .with(&[("cleanup.policy", "compact,delete"), ("retention.ms", "-1")])
 }
 
@@ -239,15 +242,15 @@ fn once_without_keys() -> Case {
         Batch::of([Sent::keyless("x"), put("a", "1"), Sent::keyless("y")]),
         Batch::of([Sent::keyless("z")]),
         Batch::of([Sent::keyless("of 0")]).by(0),
-        Batch::of([Sent::default(), put("a", "2")]).packed(Codec::Gzip),
+        Batch::of([Sent::default(), put("a", "2")]).compressed(Codec::Gzip),
     ];
-    let second = Round::of([Batch::of([put("b", "1")])], Left::Newest);
+    let second = Round::of([Batch::of([put("b", "1")])], Remaining::Newest);
     let second = second.altering(&[("cleanup.policy", "compact")]);
-    Case::new("once-without-keys", [Round::of(first, Left::Everything), second])
+    Case::new("once-without-keys", [Round::of(first, Remaining::Everything), second])
         .with(&[("cleanup.policy", "delete"), ("retention.ms", "-1")])
         .refusing([
             Batch::of([Sent::keyless("x")]),
-            Batch::of([put("a", "x"), Sent::keyless("x")]).packed(Codec::Zstd),
+            Batch::of([put("a", "x"), Sent::keyless("x")]).compressed(Codec::Zstd),
             Batch::of([Sent::default()]),
         ])
 }

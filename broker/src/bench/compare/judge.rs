@@ -187,11 +187,12 @@ fn shown(record: &Record) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::compare::workload::{Batch, Left, Round, Sent};
+    use crate::bench::compare::workload::{Batch, Remaining, Round, Sent};
 
     fn case() -> Case {
-        let first = Round::of([Batch::of([Sent::put("a", "1"), Sent::tombstone("b")]).by(0)], Left::Newest);
-        Case::new("test", [first, Round::of([], Left::Newest)]).with(&[("delete.retention.ms", "100")])
+        let first =
+            Round::of([Batch::of([Sent::put("a", "1"), Sent::tombstone("b")]).by(0)], Remaining::Newest);
+        Case::new("test", [first, Round::of([], Remaining::Newest)]).with(&[("delete.retention.ms", "100")])
     }
 
     /// The expected log after the first round.

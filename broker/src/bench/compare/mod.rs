@@ -21,8 +21,8 @@ use clap::Args;
 use self::cases::SHORT_RETENTION_MS;
 use self::judge::Pair;
 use self::side::{Log, Side};
-use self::workload::{Case, Left};
-use crate::cli::{Server, Steady, runtime, table};
+use self::workload::{Case, Remaining};
+use crate::cli::{DeferredErrorWriter, Server, runtime, table};
 
 /// Options of `chronik bench compare`.
 #[derive(Debug, Args)]
@@ -70,7 +70,7 @@ pub fn run(args: &CompareArgs) -> Result<()> {
         args.only.as_deref().unwrap_or_default()
     );
     let verdicts = runtime()?.block_on(drive(args, &cases))?;
-    let mut out = Steady::new(std::io::stdout().lock());
+    let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
     table(&mut out, rows(&cases, &verdicts))?;
     let mut differing = 0;
     for (case, verdict) in cases.iter().zip(&verdicts) {
@@ -171,7 +171,7 @@ async fn clean(
     for (at, case) in cases() {
         side.send(at, case, case.rounds[round].split().1, begins_ms).await?;
     }
-    let is_cleaned = |case: &&Case| case.rounds[round].left != Left::Everything;
+    let is_cleaned = |case: &&Case| case.rounds[round].left != Remaining::Everything;
     let waited_for: Vec<&Case> = topics[chosen.clone()].iter().filter(is_cleaned).collect();
     side.cleaned(&waited_for, round, TIMEOUT).await
 }

@@ -60,7 +60,7 @@ impl Batch {
         self
     }
 
-    pub fn packed(mut self, codec: Codec) -> Self {
+    pub fn compressed(mut self, codec: Codec) -> Self {
         self.codec = codec;
         self
     }
@@ -84,7 +84,7 @@ impl Batch {
 
 /// Which records must remain after a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Left {
+pub enum Remaining {
     /// All, since the log must not be compacted.
     Everything,
     /// The newest record of each key, including tombstones.
@@ -104,7 +104,7 @@ pub struct Round {
     pub empties: bool,
     /// The batches, in order. The last two contain the witness and the closing record.
     pub batches: Vec<Batch>,
-    pub left: Left,
+    pub left: Remaining,
 }
 
 /// A test case with its own topic, which has one partition.
@@ -130,7 +130,7 @@ pub fn acknowledged_at(base: i64) -> String {
 }
 
 impl Round {
-    pub fn of(batches: impl Into<Vec<Batch>>, left: Left) -> Self {
+    pub fn of(batches: impl Into<Vec<Batch>>, left: Remaining) -> Self {
         let mut batches = batches.into();
         batches.push(Batch::of([Sent::put(WITNESS, "first"), Sent::put(WITNESS, "second")]));
         batches.push(Batch::of([]));
@@ -249,9 +249,9 @@ impl Case {
         let sent = sent.filter(|(offset, _)| *offset >= start);
         let mut newest = HashMap::new();
         match left {
-            Left::Everything => return Some(sent.map(|(offset, _)| offset).collect()),
-            Left::Unsure => return None,
-            Left::Newest | Left::Values => {
+            Remaining::Everything => return Some(sent.map(|(offset, _)| offset).collect()),
+            Remaining::Unsure => return None,
+            Remaining::Newest | Remaining::Values => {
                 for (offset, record) in sent {
                     if let Some(key) = &record.key {
                         newest.insert(key, (offset, record.value.is_some()));
@@ -259,7 +259,7 @@ impl Case {
                 }
             }
         }
-        let stays = |has_value: bool| has_value || left == Left::Newest;
+        let stays = |has_value: bool| has_value || left == Remaining::Newest;
         Some(newest.into_values().filter(|(_, has_value)| stays(*has_value)).map(|(o, _)| o).collect())
     }
 }
@@ -268,7 +268,7 @@ impl Case {
 mod tests {
     use super::*;
 
-    fn case(left: Left) -> Case {
+    fn case(left: Remaining) -> Case {
         let first = Round::of(
             [
                 Batch::of([Sent::put("a", "1"), Sent::put("b", "1")]).by(0),
@@ -276,23 +276,23 @@ mod tests {
             ],
             left,
         );
-        Case::new("test", [first, Round::of([Batch::of([Sent::put("b", "2")]).by(0)], Left::Newest)])
+        Case::new("test", [first, Round::of([Batch::of([Sent::put("b", "2")]).by(0)], Remaining::Newest)])
     }
 
     #[test]
     fn the_model_keeps_the_newest_of_each_key() {
         let left =
             |left, round| case(left).left(round).map(|offsets| offsets.into_iter().collect::<Vec<_>>());
-        assert_eq!(left(Left::Everything, 0), Some((0..7).collect()));
-        assert_eq!(left(Left::Newest, 0), Some(vec![1, 2, 5, 6]));
-        assert_eq!(left(Left::Values, 0), Some(vec![1, 5, 6]));
-        assert_eq!(left(Left::Unsure, 0), None);
-        assert_eq!(left(Left::Newest, 1), Some(vec![2, 6, 7, 9, 10]));
+        assert_eq!(left(Remaining::Everything, 0), Some((0..7).collect()));
+        assert_eq!(left(Remaining::Newest, 0), Some(vec![1, 2, 5, 6]));
+        assert_eq!(left(Remaining::Values, 0), Some(vec![1, 5, 6]));
+        assert_eq!(left(Remaining::Unsure, 0), None);
+        assert_eq!(left(Remaining::Newest, 1), Some(vec![2, 6, 7, 9, 10]));
     }
 
     #[test]
     fn offsets_continue_in_the_second_round() {
-        let mut case = case(Left::Newest);
+        let mut case = case(Remaining::Newest);
         assert_eq!([0, 1].map(|round| (case.witness(round), case.end(round))), [(4, 7), (8, 11)]);
         assert_eq!([0, 1].map(|round| case.last_of(0, round)), [Some(0), Some(7)]);
         assert_eq!((case.last_of(1, 1), case.start(1)), (None, 0));

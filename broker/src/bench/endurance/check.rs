@@ -60,7 +60,7 @@ pub async fn all(run: &Arc<Run>) -> Result<ReadBack> {
             let mut client = run.server.connect().await?;
             let mut found = ReadBack::default();
             while let Some(partition) = run.partitions.get(next.fetch_add(1, Relaxed)) {
-                if !partition.given_up.load(Relaxed) {
+                if !partition.is_abandoned.load(Relaxed) {
                     found.add(&one(&run, partition, &mut client).await?);
                 }
             }

@@ -75,14 +75,14 @@ pub async fn read_old_records(run: Arc<Run>, mut random: u64) -> Result<()> {
         }
         let place = &partition.place;
         let start = client.list_offset(place.topic, place.index, Position::Earliest).await?;
-        let asked = Instant::now();
+        let sent = Instant::now();
         let fetched = match client.fetch(place.topic, place.index, start, FETCH_BYTES, 0).await {
             Ok(fetched) => fetched,
             // The records were deleted by retention meanwhile.
             Err(error) if is_out_of_range(&error) => continue,
             Err(error) => return Err(error.into()),
         };
-        let took = asked.elapsed().as_nanos() as u64;
+        let took = sent.elapsed().as_nanos() as u64;
         if fetched.records.is_empty() {
             continue;
         }

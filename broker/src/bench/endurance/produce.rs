@@ -79,7 +79,7 @@ impl Sender {
     }
 
     async fn send(&mut self, run: &Run, partition: &Partition, due_ns: u64) {
-        if partition.given_up.load(Relaxed) {
+        if partition.is_abandoned.load(Relaxed) {
             return;
         }
         let place = &partition.place;
@@ -107,7 +107,7 @@ impl Sender {
                 Err(error) => note(format_args!("        retrying a request: {error}")),
             }
         }
-        partition.given_up.store(true, Relaxed);
+        partition.is_abandoned.store(true, Relaxed);
     }
 
     fn batch(&self, partition: &Partition, offset: i64, count: i64, due_ns: u64) -> std::io::Result<Bytes> {

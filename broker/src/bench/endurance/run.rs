@@ -29,7 +29,7 @@ pub struct Partition {
     /// The offset of the next record; everything below is acknowledged.
     pub next: AtomicI64,
     /// Set when a request has failed, so that the contents of the partition are not known any more.
-    pub given_up: AtomicBool,
+    pub is_abandoned: AtomicBool,
     /// The end offset at different times, in milliseconds since 1970, for as long as retention needs them.
     ends: Mutex<VecDeque<(i64, i64)>>,
 }
@@ -82,7 +82,7 @@ impl Run {
         let partition = |place| Partition {
             place,
             next: AtomicI64::new(0),
-            given_up: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
             ends: Mutex::default(),
         };
         let phase = || Phase {

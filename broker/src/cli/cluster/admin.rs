@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::cli::{ClientConfig, Server};
 
-const CALL_LIMIT: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// How to reach an admin server.
@@ -131,7 +131,7 @@ impl AdminServer {
     /// An error response is returned as a [`Failure`].
     pub async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {
         let address = &self.address;
-        let exchanged = async { timeout(CALL_LIMIT, self.exchange(method, path, body)).await? };
+        let exchanged = async { timeout(CALL_TIMEOUT, self.exchange(method, path, body)).await? };
         let (status, body) =
             exchanged.await.with_context(|| format!("no answer from the admin server at {address}"))?;
         let unexpected = || format!("{address} does not answer {path} like the admin server of this version");

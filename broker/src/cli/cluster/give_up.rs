@@ -16,7 +16,7 @@ use crate::cli::{Table, find_topic};
 const PARTITIONS_MAX: usize = 200;
 
 /// What else is lost with a partition of an internal topic.
-const INTERNAL: [(&str, &str); 3] = [
+const INTERNAL_TOPIC_LOSSES: [(&str, &str); 3] = [
     (OFFSETS_TOPIC, "Some consumer groups lose their committed offsets."),
     (SHARE_STATE_TOPIC, "Some share groups lose their progress, and begin as share.auto.offset.reset says."),
     (
@@ -69,7 +69,8 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
         [topic.as_str().into(), p.index.into(), p.replicas.as_slice().into(), lost.into()]
     });
     Table::new(["TOPIC", "PARTITION", "REPLICAS", "LOSES"], rows).print(out)?;
-    for (_, consequence) in INTERNAL.iter().filter(|(name, _)| offline.iter().any(|(topic, _)| topic == name))
+    for (_, consequence) in
+        INTERNAL_TOPIC_LOSSES.iter().filter(|(name, _)| offline.iter().any(|(topic, _)| topic == name))
     {
         writeln!(out, "\n{consequence}")?;
     }

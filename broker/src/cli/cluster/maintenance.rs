@@ -63,7 +63,7 @@ pub async fn run(
         return job.preview(&before, out);
     }
     job.renew().await?;
-    let result = job.carry_out(client, out).await;
+    let result = job.execute(client, out).await;
     // If this fails, the lease expires.
     let release = format!("{LEASE}?lease={}", job.lease);
     let _ = job.server.call::<LeaseResponse>(Method::DELETE, &release, Vec::new()).await;
@@ -81,7 +81,7 @@ impl Job<'_> {
         for reason in &progress.reasons {
             writeln!(out, "Broker {id}: {reason}.")?;
         }
-        Ok(writeln!(out, "Dry run: the {name} of broker {id} would change {}.", extent(progress))?)
+        Ok(writeln!(out, "Dry run: the {name} of broker {id} would change {}.", remaining_work(progress))?)
     }
 
     async fn renew(&mut self) -> Result<()> {
@@ -93,7 +93,7 @@ impl Job<'_> {
         Ok(())
     }
 
-    async fn carry_out(&mut self, client: &mut Client, out: &mut impl Write) -> Result<()> {
+    async fn execute(&mut self, client: &mut Client, out: &mut impl Write) -> Result<()> {
         let (id, name) = (self.args.broker, self.operation.name());
         let method = if self.args.undo { Method::DELETE } else { Method::PUT };
         let path = format!("{}?lease={}", self.path, self.lease);
@@ -102,7 +102,7 @@ impl Job<'_> {
             return Ok(writeln!(out, "The {name} of broker {id} is taken back.")?);
         }
         if !progress.done {
-            writeln!(out, "The {name} of broker {id} has begun: {}.", extent(&progress))?;
+            writeln!(out, "The {name} of broker {id} has begun: {}.", remaining_work(&progress))?;
             if self.args.no_wait {
                 return Ok(());
             }
@@ -148,7 +148,7 @@ impl Job<'_> {
     }
 }
 
-fn extent(progress: &Progress) -> String {
+fn remaining_work(progress: &Progress) -> String {
     let partitions = count(progress.pending_count, "partition");
     match progress.bytes_left {
         0 => partitions,

@@ -199,7 +199,7 @@ pub async fn replicate(
 /// Names the settings of a single broker that are wrong for a cluster. This is only advice, so silent brokers are left out.
 async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &mut impl Write) -> Result<()> {
     const SEEDS: &str = "controller.quorum.bootstrap.servers";
-    let mut said = HashSet::new();
+    let mut reported = HashSet::new();
     for id in current.hosts.keys().map(|id| id.0).filter(|id| factor > 1 && !current.stopped.contains(id)) {
         let mut lacks = async |name: &str| {
             client.broker_setting(id, name).await.is_ok_and(|value| value.unwrap_or_default().is_empty())
@@ -214,7 +214,7 @@ async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &m
         for (name, usual) in [("default.replication.factor", factor), ("min.insync.replicas", factor - 1)] {
             let is_one =
                 client.broker_setting(id, name).await.is_ok_and(|value| value.as_deref() == Some("1"));
-            if is_one && usual > 1 && said.insert(name) {
+            if is_one && usual > 1 && reported.insert(name) {
                 writeln!(out, "{name} is still 1; {usual} is usual with {factor} replicas.")?;
             }
         }

@@ -10,7 +10,7 @@ use chronik_client::readable;
 use crate::cli::count;
 
 /// How long a command goes on without an answer of the cluster, for example while a controller is elected.
-const SILENCE_LIMIT: Duration = Duration::from_secs(60);
+const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The rate is that of this much of the recent past.
 const WINDOW: Duration = Duration::from_secs(30);
 
@@ -35,7 +35,7 @@ impl Meter {
     /// A question has failed. Returns the error if the last answer was long ago.
     pub fn tolerate(&self, error: anyhow::Error) -> Result<()> {
         let answered = self.samples.back().map_or(Duration::ZERO, |(at, _)| *at);
-        match self.started.elapsed() - answered < SILENCE_LIMIT {
+        match self.started.elapsed() - answered < NO_RESPONSE_TIMEOUT {
             true => Ok(()),
             false => Err(error.context("the cluster continues by itself, but its progress cannot be read")),
         }

@@ -15,9 +15,9 @@ use super::admin::AdminOptions;
 use crate::cli::Table;
 
 /// The status must not wait for an admin server behind a firewall.
-const ADMIN_LIMIT: Duration = Duration::from_secs(1);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// For this, it asks all other brokers.
-const TIER_LIMIT: Duration = Duration::from_secs(4);
+const TIER_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub async fn run(client: &mut Client, admin: &AdminOptions, json: bool, out: &mut impl Write) -> Result<()> {
     let mut status = Status::of(client).await?;
@@ -26,9 +26,9 @@ pub async fn run(client: &mut Client, admin: &AdminOptions, json: bool, out: &mu
         status.details = Some(admin.get("/v1/cluster").await.ok()?);
         Some(admin)
     };
-    if let Ok(Some(admin)) = timeout(ADMIN_LIMIT, details).await
+    if let Ok(Some(admin)) = timeout(ADMIN_TIMEOUT, details).await
         && status.details.as_ref().is_some_and(|cluster| cluster.has_tier)
-        && let Ok(Ok(tier)) = timeout(TIER_LIMIT, admin.get::<TierStatus>("/v1/tier")).await
+        && let Ok(Ok(tier)) = timeout(TIER_TIMEOUT, admin.get::<TierStatus>("/v1/tier")).await
     {
         status.tier = tier.brokers.into_iter().filter_map(|(id, report)| Some((id, report?))).collect();
     }
@@ -242,16 +242,17 @@ impl Status {
             (Err(ClientError::Refused(_)), None) => writeln!(out, "Controller  none")?,
             (Err(error), None) => writeln!(out, "Controller  none: {}", short(error))?,
         }
-        let unwell = [
+        let unhealthy = [
             ("offline", &self.offline),
             ("under-replicated", &self.under_replicated),
             ("below min.insync.replicas", &self.below_min_isr),
         ];
         let (waiting, first_waiting) = self.waiting_for_tier();
-        let all_well =
-            self.partitions > 0 && waiting == 0 && unwell.iter().all(|(_, partitions)| partitions.is_empty());
-        writeln!(out, "Partitions  {}{}", self.partitions, if all_well { ", all in sync" } else { "" })?;
-        for (state, partitions) in unwell {
+        let all_in_sync = self.partitions > 0
+            && waiting == 0
+            && unhealthy.iter().all(|(_, partitions)| partitions.is_empty());
+        writeln!(out, "Partitions  {}{}", self.partitions, if all_in_sync { ", all in sync" } else { "" })?;
+        for (state, partitions) in unhealthy {
             if !partitions.is_empty() {
                 let names =
                     Vec::from_iter(partitions.iter().map(|(topic, index)| format!("{topic}-{index}")));

@@ -17,9 +17,9 @@ pub(super) const RESTART: &str = "restart";
 const PID: &str = "pid";
 const LOG: &str = "log";
 /// Lines of a log that a message ends with.
-const LINES: usize = 10;
+const LOG_LINES_SHOWN: usize = 10;
 /// A broker answers as soon as it is ready.
-const ANSWER: Duration = Duration::from_millis(250);
+const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -37,7 +37,7 @@ pub(super) enum Change {
     /// It ended after it was ready.
     Ended(String),
     /// It is to be started.
-    Wanted,
+    StartRequested,
 }
 
 pub(super) struct Member {
@@ -98,12 +98,15 @@ impl Member {
         let before = self.state;
         if let Some(status) = self.exit_status()? {
             return Ok(Some(match before {
-                State::Restarting => Change::Wanted,
-                State::Ready | State::Down => Change::Ended(self.how(status)),
+                State::Restarting => Change::StartRequested,
+                State::Ready | State::Down => Change::Ended(self.exit_reason(status)),
                 State::Starting => {
-                    let why =
-                        format!("broker {} did not start ({status}):\n{}", self.id, self.log_end(LINES));
-                    if self.is_asked_to_restart() {
+                    let why = format!(
+                        "broker {} did not start ({status}):\n{}",
+                        self.id,
+                        self.log_end(LOG_LINES_SHOWN)
+                    );
+                    if self.is_restart_requested() {
                         std::fs::write(self.dir.join(RESTART), &why)?;
                     }
                     Change::Failed(why)
@@ -111,15 +114,15 @@ impl Member {
             }));
         }
         match self.state {
-            State::Starting if Connection::connect(&self.bound, ANSWER).await.is_ok() => {
+            State::Starting if Connection::connect(&self.bound, READY_CHECK_TIMEOUT).await.is_ok() => {
                 self.state = State::Ready;
                 let _ = std::fs::remove_file(self.dir.join(RESTART));
             }
-            State::Ready if self.is_asked_to_restart() => {
+            State::Ready if self.is_restart_requested() => {
                 self.terminate();
                 self.state = State::Restarting;
             }
-            State::Down if self.is_asked_to_restart() => return Ok(Some(Change::Wanted)),
+            State::Down if self.is_restart_requested() => return Ok(Some(Change::StartRequested)),
             _ => {}
         }
         Ok(None)
@@ -140,7 +143,7 @@ impl Member {
         self.exit_status().is_err() || self.process.is_none()
     }
 
-    fn is_asked_to_restart(&self) -> bool {
+    fn is_restart_requested(&self) -> bool {
         std::fs::metadata(self.dir.join(RESTART)).is_ok_and(|request| request.len() == 0)
     }
 
@@ -161,7 +164,7 @@ impl Member {
     }
 
     /// The signal that ended it, or what it said at last.
-    fn how(&self, status: ExitStatus) -> String {
+    fn exit_reason(&self, status: ExitStatus) -> String {
         match status.signal() {
             Some(_) => status.to_string(),
             None => format!("{status}: {}", self.log_end(1)),

@@ -13,7 +13,7 @@ use regex::Regex;
 use reqwest::Method;
 use tokio::time::{Duration, Instant, sleep};
 
-use super::{Remote, connect};
+use super::{LinkClient, connect};
 use crate::cli::cluster::progress::duration;
 use crate::cli::count;
 
@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Between lines of progress that do not go to a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(2);
 /// How long the command continues without an answer of the cluster.
-const SILENCE_LIMIT: Duration = Duration::from_secs(60);
+const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const BAR_WIDTH: u64 = 20;
 
 #[derive(Debug, Args)]
@@ -39,7 +39,7 @@ fn selected<'a>(status: &'a LinkStatus, filter: &Regex) -> Vec<&'a TopicStatus> 
 }
 
 pub async fn run(
-    mut link: Remote,
+    mut link: LinkClient,
     topics: Option<String>,
     options: &Options,
     out: &mut impl Write,
@@ -53,14 +53,14 @@ pub async fn run(
     let accepted = link.call::<LinkStatus>(Method::POST, &path, &selection).await;
     let mut status = match accepted {
         Err(e) if e.downcast_ref::<Failure>().is_none_or(|it| it.status.is_server_error()) => {
-            return Err(e.context(may_continue(&link)));
+            return Err(e.context(unknown_outcome(&link)));
         }
         accepted => accepted?,
     };
     let limit = options.timeout.map_or(Duration::MAX, Duration::from_secs).saturating_sub(began.elapsed());
     let is_over = tokio::select! {
         biased;
-        waited = wait(&mut link, (&selection, &filter), &mut status, &mut progress, out) => waited.with_context(|| may_continue(&link)).map(|()| true)?,
+        waited = wait(&mut link, (&selection, &filter), &mut status, &mut progress, out) => waited.with_context(|| unknown_outcome(&link)).map(|()| true)?,
         () = sleep(limit) => false,
         () = signals.any() => false,
     };
@@ -70,7 +70,7 @@ pub async fn run(
             cancelled = cancel(&link, &selection) => cancelled,
             () = signals.any() => Err(anyhow!("interrupted again")),
         };
-        status = cancelled.with_context(|| may_continue(&link))?;
+        status = cancelled.with_context(|| unknown_outcome(&link))?;
     }
     progress.end(out)?;
     let topics = selected(&status, &filter);
@@ -98,7 +98,7 @@ pub async fn run(
     Ok(status.warnings().try_for_each(|warning| writeln!(out, "Warning: {warning}"))?)
 }
 
-fn may_continue(link: &Remote) -> String {
+fn unknown_outcome(link: &LinkClient) -> String {
     let name = &link.target.name;
     format!(
         "it is unknown whether the promotion continues; see `chronik link status {name}` and `chronik link cancel {name}`"
@@ -107,7 +107,7 @@ fn may_continue(link: &Remote) -> String {
 
 /// Keeps `status` current until the promotion has ended.
 async fn wait(
-    link: &mut Remote,
+    link: &mut LinkClient,
     (selection, filter): (&Selection, &Regex),
     status: &mut LinkStatus,
     progress: &mut Progress,
@@ -126,14 +126,14 @@ async fn wait(
         sleep(POLL).await;
         match link.status().await {
             Ok(next) => (*status, answered) = (next, Instant::now()),
-            Err(e) if answered.elapsed() > SILENCE_LIMIT => return Err(e),
+            Err(e) if answered.elapsed() > NO_RESPONSE_TIMEOUT => return Err(e),
             // That broker may have stopped.
             Err(_) => connect(&link.target.cluster).await.into_iter().for_each(|admin| link.admin = admin),
         }
     }
 }
 
-async fn cancel(link: &Remote, selection: &Selection) -> Result<LinkStatus> {
+async fn cancel(link: &LinkClient, selection: &Selection) -> Result<LinkStatus> {
     if let Ok(status) = link.call(Method::POST, "/cancel", selection).await {
         return Ok(status);
     }

@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use chronik_storage::clock::now_ms;
 
 use super::keys::Keys;
-use super::reader::{Bounds, Entry, Kind, Patience, Reader, Replicas, bounds};
+use super::reader::{Bounds, Entry, Kind, Reader, Replicas, Retry, bounds};
 
 /// By how much a broker's clock may be ahead of this one when it applies retention.
 const CLOCK_ERROR_MS: i64 = 60_000;
@@ -82,7 +82,7 @@ impl Pair {
         let [a, b] = self.bounds(replicas).await?;
         let goal =
             Bounds { start: a.start.max(b.start), stable: a.stable.max(b.stable), end: a.end.max(b.end) };
-        let (patience, mut now) = (Patience::new(self.wait), [a, b]);
+        let (retry, mut now) = (Retry::new(self.wait), [a, b]);
         loop {
             let lacking = |of: fn(&Bounds) -> i64| (0..2).find(|side| of(&now[*side]) < of(&goal));
             let differs = |side: usize, name: &str, of: fn(&Bounds) -> i64| {
@@ -98,7 +98,7 @@ impl Pair {
                 (None, None) => None,
             };
             let behind = lacking(|b| b.end);
-            if (behind.is_none() && difference.is_none()) || !patience.pause(replicas).await {
+            if (behind.is_none() && difference.is_none()) || !retry.pause(replicas).await {
                 if let Some(side) = behind {
                     bail!(
                         "broker {} is behind: at offset {} of {}",

@@ -10,12 +10,12 @@ const NONE: i64 = -1;
 
 /// The keys whose hash ends with the lowest `bits` bits of `value`.
 #[derive(Clone, Copy, Default)]
-struct Share {
+struct Subset {
     bits: u32,
     value: u64,
 }
 
-impl Share {
+impl Subset {
     fn contains(self, hash: u64) -> bool {
         (hash ^ self.value).trailing_zeros() >= self.bits
     }
@@ -27,20 +27,20 @@ pub struct Keys {
     /// By the hash of a key, the offset of its last value in each replica.
     last: HashMap<[u64; 2], [i64; 2]>,
     max: usize,
-    share: Share,
-    later: Vec<Share>,
+    subset: Subset,
+    later: Vec<Subset>,
 }
 
 impl Keys {
     pub fn new(max: usize) -> Keys {
-        let (hashers, last, share, later) = Default::default();
-        Keys { hashers, last, max, share, later }
+        let (hashers, last, subset, later) = Default::default();
+        Keys { hashers, last, max, subset, later }
     }
 
     fn hash(&self, entry: &Entry) -> Option<[u64; 2]> {
         let key = entry.record.key.as_ref().filter(|_| entry.kind == Kind::Visible)?;
         Some(self.hashers.each_ref().map(|hasher| hasher.hash_one(key)))
-            .filter(|hash| self.share.contains(hash[0]))
+            .filter(|hash| self.subset.contains(hash[0]))
     }
 
     /// Notes the next entry of the replica 0 or 1.
@@ -48,11 +48,11 @@ impl Keys {
         let Some(hash) = self.hash(entry) else { return };
         let offset = if entry.record.value.is_some() { entry.record.offset } else { NONE };
         self.last.entry(hash).or_insert([NONE; 2])[side] = offset;
-        if self.last.len() > self.max && self.share.bits < u64::BITS {
-            let Share { bits, value } = self.share;
-            self.later.push(Share { bits: bits + 1, value: value | 1 << bits });
-            self.share.bits += 1;
-            self.last.retain(|hash, _| self.share.contains(hash[0]));
+        if self.last.len() > self.max && self.subset.bits < u64::BITS {
+            let Subset { bits, value } = self.subset;
+            self.later.push(Subset { bits: bits + 1, value: value | 1 << bits });
+            self.subset.bits += 1;
+            self.last.retain(|hash, _| self.subset.contains(hash[0]));
         }
     }
 
@@ -79,6 +79,6 @@ impl Keys {
 
     /// Turns to the keys of the next pass, if one is needed.
     pub fn next_pass(&mut self) -> bool {
-        self.later.pop().map(|share| self.share = share).is_some()
+        self.later.pop().map(|subset| self.subset = subset).is_some()
     }
 }

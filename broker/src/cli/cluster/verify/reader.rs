@@ -10,7 +10,7 @@ use crate::cli::is_refused;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// The key of a marker that aborts: version 0, type 0.
-const ABORT: &[u8] = &[0; 4];
+const ABORT_MARKER_KEY: &[u8] = &[0; 4];
 
 /// The replicas of one partition.
 pub trait Replicas {
@@ -48,11 +48,11 @@ pub struct Bounds {
 }
 
 /// Repeats failed attempts for a limited time.
-pub struct Patience(Instant);
+pub struct Retry(Instant);
 
-impl Patience {
-    pub fn new(wait: Duration) -> Patience {
-        Patience(Instant::now() + wait)
+impl Retry {
+    pub fn new(wait: Duration) -> Retry {
+        Retry(Instant::now() + wait)
     }
 
     /// Pauses before the next attempt. Returns false if there is none.
@@ -65,7 +65,7 @@ impl Patience {
         true
     }
 
-    /// Like [`Patience::pause`], but returns the error if there is no further attempt, or if waiting cannot help.
+    /// Like [`Retry::pause`], but returns the error if there is no further attempt, or if waiting cannot help.
     async fn tolerate(&self, replicas: &mut impl Replicas, error: ClientError) -> Result<()> {
         if !is_refused(&error, ResponseError::TopicAuthorizationFailed.code()) && self.pause(replicas).await {
             return Ok(());
@@ -76,17 +76,17 @@ impl Patience {
 
 /// Followers do not answer ListOffsets, and report their bounds only for an offset that they have.
 pub async fn bounds(replicas: &mut impl Replicas, broker: i32, wait: Duration) -> Result<Bounds> {
-    let patience = Patience::new(wait);
+    let retry = Retry::new(wait);
     loop {
-        let asked = async {
+        let attempt = async {
             let latest = replicas.latest().await?;
             replicas.fetch(broker, latest, true).await
         };
-        match asked.await {
+        match attempt.await {
             Ok(ReplicaFetched { fetched, last_stable_offset: stable, .. }) => {
                 return Ok(Bounds { start: fetched.log_start_offset, stable, end: fetched.high_watermark });
             }
-            Err(error) => patience.tolerate(replicas, error).await?,
+            Err(error) => retry.tolerate(replicas, error).await?,
         }
     }
 }
@@ -135,7 +135,7 @@ impl Reader {
         let producer = batch.producer.filter(|_| batch.is_transactional()).map_or(-1, |p| p.id);
         let records = batch.records()?;
         let kind = if batch.is_control() {
-            if records.iter().any(|record| record.key.as_deref() == Some(ABORT)) {
+            if records.iter().any(|record| record.key.as_deref() == Some(ABORT_MARKER_KEY)) {
                 self.aborting.remove(&producer);
             }
             Kind::Marker
@@ -152,7 +152,7 @@ impl Reader {
 
     /// Gets more batches, or moves the position past what does not exist.
     async fn fetch(&mut self, replicas: &mut impl Replicas) -> Result<()> {
-        let (patience, broker, position) = (Patience::new(self.wait), self.broker, self.position);
+        let (retry, broker, position) = (Retry::new(self.wait), self.broker, self.position);
         loop {
             match replicas.fetch(broker, position, true).await {
                 Ok(answer) => {
@@ -170,7 +170,7 @@ impl Reader {
                         self.position = next.base_offset;
                         return Ok(());
                     }
-                    if !patience.pause(replicas).await {
+                    if !retry.pause(replicas).await {
                         return Err(anyhow!("broker {broker} returns no records from offset {position} on"));
                     }
                 }
@@ -182,7 +182,7 @@ impl Reader {
                             return Ok(());
                         }
                     }
-                    patience.tolerate(replicas, error).await?;
+                    retry.tolerate(replicas, error).await?;
                 }
             }
         }
