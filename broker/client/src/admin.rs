@@ -57,7 +57,7 @@ impl std::fmt::Display for Resource {
     }
 }
 
-/// What has settings: a [`Resource`], or a [`GroupResource`].
+/// Anything that has settings: a [`Resource`], or a [`GroupResource`].
 pub trait Configurable: std::fmt::Display + Sync {
     /// Its type and its name in requests.
     fn wire(&self) -> (i8, StrBytes);

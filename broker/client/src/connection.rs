@@ -39,14 +39,14 @@ pub(crate) const CLIENT_ID: &str = "chronik";
 /// The maximum size of a response, in bytes. It limits how much memory a faulty server can make the client allocate.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
-/// Servers close connections without requests, but none so soon.
+/// After this time without a call, the next call checks whether the server has closed the connection. No server does so sooner.
 const CHECK_AFTER_IDLE: Duration = Duration::from_millis(500);
-/// How long to look for the end of an idle connection.
+/// How long that check waits for the end of the stream.
 const CLOSE_CHECK_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// A request that this client supports.
 pub trait RequestVersion: Request {
-    /// Lowest and highest.
+    /// The lowest and the highest version that this client can send.
     const SUPPORTED: VersionRange;
 }
 
@@ -58,7 +58,8 @@ macro_rules! supported {
     };
 }
 
-// Versions that identify topics by name. Every broker since Kafka 2.8 supports them, and since 2.0 those that links read with.
+// Versions that identify topics by name. Every broker since Kafka 2.8 supports them, and since 2.0 those with which a
+// cluster link reads its source.
 supported! {
     SaslHandshakeRequest => 1..=1,
     SaslAuthenticateRequest => 0..=2,
@@ -138,7 +139,7 @@ impl Connection {
         Self::connect_with(address, timeout, &Plaintext).await
     }
 
-    /// The same with a transport such as TLS.
+    /// Like [`Connection::connect`], with a transport such as TLS.
     ///
     /// # Errors
     /// [`ClientError`], with the address.
@@ -169,7 +170,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// What the transport has opened, for a caller that sends its own requests. A session of SASL is then not renewed.
+    /// The stream that the transport has opened, for a caller that sends its own requests. A session of SASL is then not renewed.
     pub fn into_stream(self) -> Box<dyn Stream> {
         self.stream
     }
@@ -318,7 +319,7 @@ impl Connection {
                     && api != ApiKey::SaslHandshake
                     && e.kind() == std::io::ErrorKind::UnexpectedEof =>
             {
-                let hint = "the server has closed it; if it needs SASL, set security.protocol";
+                let hint = "the server has closed the connection; if it needs SASL, set security.protocol";
                 return Err(self.io(std::io::Error::new(e.kind(), hint)));
             }
             Ok(Err(source)) => return Err(self.io(source)),
@@ -335,7 +336,7 @@ impl Connection {
         let header = ResponseHeader::decode(&mut response, header_version);
         if header.map_err(|_| malformed("the response is too short"))?.correlation_id != self.correlation {
             self.broken = true;
-            return Err(malformed("the correlation id is that of another request"));
+            return Err(malformed("the correlation id does not match the request"));
         }
         Ok(response)
     }

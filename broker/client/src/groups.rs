@@ -48,7 +48,7 @@ pub struct Group {
     pub protocol: String,
     /// In the coordinator's order.
     pub members: Vec<GroupMember>,
-    /// Not for classic groups.
+    /// `None` for classic groups.
     pub epochs: Option<GroupEpochs>,
 }
 

@@ -37,12 +37,12 @@ impl Placed {
     }
 }
 
-/// What a plan starts from.
+/// The brokers and the current placement of replicas, from which a plan starts.
 #[derive(Debug, Clone)]
 pub struct Placement {
     /// All registered brokers.
     pub hosts: BTreeMap<BrokerId, Host>,
-    /// Those that are fenced.
+    /// The ids of the fenced brokers.
     pub stopped: Vec<i32>,
     /// All partitions.
     pub partitions: Vec<Placed>,

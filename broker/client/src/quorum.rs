@@ -40,10 +40,10 @@ pub struct Quorum {
     pub replicas: Vec<QuorumReplica>,
 }
 
-/// A copy of the metadata log.
+/// A replica of the metadata log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumReplica {
-    /// The node's id: that of a broker, or of a controller of its own.
+    /// The node's id: that of a broker, or of a dedicated controller.
     pub id: i32,
     /// The id of its disk.
     pub directory: Uuid,

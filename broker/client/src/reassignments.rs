@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
 use super::cluster::{Client, topic_name};
 use super::error::{ClientError, check};
 
-/// Where a partition should be.
+/// The requested replicas of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     /// The topic's name.
@@ -30,9 +30,9 @@ pub struct Reassignment {
     pub partition: i32,
     /// The old and the new replicas.
     pub replicas: Vec<i32>,
-    /// Those of them that are new.
+    /// The replicas that are being added.
     pub adding: Vec<i32>,
-    /// Those that are removed at the end.
+    /// The replicas that are removed when the move is complete.
     pub removing: Vec<i32>,
 }
 
@@ -92,7 +92,7 @@ impl Client {
         Ok(all.collect())
     }
 
-    /// Makes the first replica of each partition its leader, where that one is in sync.
+    /// Makes the first replica of each partition its leader, if that replica is in sync.
     ///
     /// # Errors
     /// [`ClientError`], if the server rejects the request as a whole.

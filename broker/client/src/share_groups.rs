@@ -23,12 +23,12 @@ use super::groups::{CommittedOffset, Group, GroupEpochs, GroupMember, OF_ANOTHER
 pub struct ShareOffset {
     /// All records before this offset are done.
     pub start: CommittedOffset,
-    /// How many later ones are not; `None` if the partition's leader has not answered.
+    /// How many records from `start` on are not done; `None` if the partition's leader has not answered.
     pub lag: Option<i64>,
 }
 
 impl Client {
-    /// `None` if it is not a share group.
+    /// Describes a share group; `None` if the group is not one.
     pub(super) async fn describe_share_group(&mut self, id: &str) -> Result<Option<Group>, ClientError> {
         let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group_id(id)]);
         let code = |r: &ShareGroupDescribeResponse| r.groups.first().map_or(0, |group| group.error_code);
@@ -160,7 +160,7 @@ fn varint(body: &mut Bytes) -> Option<usize> {
     Some(bytes.iter().rev().fold(0, |value, byte| value << 7 | usize::from(byte & 0x7f)))
 }
 
-/// Null is empty.
+/// Reads a compact string. Null is read as empty.
 fn string(body: &mut Bytes) -> Option<String> {
     let length = varint(body)?.saturating_sub(1);
     String::from_utf8(take(body, length)?.into()).ok()

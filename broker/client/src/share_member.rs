@@ -29,14 +29,14 @@ const FETCH_BYTES: i32 = 4 << 20;
 /// The epoch with which a member leaves its group, or closes a session.
 const END: i32 = -1;
 
-/// What becomes of a record.
+/// How a member acknowledges a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is done.
+    /// The record was processed.
     Accept = 1,
-    /// It is delivered again.
+    /// The record is to be delivered again.
     Release = 2,
-    /// It cannot be processed.
+    /// The record cannot be processed.
     Reject = 3,
 }
 
@@ -87,7 +87,7 @@ pub struct ShareMember {
 }
 
 impl ShareMember {
-    /// It joins with its first fetch.
+    /// A new member. It joins the group with its first fetch.
     pub fn new(group: &str, topic: &str) -> ShareMember {
         ShareMember {
             group: group.to_owned(),
@@ -144,7 +144,7 @@ impl ShareMember {
             .with_topics(vec![
                 FetchTopic::default().with_topic_id(self.topic_id).with_partitions(partitions.collect()),
             ]);
-        // Unless all goes well, the leaders are looked up again, and the session begins anew.
+        // If the fetch fails, the next one looks up the leaders again, and opens a new session.
         let due = std::mem::replace(&mut self.heartbeat_due, Instant::now());
         let read = |body: &mut Bytes| ShareFetchResponse::decode(body, 1).ok();
         let response = client
@@ -265,7 +265,7 @@ impl ShareMember {
         Ok(())
     }
 
-    /// With the subscription, so that each response has the assignment.
+    /// Sends a heartbeat. It always has the subscription, so that each response has the assignment.
     async fn call_coordinator(
         &self,
         client: &mut Client,

@@ -1,4 +1,4 @@
-//! The sizes of replicas, and how much a move has left to copy.
+//! The sizes of replicas, and how much a move has left to replicate.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ impl Sizes {
         self.0.get(&(topic.to_owned(), partition))?.values().copied().max()
     }
 
-    /// How much the replicas on the brokers `adding` lack of the largest one.
+    /// The bytes that the replicas on the brokers `adding` lack, compared with the largest replica.
     pub fn to_copy(&self, topic: &str, partition: i32, adding: &[i32]) -> u64 {
         let Some(replicas) = self.0.get(&(topic.to_owned(), partition)) else { return 0 };
         let whole = replicas.values().copied().max().unwrap_or(0);
@@ -46,7 +46,7 @@ impl Client {
         Ok(sizes)
     }
 
-    /// The selected reassignments, each with the bytes that are left to copy.
+    /// The selected reassignments, each with the bytes that are left to replicate.
     ///
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.

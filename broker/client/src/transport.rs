@@ -1,4 +1,4 @@
-//! What lies between TCP and Kafka's protocol. Programs bring their own TLS and SASL, so that this crate needs no cryptography.
+//! The layer between TCP and Kafka's protocol. Programs bring their own TLS and SASL, so that this crate needs no cryptography.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -21,7 +21,7 @@ pub type Beginning<'a> = Pin<Box<dyn Future<Output = Result<String, String>> + S
 
 /// Prepares new connections.
 pub trait Transport: Debug + Send + Sync {
-    /// `address` is the server's `host:port`.
+    /// Prepares a connection, for example by a TLS handshake. `address` is the server's `host:port`.
     fn open<'a>(&'a self, address: &'a str, stream: TcpStream) -> Opening<'a>;
 
     /// How a new connection authenticates, if it uses SASL.

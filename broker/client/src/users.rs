@@ -51,6 +51,8 @@ impl Client {
         self.alter_user(AlterUserScramCredentialsRequest::default().with_upsertions(vec![new])).await
     }
 
+    /// Deletes a user's password for one mechanism.
+    ///
     /// # Errors
     /// [`ClientError`], `RESOURCE_NOT_FOUND` if the user has none for this mechanism.
     pub async fn delete_password(

@@ -1,7 +1,20 @@
 //! The controller's decisions: pure functions from an image and a request to the records that carry it out.
 //!
-//! Each returns the records to write in one batch, and the response to send once they are durable; those of `restart`
-//! only return a response. Rejections have Kafka's error codes. Randomness (topic ids) is an argument.
+//! Each returns the records to write in one batch, and the response to send once they are durable; the checks in
+//! `maintenance/restart` only return a response. Rejections have Kafka's error codes. Randomness (topic ids) is an argument.
+//!
+//! | module | decides on |
+//! |---|---|
+//! | `requests` | the requests of brokers, which it passes to the modules below |
+//! | `sessions` | heartbeats, and the changes that the controller makes by itself: fencing, elections, steps of reassignments |
+//! | `links` | cluster links and their topics |
+//! | `restore` | restores from the tier, and undeleted topics |
+//! | `maintenance` | drain, cordon, decommission, the disruption lease, and whether a restart is safe |
+//! | `quorum` | members and voters of the metadata quorum, its recovery, the feature level, producer ids |
+//! | `topics` | topics, their partition counts and reassignments, and all dynamic settings |
+//! | `partitions` | a partition's ISR, leader and state in the tier |
+//! | `brokers` | registration, fencing and removal of brokers |
+//! | `placement`, `replicas` | shared rules: where new replicas go, and how ISR, ELR, leader and epochs change |
 
 mod brokers;
 mod links;

@@ -94,8 +94,8 @@ pub fn place(
     }
     let n = brokers.len();
     let start = usize::try_from(spread % n as u128).unwrap_or(0);
-    // They also stand for a rack in which nothing runs, since replicas stay where they are put. But most replicas have to run,
-    // so that the partition can be used at once.
+    // Stopped brokers are also used for a rack in which no broker runs, since replicas stay where they are put. But
+    // most replicas have to run, so that the partition can be used at once.
     let stopped_max = (wanted.saturating_sub(1) / 2).max(wanted.saturating_sub(n));
     let place_one = |number: usize| {
         let lead = (start + number) % n;
@@ -120,7 +120,7 @@ pub fn place(
     Ok((first..first + count).map(place_one).collect())
 }
 
-/// Where the replicas are, and which brokers take more.
+/// The current placement of all replicas, and which brokers may get new ones.
 pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
     let hosts = image.brokers().iter().map(|(id, broker)| {
         let takes_replicas =

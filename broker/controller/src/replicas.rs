@@ -14,8 +14,8 @@ use super::ControllerError;
 /// before the next heartbeat of the quorum is due.
 pub const ENTRY_PARTITIONS_MAX: usize = 1_000;
 
-/// The partition with these in-sync replicas. While there are fewer than `min.insync.replicas`, nothing is committed, so
-/// whoever leaves then has all that is, and stays eligible to lead (KIP-966).
+/// The partition with these in-sync replicas. While there are fewer than `min.insync.replicas`, nothing is committed,
+/// so a replica that leaves then has all committed records, and stays eligible to lead (KIP-966).
 pub(super) fn with_isr(topic: &TopicImage, p: &PartitionImage, isr: Vec<BrokerId>) -> PartitionImage {
     // With enough in-sync replicas, the leader has committed records that the others do not have.
     let stay = |id: &BrokerId| p.isr.len() < topic.min_in_sync(p) && p.elr.contains(id);
@@ -77,8 +77,8 @@ pub(super) fn is_in_service(image: &MetadataImage, id: BrokerId) -> bool {
 }
 
 /// The record that changes a partition to `next`. It gets a new leader epoch if its leader changes, or if `new_term`
-/// is set. So it does with other replicas: what a removed one has reported must not count when it comes back empty. `None` if
-/// nothing changes.
+/// is set. It also gets one if the set of replicas changes: the reports of a removed replica must not count when it
+/// comes back empty. `None` if nothing changes.
 pub(super) fn partition_change(
     topic: &TopicImage,
     number: i32,
@@ -95,7 +95,8 @@ pub(super) fn partition_change(
         return Ok(None);
     }
     let exhausted = || {
-        let message = format!("{}-{number} has no epochs left", topic.name);
+        let message =
+            format!("the leader epoch or partition epoch of {}-{number} has reached its maximum", topic.name);
         ControllerError::new(ResponseError::UnknownServerError, message)
     };
     let leader_epoch = p.leader_epoch.0.checked_add(i32::from(new_term)).ok_or_else(exhausted)?;
@@ -134,7 +135,7 @@ pub(super) fn all_partitions(image: &MetadataImage) -> impl Iterator<Item = Loca
         .flat_map(|topic| (0..).zip(&topic.partitions).map(move |(number, p)| (&**topic, number, p)))
 }
 
-/// Those of these partitions that exist.
+/// The partitions in `ids` that exist.
 pub(super) fn some_partitions<'a>(
     image: &'a MetadataImage,
     ids: &'a BTreeSet<TopicIdPartition>,

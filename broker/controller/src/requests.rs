@@ -1,4 +1,4 @@
-//! What brokers ask of the active controller.
+//! The requests of brokers to the active controller, their answers, and the decision that handles each.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::topics::dead_letter_topic;
 /// A request of a broker. Each may be repeated if its answer was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BrokerRequest {
-    /// Changes nothing. The answer says how far the metadata is.
+    /// Changes nothing. The answer comes with the controller's metadata offset.
     CatchUp,
     Join(Join),
     Register(Registration),
@@ -86,7 +86,7 @@ pub enum BrokerRequest {
     ReleaseLease {
         number: u64,
     },
-    /// Drains, cordons or decommissions a broker, or takes that back.
+    /// Drains, cordons or decommissions a broker, or undoes that.
     Maintain(MaintenanceRequest),
     /// Sets the passwords that were left in the broker's data directory.
     SetUsers(Vec<Change>),
@@ -101,7 +101,7 @@ pub enum BrokerAnswer {
         generation: u32,
     },
     Registered(BrokerEpoch),
-    /// Only a part of what follows is in these records. The controller decides again until it has another answer.
+    /// The records carry out only a part of the request. The controller decides again until it gets another answer.
     Unfinished,
     ProducerIds(ProducerIdBlock),
     /// One result per change, in their order. The broker has the new state with its metadata.

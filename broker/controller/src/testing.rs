@@ -38,7 +38,7 @@ pub fn cluster(brokers: &[(i32, Option<&str>)]) -> MetadataImage {
     founded_at(FEATURE_LEVEL, brokers)
 }
 
-/// Such a cluster with an older feature level.
+/// Like [`cluster`], with an older feature level.
 pub fn founded_at(level: u16, brokers: &[(i32, Option<&str>)]) -> MetadataImage {
     let mut image = without_brokers(level, BrokerId(brokers[0].0));
     for (id, rack) in brokers {

@@ -1,5 +1,5 @@
-//! Broker registration, fencing, unfencing and removal, with their effect on partitions; and which disks belong to which
-//! broker.
+//! Broker registration, fencing, unfencing and removal, with their effect on partitions; which disks belong to which
+//! broker, and whether a disk was restored from a backup (`starts`).
 //!
 //! A broker registers once its logs are recovered. Its registration ends its earlier incarnation, and it may become a
 //! leader once it is unfenced. Where other replicas are in sync, it leaves the ISR, and follows until it has caught up.
@@ -51,7 +51,7 @@ pub struct Registration {
     pub log_dir: Option<LogDir>,
     #[serde(default)]
     pub start: Option<DiskStart>,
-    /// Its records are those of a backup. It stays eligible to lead only where no other broker has a replica.
+    /// The disk was restored from a backup. The broker stays eligible to lead only where no other broker has a replica.
     #[serde(default)]
     pub is_restored: bool,
     /// The last incarnation that has flushed all its records when it stopped.
@@ -90,7 +90,7 @@ fn count_partitions_only_on(image: &MetadataImage, id: BrokerId) -> usize {
     all_partitions(image).filter(|(_, _, p)| is_only_here(p)).count()
 }
 
-/// What is written first if a broker leaves more partitions than one entry of the log may have.
+/// The first entry to write if a broker leaves more partitions than one entry of the log may change.
 fn first_part(
     image: &MetadataImage,
     broker_id: BrokerId,
@@ -106,7 +106,8 @@ fn first_part(
 /// Registers a broker with a new broker epoch. It is fenced until the controller knows that it has caught up with the
 /// metadata, unless it is the only one. Each partition that it led gets a new leader epoch, to distinguish this
 /// incarnation from the previous one. Where its log has lost records, it does not stay eligible to lead, unless nobody else
-/// is. Without a broker epoch in the result, this is only a part, and must be called again. The request may be repeated.
+/// is. If the result has no broker epoch, its records are only a part, and the function must be called again. The
+/// request may be repeated.
 pub fn register_broker(
     image: &MetadataImage,
     request: &Registration,
@@ -160,7 +161,7 @@ pub fn register_broker(
             next = without_records_of(next, id);
         } else if is_damaged {
             next.early_acks = EarlyAcks::default();
-            // Replicas that were out of sync may have what it has lost.
+            // Replicas that were out of sync may have the records that this one has lost.
             unclean.extend(unclean_election(image, (topic, number, p)));
         }
         let may_lead = |other| if other == id { alone } else { is_active(image, other) };
@@ -270,9 +271,9 @@ pub fn unfence_broker(
     Ok((records, ()))
 }
 
-/// Fences a broker that is stopping, or whose heartbeats are missing: it leaves every ISR, and leads nothing. So do the others
-/// that are `gone`, or the last one to be fenced would be the only one that may lead again. The result is whether this is
-/// complete; if not, it must be called again.
+/// Fences a broker that is stopping, or whose heartbeats are missing: it leaves every ISR, and leads nothing. The brokers in
+/// `gone` leave the same ISRs with it, or the last one to be fenced would be the only one that may lead again. Returns whether
+/// fencing is complete; if not, the function must be called again.
 pub fn fence_broker(
     image: &MetadataImage,
     broker_id: BrokerId,
@@ -300,11 +301,11 @@ pub fn fence_broker(
 }
 
 /// Removes a broker that has stopped from the cluster. Its partitions keep their lists of replicas, as in Kafka, so a broker
-/// with the same id takes its place in them. Its disks must not be used again, since they may have voted in the quorum. The
-/// result is whether this is complete; if not, it must be called again.
+/// with the same id takes its place in them. Its disks must not be used again, since they may have voted in the quorum.
+/// Returns whether the removal is complete; if not, the function must be called again.
 ///
 /// # Errors
-/// If there is no such broker, if it is not fenced, or if it has the only copy of a partition.
+/// If there is no such broker, if it is not fenced, or if no other replica has all committed records of one of its partitions.
 pub fn unregister_broker(
     image: &MetadataImage,
     broker_id: BrokerId,

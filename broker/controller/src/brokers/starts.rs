@@ -6,10 +6,10 @@
 use chronik_core::metadata::DiskStart;
 use serde::{Deserialize, Serialize};
 
-/// What a disk says of itself.
+/// The generation and start counter that are stored on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskClaim {
-    /// As a member of the quorum.
+    /// The disk's generation as a member of the quorum.
     pub generation: u32,
     /// The counter in its metadata directory, before this start.
     pub starts: Option<u64>,

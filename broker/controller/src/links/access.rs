@@ -12,7 +12,7 @@ use chronik_core::security::quota::{Entity, Kind, Rate};
 
 /// About the size of one decision's records, so that any number of rules can be copied.
 const PAGE_BYTES: usize = 2 << 20;
-/// Of a record, without its names.
+/// The estimated size of a metadata record, without the names in it.
 const RECORD_BYTES: usize = 200;
 
 /// The next page of changes, and notes on what is left out.
@@ -41,7 +41,7 @@ pub(super) fn remove_fences<'a>(
     topics: &BTreeSet<&'a str>,
 ) -> (Vec<MetadataRecord>, BTreeMap<&'a str, &'static str>) {
     const REMOVED: &str = "The source denies Write to User:*. That rule was removed here at the promotion; add it again if the topic is to stay read-only.";
-    const KEPT: &str = "Nobody can write to it, since a rule of this cluster denies Write to User:*. `chronik acls remove` removes that.";
+    const KEPT: &str = "Nobody can write to the topic, because an ACL of this cluster denies Write to User:*. Remove that ACL with `chronik acls remove`.";
     let (mut records, mut warnings) = (Vec::new(), BTreeMap::new());
     for acl in image.acls().iter().filter(|acl| is_fence(acl) && acl.topics_in(topics).next().is_some()) {
         let item = Copied::Acl(acl.clone());
@@ -65,12 +65,12 @@ fn by_topic(acl: &Acl, topics: &BTreeSet<&str>) -> impl Iterator<Item = Acl> {
     })
 }
 
-/// The topics, by who decides on their rights.
+/// The topics, by whether the source or this cluster decides on their ACLs.
 #[derive(Default)]
 struct Owners<'a> {
-    /// Also those that are about to be created.
+    /// Linked topics that are still read-only, and topics that the link is about to create.
     copies: BTreeSet<&'a str>,
-    /// Of any link: a move may use one after another.
+    /// The promoted topics of any link, since a migration may use several links in turn.
     promoted: BTreeSet<&'a str>,
     own: BTreeSet<&'a str>,
 }
@@ -133,7 +133,7 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Adds records whose names have this size. `None` if there is no room.
+    /// Adds records whose names have this size. `None` if the page is full.
     fn add(&mut self, records: &[MetadataRecord], name_bytes: usize) -> Option<()> {
         (self.bytes < PAGE_BYTES).then_some(())?;
         self.bytes += records.len() * (RECORD_BYTES + self.link.len() + name_bytes);
@@ -192,7 +192,7 @@ impl Page<'_> {
         let is_valid = |acl: &&Acl| {
             create_acls(image, std::slice::from_ref(acl)).is_ok_and(|(records, _)| !records.is_empty())
         };
-        // What takes rights away comes first, so that no page allows more than the source did or does.
+        // Changes that take rights away come first, so that no page allows more than the source did or does.
         for (added, removed) in [(Permission::Deny, Permission::Allow), (Permission::Allow, Permission::Deny)]
         {
             for acl in new.iter().filter(|acl| acl.permission == added && !is_removed(acl) && is_valid(acl)) {
@@ -206,14 +206,15 @@ impl Page<'_> {
                 self.set_acl(acl, kept.contains(acl), false)?;
             }
         }
-        // Not for a revoked right, which a link in the other direction may be copying just now.
+        // The removal of an Allow rule is not forgotten: it is a revoked right, which a link in the other direction may
+        // be copying just now.
         self.forget_removals(|item| matches!(item, Copied::Acl(acl) if !filters.has_acl(acl) || acl.permission == Permission::Deny && !acls.contains(acl)))?;
 
         self.note(new.iter().copied().filter(|acl| !is_valid(acl)), |who| {
             format!("ACLs of {who} are invalid, and are not copied.")
         });
         self.note(new.iter().copied().filter(is_removed), |who| {
-            format!("ACLs of {who} were removed here, and are not copied back. `chronik acls add` adds them.")
+            format!("ACLs of {who} were removed here, and are not copied back. To restore them, use `chronik acls add`.")
         });
         self.note(held_back.into_iter().filter(|acl| !is_fence(acl)), |who| {
             format!("The source has ACLs of {who} for topics that are writable here. They are copied only for read-only topics.")
@@ -221,7 +222,7 @@ impl Page<'_> {
         self.note(acls.iter().filter(|acl| !acl.principal.starts_with("User:")), |who| {
             format!("The ACLs of {who} have no effect here, also those that deny: Chronik has no roles or groups of users.")
         });
-        // On the way back from a standby, these may have been revoked there.
+        // When failing back from a standby, rights that exist only here may have been revoked there.
         let only_here = here.iter().filter(|acl| {
             acl.permission == Permission::Allow
                 && !acls.contains(acl)

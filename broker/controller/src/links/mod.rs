@@ -1,4 +1,5 @@
-//! Creates links, and changes their states and those of their topics.
+//! Cluster links: their creation, and the states of links and linked topics. `source` and `access` make topics,
+//! settings, ACLs and quotas follow the source, and `promotion` makes linked topics writable.
 
 mod access;
 mod promotion;
@@ -22,7 +23,7 @@ use super::{ControllerError, TopicRef, delete_topics, require_level};
 use crate::partitions::isr::{locate_in_epoch, reject};
 use crate::quorum::producer_ids::move_to_own_range;
 
-/// Each has connections to all brokers of its source.
+/// The number of links is limited, because each has connections to all brokers of its source.
 const LINKS_MAX: usize = 100;
 
 type Decided = Result<Vec<MetadataRecord>, ControllerError>;
@@ -31,19 +32,19 @@ type Topic<'a> = (&'a TopicImage, &'a LinkedTopic);
 /// A change of one link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkChange {
-    /// Creates it, or replaces its definition.
+    /// Creates the link, or replaces its definition.
     Put {
         spec: Box<LinkSpec>,
         source_cluster_id: String,
     },
     Pause(Selection),
-    /// Also retries failed topics, cancels a promotion, and dismisses warnings if it has nothing else to do.
+    /// Resumes copying. Also retries failed topics, cancels a promotion, and dismisses warnings if it has nothing else to do.
     Resume(Selection),
     Promote(Selection),
     Delete {
         with_topics: bool,
     },
-    /// What the leader of a partition has found.
+    /// A failure, a warning or aborts that the leader of a linked partition reports.
     Report {
         partition: TopicIdPartition,
         leader_epoch: LeaderEpoch,
@@ -51,17 +52,20 @@ pub enum LinkChange {
     },
     /// A promotion that is cancelled at this time, in milliseconds.
     PromoteUntil(Selection, i64),
-    /// Of a promotion.
+    /// Cancels a promotion.
     Cancel(Selection),
-    /// Of failed topics.
+    /// Retries failed topics.
     Retry(Selection),
-    /// Of warnings.
+    /// Dismisses warnings.
     Dismiss(Selection),
-    /// Partitions, with their leader epochs here and those of the source in which they are about to be copied. Ordered by topic.
+    /// For each partition, its leader epoch here, and the source's leader epoch in which it is about to be copied.
+    /// Ordered by topic.
     SourceEpochs(Vec<(TopicIdPartition, LeaderEpoch, i32)>),
 }
 
 impl LinkChange {
+    /// Checks that the feature level allows this change.
+    ///
     /// # Errors
     /// If a controller at the cluster's feature level may not know this change.
     pub fn check_level(&self, image: &MetadataImage) -> Result<(), ControllerError> {
@@ -72,7 +76,7 @@ impl LinkChange {
                 require_level(image, LINK_DETAILS_LEVEL, "Aborting several transactions")
             }
             Put { .. } | Pause(_) | Resume(_) | Promote(_) | Delete { .. } | Report { .. } => Ok(()),
-            _ => require_level(image, LINK_DETAILS_LEVEL, "Unlike `chronik link resume`, this"),
+            _ => require_level(image, LINK_DETAILS_LEVEL, "Unlike `chronik link resume`, this operation"),
         }
     }
 }
@@ -85,6 +89,8 @@ pub enum LinkReport {
     Aborts(BTreeSet<Offset>),
 }
 
+/// The records that carry out a change of the link `name`.
+///
 /// # Errors
 /// Why the change is refused, with the next step.
 pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> Decided {
@@ -180,7 +186,7 @@ fn put(image: &MetadataImage, name: &str, spec: &LinkSpec, source_cluster_id: &s
         _ if source_cluster_id == image.cluster_id() => {
             return reject(
                 PolicyViolation,
-                "The source has the id of this cluster. A link needs another cluster.",
+                "The source has the id of this cluster. A link needs another cluster: check the source's bootstrap servers.",
             );
         }
         Some(old) if old.state == State::Promoted => {
@@ -334,7 +340,7 @@ fn delete(image: &MetadataImage, name: &str, with_topics: bool) -> Decided {
         let topic = deleted.name.unwrap_or_default();
         deleted.result.or_else(|e| reject(PolicyViolation, format!("Topic {topic}: {e}")))?;
     }
-    // A later link of this name has nothing to do with them.
+    // Promoted topics are detached, so that a later link of this name does not take them for its own.
     for (topic, linked) in image.topics_of_link(name).filter(|(topic, _)| topic.active_link().is_none()) {
         records.push(
             LinkedTopic { link: String::new(), source_ends: Vec::new(), warning: None, ..linked.clone() }

@@ -1,4 +1,4 @@
-//! Ends the promotion of linked topics: completes or cancels it, and records what the source gets afterwards.
+//! Ends the promotion of linked topics: completes or cancels it, and warns of records that the source receives afterwards.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::access::remove_fences;
 use super::{Decided, Topic, update, with_state};
 use crate::replicas::partition_change;
 
-/// A part of the warning, by which stored ones are recognized.
+/// The part of the warning about late records by which stored warnings are recognized. It must not change.
 const LATE_RECORDS_TEXT: &str = "on the source after the promotion";
 
 /// The partitions that were found to have all records, with their leader epochs and ends then.
@@ -35,7 +35,7 @@ pub(super) fn promote(
         let source_ends = (0..).map_while(end).collect();
         let mut promoted = LinkedTopic { source_ends, ..linked.promoted(epochs) };
         if linked.has_diverged() {
-            promoted = promoted.with_warning("It differed from the source at the promotion, so the source may have other records at its offsets.");
+            promoted = promoted.with_warning("The topic differed from the source at the promotion, so the source may have other records at the same offsets.");
         }
         if let Some(why) = warnings.get(&*topic.name) {
             promoted = promoted.with_warning(why);
@@ -71,7 +71,8 @@ pub fn finish_promotion(image: &MetadataImage, name: &str, complete: &Complete, 
     Ok(records)
 }
 
-/// Cancels the promotion of some topics, or with `None` of all. That of a whole link ends for all its topics.
+/// Cancels the promotion of some topics, or with `None` of all. The promotion of a whole link is always cancelled for
+/// all its topics.
 pub(super) fn cancel(image: &MetadataImage, name: &str, some: Option<Vec<Topic<'_>>>) -> Vec<MetadataRecord> {
     let whole = image.link(name).filter(|link| link.state == State::Promoting);
     let topics = some.filter(|_| whole.is_none()).unwrap_or_else(|| image.topics_of_link(name).collect());
@@ -96,17 +97,17 @@ pub fn is_watched(linked: &LinkedTopic) -> bool {
         && !linked.warning.as_ref().is_some_and(|text| text.contains(LATE_RECORDS_TEXT))
 }
 
-/// How far the source of a promoted topic was looked at.
+/// How far the source of a promoted topic was checked for late records.
 pub struct Watched {
     pub topic_id: TopicId,
-    /// By partition.
+    /// The source's offsets up to which it was checked, by partition.
     pub ends: Vec<Offset>,
     /// The partition and offset of a record that was not copied.
     pub late: Option<(i32, Offset)>,
 }
 
 impl Watched {
-    /// `None` if nothing changes.
+    /// The record that stores this result; `None` if nothing changes.
     pub fn record(&self, image: &MetadataImage, link: &str) -> Option<MetadataRecord> {
         let topic = image.topic_by_id(self.topic_id)?;
         let linked = topic.link.as_deref().filter(|it| it.link == link && is_watched(it))?;

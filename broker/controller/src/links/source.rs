@@ -18,10 +18,10 @@ use crate::topics::capacity::Capacity;
 use crate::topics::{added_partitions, check_new_name, configs};
 use crate::{ControllerError, LinkChange, NewPartitions, NewTopic, after, change_link, create_topics};
 
-/// In one decision, so that it does not hold up the controller.
+/// The most topics that one decision creates, so that it does not hold up the controller.
 const NEW_TOPICS_MAX: usize = 100;
-/// These decide which records a topic keeps and accepts, so they are also copied where they are defaults of the source's brokers.
-/// Each has the value that replaces one which Chronik does not know, and which removes no record.
+/// The settings that decide which records a topic keeps and accepts. They are also copied where they are defaults of the
+/// source's brokers. Each has the value that replaces one which Chronik does not know, and which removes no record.
 const ESSENTIAL: [(&str, Option<&str>); 8] = [
     ("cleanup.policy", Some("")),
     ("delete.retention.ms", Some(UNLIMITED)),
@@ -55,7 +55,7 @@ pub fn follow_source(
         || image.topics_of_link(name).any(|(_, linked)| linked.state == State::Promoting)
     {
         (plan.records, plan.findings.notes) = follow_access(image, (name, filters), source);
-        // Before the topics that they protect.
+        // ACLs are written before the topics that they protect.
         if !plan.records.is_empty() {
             return (plan.records, plan.findings);
         }
@@ -77,7 +77,7 @@ pub fn follow_source(
             }
             None => plan.problem(
                 &topic.name,
-                "The source does not have it, or does not let the link describe it. If it was deleted there, delete it here too, or promote it by force.",
+                "The source does not have the topic, or does not let the link describe it. If it was deleted there, delete it here too, or promote it by force.",
             ),
         }
     }
@@ -92,7 +92,7 @@ pub fn follow_source(
     (plan.records, plan.findings)
 }
 
-/// What a link could not copy, after it was created or changed.
+/// The problems and notes that a link would have after it is created or changed. Nothing is written.
 ///
 /// # Errors
 /// If that change would be refused.
@@ -118,7 +118,7 @@ struct Plan<'a> {
     filters: &'a Filters,
     records: Vec<MetadataRecord>,
     findings: Findings,
-    /// The topics by setting and reason.
+    /// For each setting that is not copied, and the reason: the topics concerned.
     left_out: BTreeMap<(String, &'static str), BTreeSet<String>>,
 }
 
@@ -141,7 +141,7 @@ impl Plan<'_> {
             let replacement =
                 ESSENTIAL.iter().find(|(essential, _)| essential == name).map(|(_, value)| *value);
             let is_essential = replacement.is_some();
-            // As Redpanda writes it.
+            // Redpanda writes -1 for an unlimited retention.
             let value = if name == "delete.retention.ms" && value == "-1" { UNLIMITED } else { value };
             let why = match table::topic_setting(name).map(|known| (known, known.check.check(name, value))) {
                 _ if is_cluster_specific(name) => "it depends on the cluster",
@@ -187,7 +187,7 @@ impl Plan<'_> {
             return self.problem(name, why);
         }
         if found.partitions < topic.partitions.len() {
-            let why = "It has fewer partitions on the source than here. If it was created again there, delete it here to copy it anew.";
+            let why = "The topic has fewer partitions on the source than here. If it was created again there, delete it here, so that the link copies it again.";
             return self.problem(name, why);
         }
         if found.partitions > topic.partitions.len() {
@@ -198,7 +198,7 @@ impl Plan<'_> {
             );
             match grown.and_then(|records| Capacity::of(self.image).with(&records).map(|_| records)) {
                 Ok(records) => self.records.extend(records),
-                Err(e) => self.problem(name, format!("Its new partitions cannot be created: {e}")),
+                Err(e) => self.problem(name, format!("The topic's new partitions cannot be created: {e}")),
             }
         }
         let Some(mut wanted) = self.settings(name, found) else { return };
@@ -209,7 +209,7 @@ impl Plan<'_> {
             match configs::copy_settings(self.image, &resource, &wanted) {
                 Ok(records) => self.records.extend(records),
                 Err(e) => {
-                    // The others must follow nevertheless, above all a longer retention.
+                    // The other settings must be copied nevertheless, above all a longer retention.
                     let alone = |edit| {
                         configs::copy_settings(self.image, &resource, &BTreeMap::from([edit]))
                             .ok()
@@ -217,7 +217,7 @@ impl Plan<'_> {
                     };
                     self.records.extend(wanted.into_iter().find_map(alone).unwrap_or_default());
                     let cause = e.message.split(". ").next().unwrap_or_default().trim_end_matches('.');
-                    self.problem(name, format!("A setting cannot be copied: {cause}. Exclude that setting, or delete the topic here to copy it anew."));
+                    self.problem(name, format!("A setting cannot be copied: {cause}. Exclude that setting, or delete the topic here, so that the link copies it again."));
                 }
             }
         }
@@ -245,16 +245,17 @@ impl Plan<'_> {
                     .notes
                     .push(format!("Topic {name} was promoted and deleted, and is not copied again. Another link can copy it."));
             } else if found.partitions > 0 && found.starts.is_empty() {
-                // It still existed when the source was read. Without its starts, records deleted long ago would count as lost.
-                self.problem(name, "It was just deleted here, and will be created again.");
+                // The topic still existed here when the source was read. Without the source's start offsets, records
+                // deleted long ago would count as lost.
+                self.problem(name, "The topic was just deleted here, and will be created again.");
             } else if unprotected.contains(name.as_str()) {
-                self.problem(name, "It waits until the source's ACLs can be read, since those that were copied would give access to it.");
+                self.problem(name, "The topic is not created until the source's ACLs can be read: ACLs that were copied earlier would give access to it, and newer denials may be missing.");
             } else if !new.is_empty()
                 && (new.len() == NEW_TOPICS_MAX || partitions + found.partitions > MAX_PARTITIONS_PER_REQUEST)
             {
-                self.problem(name, "It waits until the topics before it are created.");
+                self.problem(name, "The topic will be created shortly: the link creates a limited number of topics at a time.");
             } else if let Err(e) = check_new_name(image, image, name) {
-                self.problem(name, format!("It cannot be created: {e}"));
+                self.problem(name, format!("The topic cannot be created: {e}"));
             } else if let Some(settings) =
                 self.settings(name, found).filter(|_| !self.findings.problems.contains_key(name))
             {
@@ -300,12 +301,12 @@ impl Plan<'_> {
             };
             match result {
                 Ok(created) => self.records.push(linked.record(created.topic_id)),
-                Err(e) => self.problem(&name, format!("It cannot be created: {e}")),
+                Err(e) => self.problem(&name, format!("The topic cannot be created: {e}")),
             }
         }
     }
 
-    /// Names what the filters seem to promise, but do not.
+    /// Adds notes where the filters do not have the effect that a user would expect.
     fn note_filters(&mut self, link: &Link, source: &Source) {
         let (image, filters, notes) = (self.image, self.filters, &mut self.findings.notes);
         let own = Vec::from_iter(
@@ -348,7 +349,7 @@ impl Plan<'_> {
         });
         let dropped = some_of(BTreeSet::from_iter(dropped));
         if !dropped.is_empty() {
-            notes.push(format!("The copied ACLs of {dropped} no longer follow the source. `chronik acls remove` removes them."));
+            notes.push(format!("The copied ACLs of {dropped} no longer follow the source. To remove them, use `chronik acls remove`."));
         }
     }
 }

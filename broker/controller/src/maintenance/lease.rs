@@ -1,7 +1,7 @@
 //! The disruption lease: one operation at a time takes brokers out of service.
 //!
 //! Each request of an operation carries the lease's number, so one whose lease has run out changes nothing, however late it
-//! arrives. The time is measured by the active controller alone, and a new one begins it again: no clocks are compared.
+//! arrives. The time is measured by the active controller alone, and a new controller restarts it: no clocks are compared.
 
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use chronik_core::metadata::{Lease, MetadataImage, MetadataRecord};
@@ -51,7 +51,7 @@ pub fn acquire_lease(
         Some(held) if (&held.cluster_uid, &held.operation_id) == (&cluster_uid, &operation_id) => held.number,
         Some(held) => {
             return Err(conflict(format!(
-                "The operation {:?} holds the disruption lease. It ends with that operation, or {} s after its last renewal.",
+                "The operation {:?} holds the disruption lease. The lease ends with that operation, or {} s after its last renewal.",
                 held.operation_id,
                 held.ttl_ms / 1000
             )));
@@ -87,7 +87,7 @@ pub(crate) fn check_lease(image: &MetadataImage, number: u64) -> Result<(), Cont
 /// Measures the time of the lease, for one term of a controller.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseTimer {
-    /// The last renewal, and when it was first seen.
+    /// The metadata offset of the last renewal, and when this controller first saw it.
     seen: Option<(u64, i64)>,
 }
 

@@ -1,7 +1,8 @@
-//! Takes brokers out of service: drain, cordon and decommission.
+//! Takes brokers out of service: drain, cordon and decommission, the disruption lease that guards them (`lease`), and
+//! the checks before and after a restart (`restart`).
 //!
 //! A request only records what is wanted. [`Sessions::next`](super::Sessions::next) carries it out, by the metadata alone, so a
-//! new controller goes on where the last one stopped. No step takes a partition below `min.insync.replicas` (invariant 14).
+//! new controller continues where the last one stopped. No step takes a partition below `min.insync.replicas` (invariant 14).
 
 pub(crate) mod lease;
 pub(crate) mod restart;
@@ -22,11 +23,11 @@ use crate::topics::reassignments::moving_to;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Operation {
-    /// Others lead its partitions, and nothing waits for its replicas, so that it can stop unnoticed.
+    /// The broker's leaderships are transferred, and nothing waits for its replicas, so that it can stop unnoticed.
     Drain,
-    /// It gets no new replicas.
+    /// The broker gets no new replicas.
     Cordon,
-    /// It is cordoned, and others get its replicas and its vote.
+    /// The broker is cordoned, and its replicas and its vote move to other brokers.
     Decommission,
 }
 
@@ -41,7 +42,7 @@ impl Operation {
         }
     }
 
-    /// Whether it was requested for this broker, and not taken back.
+    /// Whether the operation was requested for this broker, and not undone.
     pub fn is_requested(self, image: &MetadataImage, id: BrokerId) -> bool {
         match self {
             Operation::Drain => image.maintenance(id).draining,
@@ -57,11 +58,11 @@ pub struct MaintenanceRequest {
     pub lease: u64,
     pub broker_id: BrokerId,
     pub operation: Operation,
-    /// `false` takes the operation back.
+    /// `false` undoes the operation.
     pub enable: bool,
 }
 
-/// Begins an operation, or takes it back. Replicas that a decommission has moved stay where they are.
+/// Begins an operation, or undoes it. Replicas that a decommission has moved stay where they are.
 ///
 /// # Errors
 /// Without the current lease, for an unknown broker, and if the other brokers cannot take its replicas.
@@ -92,9 +93,9 @@ pub fn maintain(
             state.draining = enable;
             Ok(vec![MetadataRecord::Maintenance { broker_id, state }])
         }
-        Operation::Cordon if state.decommissioning => {
-            refuse(format!("Broker {broker_id} is being decommissioned. Take that back instead."))
-        }
+        Operation::Cordon if state.decommissioning => refuse(format!(
+            "Broker {broker_id} is being decommissioned, and so stays cordoned. Undo the decommission instead."
+        )),
         Operation::Cordon => Ok(vec![cordon]),
         Operation::Decommission => {
             state.decommissioning = enable;
@@ -112,7 +113,7 @@ pub fn maintain(
     }
 }
 
-/// Why the other brokers cannot take the replicas of this one, even when all of them run.
+/// Why the other brokers cannot take the replicas of broker `id`, even when all of them run.
 fn why_replicas_cannot_move(image: &MetadataImage, id: BrokerId) -> Option<String> {
     let stays = |other: &BrokerId| *other != id && !image.maintenance(*other).decommissioning;
     let others = || image.brokers().keys().copied().filter(stays);
@@ -164,11 +165,11 @@ pub(super) fn without_drained(
 /// What an operation still has to do, or would have to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remaining {
-    /// Partitions that it waits for.
+    /// The partitions that the operation waits for.
     pub pending: AffectedList,
-    /// Partitions that a drain leaves as they are, since they have too few replicas to do without this one.
+    /// Partitions that a drain leaves as they are, since they have too few replicas to do without this broker's.
     pub unavoidable: AffectedList,
-    /// What else it waits for.
+    /// The reasons to wait that concern no single partition.
     pub reasons: Vec<String>,
 }
 
@@ -189,7 +190,7 @@ fn remaining_of_drain(image: &MetadataImage, id: BrokerId) -> Remaining {
         let (list, reason) = if replicas == 1 {
             (&mut remaining.unavoidable, "it has only one replica".to_string())
         } else if p.leader == id && others > 0 {
-            (&mut remaining.pending, "another replica takes over as its leader".to_string())
+            (&mut remaining.pending, "its leadership has to be transferred to another replica".to_string())
         } else if p.leader != id && replicas <= min {
             (&mut remaining.unavoidable, format!("it has {replicas} replicas and min.insync.replicas={min}"))
         } else if others < min {
@@ -198,7 +199,7 @@ fn remaining_of_drain(image: &MetadataImage, id: BrokerId) -> Remaining {
             );
             (&mut remaining.pending, why)
         } else {
-            (&mut remaining.pending, "this broker leaves its in-sync replicas".to_string())
+            (&mut remaining.pending, "this broker has to leave its in-sync replicas".to_string())
         };
         list.push(&topic.name, number, reason);
     }
@@ -209,7 +210,7 @@ fn remaining_of_decommission(image: &MetadataImage, quorum: &Quorum, id: BrokerI
     let mut remaining =
         Remaining { reasons: Vec::from_iter(why_replicas_cannot_move(image, id)), ..Remaining::default() };
     if quorum.voters.contains(&id) {
-        remaining.reasons.push("it has to give up its vote in the metadata quorum".to_string());
+        remaining.reasons.push("it is still a voter of the metadata quorum".to_string());
     }
     let mut planned = layout(image);
     for (topic, number, p) in all_partitions(image).filter(|(_, _, p)| p.replicas.contains(&id)) {
@@ -220,14 +221,14 @@ fn remaining_of_decommission(image: &MetadataImage, quorum: &Quorum, id: BrokerI
         let reason = match target.map(|target| target.into_iter().find(|other| !p.isr.contains(other))) {
             None => match planned.awaited(p.target(), Some(id)) {
                 Some(to) => format!(
-                    "it waits for broker {to}, which is stopped or drained; cordon that one if it will not be back"
+                    "it waits for broker {to}, which is stopped or drained; cordon that broker if it will not be back"
                 ),
-                None => "no other broker can take it".to_string(),
+                None => "no other broker can take its replica".to_string(),
             },
-            Some(_) if p.isr.is_empty() => "it has no leader to be copied from".to_string(),
-            Some(Some(to)) if is_in_service(image, to) => format!("it is copied to broker {to}"),
+            Some(_) if p.isr.is_empty() => "it has no leader to replicate from".to_string(),
+            Some(Some(to)) if is_in_service(image, to) => format!("it is being replicated to broker {to}"),
             Some(Some(to)) => format!("it waits for broker {to}, which is stopped or drained"),
-            Some(None) => "another replica takes over as its leader".to_string(),
+            Some(None) => "its leadership has to be transferred to another replica".to_string(),
         };
         remaining.pending.push(&topic.name, number, reason);
     }

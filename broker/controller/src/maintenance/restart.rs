@@ -25,7 +25,7 @@ pub struct Affected {
 /// The partitions that a restart affects, in the order of their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AffectedList {
-    /// The first of them, at most [`Self::SHOWN`].
+    /// The first affected partitions, at most [`Self::SHOWN`].
     pub partitions: Vec<Affected>,
     /// The number of all affected partitions.
     pub count: usize,
@@ -114,7 +114,7 @@ pub fn pre_restart(image: &MetadataImage, quorum: &Quorum, id: BrokerId) -> Opti
     Some(result)
 }
 
-/// What speaks against giving up this broker's disk: partitions that are in sync nowhere else, and the quorum. `None` if no such
+/// The risks of discarding this broker's disk: partitions that are in sync nowhere else, and the quorum. `None` if no such
 /// broker is registered.
 pub fn disk_loss(
     image: &MetadataImage,
@@ -135,7 +135,8 @@ pub fn disk_loss(
     Some((at_risk, only_voter.or_else(|| quorum_risk(quorum, id))))
 }
 
-/// A single voter may stop: the quorum cannot work without it at any time.
+/// Why the quorum would lose its majority without this broker. A single voter may stop: the quorum cannot work without
+/// it at any time.
 fn quorum_risk(quorum: &Quorum, id: BrokerId) -> Option<String> {
     let voters = quorum.voters.len();
     if voters <= 1 || !quorum.voters.contains(&id) {
@@ -153,11 +154,11 @@ fn quorum_risk(quorum: &Quorum, id: BrokerId) -> Option<String> {
 /// The progress of a broker after its restart.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PostRestart {
-    /// Partitions with a replica on it.
+    /// The number of replicas on the broker.
     pub replicas: usize,
-    /// Those of them that are in sync.
+    /// The number of its replicas that are in sync.
     pub in_sync: usize,
-    /// What it is still waiting for; empty when it has caught up.
+    /// The reasons why the broker has not caught up; empty when it has.
     pub waiting_for: Vec<String>,
 }
 
@@ -198,7 +199,7 @@ pub fn post_restart(image: &MetadataImage, id: BrokerId) -> Option<PostRestart> 
     if missing > 0 && broker.maintenance.draining {
         result
             .waiting_for
-            .push(format!("broker {id} is drained: take that back, so that its replicas can be in sync"));
+            .push(format!("broker {id} is drained: undo the drain, so that its replicas can be in sync"));
     }
     if missing > 0 {
         let more = if missing > behind.len() { ", …" } else { "" };

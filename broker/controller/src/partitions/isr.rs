@@ -61,7 +61,7 @@ pub(crate) fn locate(image: &MetadataImage, id: TopicIdPartition) -> Result<Loca
     }
 }
 
-/// The same for a request that is valid in one leader epoch only.
+/// Like [`locate`], for a request that is valid in one leader epoch only.
 pub(crate) fn locate_in_epoch(
     image: &MetadataImage,
     id: TopicIdPartition,
@@ -69,7 +69,10 @@ pub(crate) fn locate_in_epoch(
 ) -> Result<Located<'_>, ControllerError> {
     let (topic, number, p) = locate(image, id)?;
     if leader_epoch != p.leader_epoch {
-        return reject(ResponseError::FencedLeaderEpoch, "The partition has another leader epoch.");
+        return reject(
+            ResponseError::FencedLeaderEpoch,
+            "The request's leader epoch is not the partition's current one.",
+        );
     }
     Ok((topic, number, p))
 }
@@ -89,7 +92,7 @@ fn change_isr(
     let Some(p) = topic.partition(number) else {
         return reject(
             ResponseError::UnknownTopicOrPartition,
-            format!("There is no {}-{number}.", topic.name),
+            format!("There is no partition {}-{number}.", topic.name),
         );
     };
     check_state(topic, p, leader, change)?;
@@ -99,7 +102,7 @@ fn change_isr(
             broker.is_active() && broker.broker_epoch == *epoch
         });
         if known.is_none() {
-            let message = format!("Broker {id} with epoch {epoch} is fenced, or has started again.");
+            let message = format!("Broker {id} with epoch {epoch} is fenced, or has restarted.");
             return reject(ResponseError::IneligibleReplica, message);
         }
         if image.is_draining(*id) && !p.isr.contains(id) && p.isr.len() >= topic.min_in_sync(p) {
@@ -110,7 +113,7 @@ fn change_isr(
     let proposed = |id: &BrokerId| change.isr.iter().any(|(member, _)| member == id);
     let isr: Vec<BrokerId> = p.replicas.iter().copied().filter(proposed).collect();
     if isr.len() != change.isr.len() || !isr.contains(&leader) {
-        let message = "In-sync replicas must be different replicas, the leader among them.";
+        let message = "The ISR must consist of distinct replicas of the partition, and include the leader.";
         return reject(ResponseError::InvalidRequest, message);
     }
     let next = match change.acks {
@@ -143,7 +146,10 @@ fn check_state(
         let number = change.partition.partition;
         reject(
             code,
-            format!("{}-{number} has another {what}: the change is based on an old state.", topic.name),
+            format!(
+                "The {what} of {}-{number} has changed: the ISR change is based on an old state.",
+                topic.name
+            ),
         )
     };
     if change.leader_epoch > p.leader_epoch || change.partition_epoch > p.partition_epoch {
@@ -151,7 +157,7 @@ fn check_state(
         return reject(ResponseError::NotController, "This is not the active controller.");
     }
     if change.leader_epoch < p.leader_epoch || p.leader != leader {
-        return stale(ResponseError::FencedLeaderEpoch, "leader");
+        return stale(ResponseError::FencedLeaderEpoch, "leader or leader epoch");
     }
     if change.partition_epoch < p.partition_epoch {
         return stale(ResponseError::InvalidUpdateVersion, "partition epoch");

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::isr::{locate_in_epoch, reject};
 use crate::{ControllerError, IsrResults, require_level};
 
-/// What the leader of a partition asks for.
+/// A change of a partition's state in the tier, as its leader requests it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierChange {
     pub partition: TopicIdPartition,
@@ -23,7 +23,7 @@ pub struct TierChange {
     pub op: TierOp,
 }
 
-/// Greater than that of every earlier decision, also after `chronik quorum recover`.
+/// The generation for a new state: greater than that of every earlier decision, also after `chronik quorum recover`.
 pub(crate) fn next_generation(image: &MetadataImage) -> u64 {
     image.offset() + 1
 }
@@ -56,7 +56,10 @@ fn change_tier(
 ) -> Result<Option<TierState>, ControllerError> {
     let (topic, _, p) = locate_in_epoch(image, *partition, *leader_epoch)?;
     if p.leader != leader {
-        return reject(ResponseError::FencedLeaderEpoch, "The partition has another leader.");
+        return reject(
+            ResponseError::FencedLeaderEpoch,
+            "The requesting broker is not the partition's leader.",
+        );
     }
     let (config, generation) = (&topic.config, next_generation(image));
     let next = match (state, op) {

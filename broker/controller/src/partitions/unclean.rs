@@ -13,7 +13,8 @@ use crate::replicas::{
 };
 use crate::{ControllerError, IsrResults, Layout};
 
-/// The replica that probably lacks least, of those that `may_lead`. One that is only being added has less than one that fell behind.
+/// The replica that probably lacks the fewest records, among those that `may_lead`. A replica that is being added is
+/// assumed to have fewer than one that fell behind.
 pub(crate) fn best_replica(p: &PartitionImage, may_lead: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
     let running = p.replicas.iter().copied().filter(|id| may_lead(*id));
     running.min_by_key(|id| (!p.is_candidate(*id), !p.original().contains(id)))
@@ -24,7 +25,7 @@ fn kept_replicas(p: &PartitionImage) -> Vec<BrokerId> {
     p.replicas.iter().copied().filter(|id| p.original().contains(id) || p.is_candidate(*id)).collect()
 }
 
-/// The records that make `leader` the only replica in sync, whatever it has. `p` may have new replicas.
+/// The records that make `leader` the only replica in sync, even if it lacks records. `p` may have new replicas.
 pub(crate) fn elect_uncleanly(
     image: &MetadataImage,
     (topic, number, current): Located<'_>,
@@ -51,7 +52,8 @@ pub(crate) fn elect_uncleanly(
     Ok(unclean.into_iter().chain(partition_change(topic, number, current, next, false)?).collect())
 }
 
-/// The records that have the logs compared without those of some brokers that are away; none if they are not needed.
+/// The records that let the logs be compared without waiting for the brokers that are `away`; none if a comparison is
+/// possible already.
 fn compare_without(
     image: &MetadataImage,
     located: Located<'_>,
@@ -89,7 +91,7 @@ pub(crate) fn elect_where_enabled<'a>(
         return Ok(records);
     }
     let offline = partitions.filter(|(topic, _, p)| p.leader == NO_LEADER && topic.config.unclean_election);
-    // A replica that is being added may have next to nothing. Only a person chooses that.
+    // A replica that is being added may have next to nothing. Only an administrator may elect it.
     let best = |p: &PartitionImage| best_replica(p, |id| may_lead(id) && kept_replicas(p).contains(&id));
     let elected = offline.filter_map(|located| Some((located, best(located.2)?)));
     for (located, leader) in
@@ -119,15 +121,20 @@ fn give_up_one<'a>(
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, _, p) = locate(image, id)?;
     if p.leader != NO_LEADER {
-        return reject(ResponseError::ElectionNotNeeded, format!("Broker {} leads it.", p.leader));
+        return reject(
+            ResponseError::ElectionNotNeeded,
+            format!("The partition is not offline: broker {} leads it.", p.leader),
+        );
     }
     let is_awaited = |other: &BrokerId| lost.is_some_and(|lost| lost != *other) && !is_active(image, *other);
     let refuse = |other: BrokerId, has: &str| {
-        let why = format!("Broker {other} {has}. Start it, or give the partition up by its topic.");
+        let why = format!(
+            "Broker {other} {has}. Start it, or accept the loss with `chronik cluster give-up --topic NAME`."
+        );
         reject(ResponseError::ElectionNotNeeded, why)
     };
     if let Some(other) = p.isr.iter().chain(&p.elr).copied().find(|id| is_awaited(id) && p.is_eligible(*id)) {
-        return refuse(other, "has all its records");
+        return refuse(other, "has all records of the partition");
     }
     let located = (topic, id.partition, p);
     if let Some(lost) = lost.filter(|lost| !is_active(image, *lost) && p.awaits_comparison()) {
@@ -148,7 +155,7 @@ fn give_up_one<'a>(
     let replicas = leaving.and_then(|leaving| layout.replace(&topic.name, &kept, leaving));
     let leader = replicas.iter().flatten().copied().find(|id| !kept.contains(id));
     let Some((replicas, leader)) = replicas.zip(leader) else {
-        let why = "No other broker can take it: add or uncordon one.";
+        let why = "No other broker can take the partition: add or uncordon one.";
         return reject(ResponseError::EligibleLeadersNotAvailable, why);
     };
     elect_uncleanly(image, located, PartitionImage { replicas, reassignment: None, ..p.clone() }, leader)

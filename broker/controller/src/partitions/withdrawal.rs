@@ -1,8 +1,8 @@
-//! A running broker withdraws replicas that must not be elected: they are damaged, lack committed records, or are to be copied
-//! anew.
+//! A running broker withdraws replicas that must not be elected: they are damaged, lack committed records, or are to be
+//! resynchronized.
 //!
-//! The partition gets a new leader epoch, so that nothing counts that the replica has reported before. Only then may it drop its
-//! log.
+//! The partition gets a new leader epoch, so that the replica's earlier reports no longer count. Only then may it
+//! discard its log.
 
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, MetadataRecord, PartitionImage};

@@ -31,7 +31,7 @@ pub fn raise_level(
         return Ok(Vec::new());
     }
     if level < current {
-        return refuse(format!("The cluster has level {current}, and a level cannot be lowered."));
+        return refuse(format!("The cluster has feature level {current}, and a level cannot be lowered."));
     }
     for id in image.brokers().keys().copied() {
         match if id == image.local().broker_id { Some(FEATURE_LEVEL) } else { supported(id) } {

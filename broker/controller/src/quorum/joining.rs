@@ -1,4 +1,4 @@
-//! A broker with an empty disk joins the cluster.
+//! A broker with an empty or restored disk joins the cluster.
 
 use chronik_core::feature_level::{FEATURE_LEVEL, SEVERAL_BROKERS_LEVEL};
 use chronik_core::metadata::config::MIN_IN_SYNC;
@@ -56,7 +56,7 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         );
         return Err(ControllerError::new(ResponseError::UnsupportedVersion, why));
     }
-    // It will have to register with this disk, and had better know now if it cannot.
+    // The broker will have to register with this disk. A trial registration reports now if it cannot.
     let known = image.broker(request.broker_id).filter(|broker| broker.disk_uuid == request.disk_uuid);
     let registration = Registration {
         cluster_id: image.cluster_id().to_string(),
@@ -80,7 +80,10 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
     }
     let last = generations.values().max().copied().unwrap_or(0);
     let generation = last.checked_add(1).ok_or_else(|| {
-        ControllerError::new(ResponseError::UnknownServerError, "there are no generations of disks left")
+        ControllerError::new(
+            ResponseError::UnknownServerError,
+            "the counter for disk generations is exhausted",
+        )
     })?;
     let mut records = Vec::new();
     if image.feature_level() < SEVERAL_BROKERS_LEVEL {

@@ -1,7 +1,7 @@
-//! The metadata with which a cluster goes on after it has lost the majority of its voters.
+//! The metadata with which a cluster continues after it has lost the majority of its voters.
 //!
 //! The lost voters may have committed changes that no survivor knows. So every number that must not be given twice skips far
-//! ahead, and partitions get their leaders by what the surviving logs contain: the last known ISR may be out of date.
+//! ahead, and partitions get their leaders from the contents of the surviving logs: the last known ISR may be out of date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,9 @@ use kafka_protocol::error::ResponseError;
 use crate::replicas::all_partitions;
 use crate::{ControllerError, LogEnd, after, unregister_broker};
 
-/// Broker epochs, the numbers of leases and the names of backups are offsets of the metadata log.
+/// Metadata offsets are skipped, because broker epochs, the numbers of leases and the names of backups are such offsets.
 pub(crate) const SKIPPED_OFFSETS: u64 = 1_000_000_000;
-/// Clients ignore a leader whose epoch is lower than one that they have seen.
+/// Epochs are skipped, because clients ignore a leader whose epoch is lower than one that they have seen.
 pub(crate) const SKIPPED_EPOCHS: i32 = 10_000;
 pub(crate) const SKIPPED_PRODUCER_IDS: i64 = 1_000_000_000;
 const SKIPPED_GENERATIONS: u32 = 1_000;
@@ -24,18 +24,18 @@ const SKIPPED_GENERATIONS: u32 = 1_000;
 /// The logs of the surviving brokers.
 pub type Survivors = BTreeMap<BrokerId, BTreeMap<TopicIdPartition, LogEnd>>;
 
-/// What is left of a partition.
+/// Which replicas of a partition have survived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survival {
     /// A replica that had all committed records, according to the last known metadata.
     InSync,
     /// Only replicas that were behind, or are damaged.
     Behind,
-    /// No replica: it begins anew on a survivor.
+    /// No replica: the partition starts empty on a survivor.
     Nothing,
 }
 
-/// How a partition goes on.
+/// The state in which a partition continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredPartition {
     pub survival: Survival,
@@ -51,7 +51,7 @@ pub struct Recovery {
     pub partitions: BTreeMap<TopicIdPartition, RecoveredPartition>,
 }
 
-/// `None` if no replica has survived.
+/// Chooses the replicas with the best log; `None` if no replica has survived.
 fn choose(
     id: TopicIdPartition,
     p: &PartitionImage,
@@ -132,7 +132,7 @@ pub fn recover(
     Ok(Recovery { image: next, partitions })
 }
 
-/// What becomes of a record of the last image.
+/// Adapts a record of the last image to the recovered cluster; `None` drops it.
 fn carry_over(
     mut record: MetadataRecord,
     offset: u64,
@@ -148,7 +148,7 @@ fn carry_over(
         | MetadataRecord::Voters { .. } => return None,
         // Leaders are chosen by what the logs contain, so a restored disk is as good as any other.
         MetadataRecord::DiskStart { .. } | MetadataRecord::LastLeader { .. } => return None,
-        // The logs may have records from later ones.
+        // The logs may have records from later epochs of the source than the recorded ones.
         MetadataRecord::LinkedTopic { state, .. } => state.source_epochs.clear(),
         // The handshake then refuses any process from before.
         MetadataRecord::RegisterBroker { broker_epoch, .. } | MetadataRecord::LogDir { broker_epoch, .. } => {

@@ -4,7 +4,7 @@
 //! five on, in as many racks as possible. It stays at three if those survive the loss of any rack, and five would not.
 //!
 //! A voter stays one until its broker is decommissioned, gets another disk, has been
-//! away for long, or shares a rack while another one has room: then another member takes its place in the same change.
+//! away for long, or shares a rack while another rack has too few voters: then another member takes its place in the same change.
 //!
 //! An administrator may choose other voters (KIP-853). The cluster then keeps them, and replaces only those that are gone.
 
@@ -18,7 +18,7 @@ use crate::ControllerError;
 /// A disk that follows the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id in the quorum.
+    /// The member's id in the quorum.
     pub id: u64,
     pub broker_id: BrokerId,
     pub disk_uuid: DiskUuid,
@@ -101,7 +101,7 @@ pub struct VoterChange {
 /// The brokers that vote after an administrator's change.
 ///
 /// # Errors
-/// Kafka's, and if no majority of these voters would be running.
+/// As in Kafka, and also if no majority of these voters would be running.
 pub fn choose_voters(members: &[Member], change: VoterChange) -> Result<BTreeSet<BrokerId>, ControllerError> {
     let refuse = |code: ResponseError, why: String| Err(ControllerError::new(code, why));
     let (id, disk) = (change.broker_id, kafka_text(change.disk_uuid.0));

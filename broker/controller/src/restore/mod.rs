@@ -1,4 +1,6 @@
-//! Topics that are created from the tier: those of another cluster, and deleted ones. Their leaders continue at the tier's end.
+//! Metadata that comes from the tier: the restore of another cluster's topics, settings, ACLs and links, the undeletion of a
+//! topic, and a backup that is newer than a recovered quorum (`newer_backup`). The leaders of such topics continue at the tier's
+//! end.
 
 pub(crate) mod newer_backup;
 
@@ -198,7 +200,8 @@ pub fn undelete_topic(
     new_id: TopicId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let Some(topic) = image.tier().deleted_topics.get(&old_id).filter(|topic| !topic.is_expired) else {
-        let why = "The topic is not in the tier any more: its grace period is over, or it was brought back.";
+        let why =
+            "The topic is not in the tier any more: its grace period is over, or it was already undeleted.";
         return reject(ResponseError::UnknownTopicId, why);
     };
     if INTERNAL_TOPICS.contains(&name) {

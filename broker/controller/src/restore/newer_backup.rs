@@ -80,7 +80,7 @@ fn access_removal(record: MetadataRecord) -> Option<MetadataRecord> {
     }
 }
 
-/// The changes that give a resource those settings of the backup whose names are wanted.
+/// The changes that give a resource the backup's values for the settings that `is_wanted` selects.
 fn settings(
     image: &MetadataImage,
     backup: &MetadataImage,

@@ -3,7 +3,7 @@
 const FIRST_MS: i64 = 10_000;
 const MAX_MS: i64 = 300_000;
 
-/// See the module's documentation. All times are those of one monotonic clock.
+/// The state of one doubling pause. All times are those of one monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backoff {
     /// The end and the length of the last pause.
@@ -11,7 +11,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Begins a pause. It is the shortest one again if the last has long been over.
+    /// Begins a pause. Its length is reset if the last pause ended long ago.
     pub fn begin(&mut self, now_ms: i64) {
         let recent = self.last.filter(|(end_ms, _)| now_ms.saturating_sub(*end_ms) < MAX_MS);
         let pause_ms = recent.map_or(FIRST_MS, |(_, pause_ms)| (2 * pause_ms).min(MAX_MS));

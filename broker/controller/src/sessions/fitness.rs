@@ -10,7 +10,7 @@ use crate::{Backoff, HEARTBEAT_MS, Heartbeat, Phase};
 /// up to a heartbeat apart.
 const SLOW_MS: i64 = 3 * HEARTBEAT_MS as i64;
 
-/// How long a broker's disk takes.
+/// The delay of writes to a broker's disks, as its heartbeats report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskDelay {
     /// The age of the oldest unfinished write to one of its disks.
@@ -30,25 +30,26 @@ impl DiskDelay {
     }
 }
 
-/// What the active controller concludes from the heartbeats of one broker.
+/// The health of one broker, as the active controller derives it from the heartbeats.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Fitness {
-    /// According to the last heartbeat.
+    /// The impairment according to the last heartbeat.
     observed: Option<Impairment>,
-    /// What the controller acts on. It outlasts `observed` by a back-off.
+    /// The impairment that the controller acts on. It outlasts `observed` by a back-off.
     pub held: Option<Impairment>,
     /// Whether the back-off for `held` has begun.
     is_recovering: bool,
     backoff: Backoff,
     slow_at_ms: Option<i64>,
-    /// The metadata offset at which it has stayed although there is more, and since when no slow write explains that.
+    /// The metadata offset at which the broker has stayed although newer entries exist, and since when no slow write
+    /// explains that.
     stuck: Option<(u64, i64)>,
-    /// It is impaired, and its metadata does not advance.
+    /// The broker is impaired, and its metadata does not advance.
     pub is_outdated: bool,
 }
 
 impl Fitness {
-    /// Goes on from what the metadata says.
+    /// Starts with the impairment that is recorded in the metadata.
     pub fn new(held: Option<Impairment>) -> Fitness {
         Fitness { held, ..Fitness::default() }
     }
@@ -94,7 +95,7 @@ impl Fitness {
         }
     }
 
-    /// Whether it cannot even follow at the moment.
+    /// Whether the broker cannot even work as a follower at the moment.
     pub fn is_unable(&self) -> bool {
         self.observed.is_some_and(Impairment::drains)
     }
@@ -103,7 +104,7 @@ impl Fitness {
         self.held.is_some_and(Impairment::drains)
     }
 
-    /// Whether it can take over work at the moment.
+    /// Whether the broker can take over work at the moment.
     pub fn is_fit(&self, now_ms: i64) -> bool {
         self.observed.is_none() && self.slow_at_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= SLOW_MS)
     }

@@ -1,14 +1,14 @@
-//! Which brokers are there. The active controller knows it by their heartbeats, which are not in the log, and decides what
-//! follows for the metadata: who is fenced and who no longer is, who leads, and the next steps of
-//! reassignments, drains and decommissions.
+//! Broker sessions: which brokers are alive, healthy and reachable. The active controller knows it by their heartbeats, which are
+//! not in the log, and derives changes of the metadata: fencing and unfencing, leaders, and the next steps of reassignments,
+//! drains and decommissions.
 //!
 //! A broker that was silent for the session timeout is fenced, or sooner if nothing listens on its port any more. A new
-//! controller has heard nobody yet, and begins with a full session for every broker that is not fenced. What
-//! [`Sessions::next`] returns depends on the image alone apart from that, so that a new controller finishes what the last one
-//! has begun.
+//! controller has heard nobody yet, and begins with a full session for every broker that is not fenced. Apart from the sessions,
+//! the result of [`Sessions::next`] depends only on the image, so that a new controller finishes the work of the last one.
 //!
-//! A broker that is there but cannot do its work ([`Fitness`]) is drained where fit brokers can take over. A controller that the
-//! other voters cannot reach ([`Reach`]) fences no broker that answers it. A leader that too few of its followers reach is replaced.
+//! A broker that is alive but cannot do its work ([`Fitness`]) is drained where fit brokers can take over. A controller that the
+//! other voters cannot reach ([`Reach`]) fences no broker that answers it. A leader that too few of its followers reach
+//! is replaced; every broker finds that out with `probes`, and reports it in its heartbeats.
 
 pub(crate) mod backoff;
 pub(crate) mod fitness;
@@ -40,33 +40,33 @@ use crate::topics::reassignments::completed;
 /// How often a broker sends its heartbeat.
 pub const HEARTBEAT_MS: u64 = 500;
 
-/// A broker whose last heartbeat is older than this is asked whether it is still there.
+/// A broker whose last heartbeat is older than this is silent: the controller tries to connect to its port.
 const OVERDUE_MS: i64 = 600;
 
-/// For this long, its port must refuse all connections until the broker is fenced.
+/// A silent broker is fenced once its port has refused all connections for this long.
 const REFUSED_MS: i64 = 400;
 
 /// How often preferred leaders that are in sync again get their partitions back.
 const BALANCE_MS: i64 = 10_000;
 
-/// What a broker is about to do.
+/// Whether a broker is serving or stopping, as its heartbeats report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     Serving,
-    /// Its disk is full. Others should lead its partitions, where there are others.
+    /// Its disk is full. Its leaderships should be transferred where that is possible.
     Full,
-    /// It wants to stop once others lead its partitions, where there are others.
+    /// It stops once its leaderships are transferred, where that is possible.
     Stopping,
     /// It serves nobody any more.
     Stopped,
 }
 
-/// What a broker tells the controller all the time.
+/// The state that a broker reports to the active controller every [`HEARTBEAT_MS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub broker_id: BrokerId,
     pub broker_epoch: BrokerEpoch,
-    /// How far it has applied the metadata.
+    /// The offset up to which the broker has applied the metadata.
     pub metadata_offset: u64,
     pub phase: Phase,
     /// The newest feature level that it supports.
@@ -82,7 +82,7 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatAnswer {
     pub fenced: bool,
-    /// For [`Phase::Stopping`]: the broker leads only what nobody else could.
+    /// For [`Phase::Stopping`]: the broker leads only partitions that no other broker could lead.
     pub may_stop: bool,
     /// The broker lacks changes of the metadata, and is not getting them. It must not tell clients who leads.
     #[serde(default)]
@@ -92,12 +92,12 @@ pub struct HeartbeatAnswer {
     pub is_replaceable: bool,
 }
 
-/// See the module's documentation. All times are those of one monotonic clock.
+/// The sessions of all brokers, for one term of the active controller. All times are those of one monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     timeout_ms: i64,
     brokers: BTreeMap<BrokerId, Session>,
-    /// Where something may have to be decided.
+    /// The partitions for which a change may be due.
     unsettled: Unsettled,
     /// The offset of the last change that `unsettled` takes into account.
     seen: u64,
@@ -124,7 +124,7 @@ struct Session {
     refused_ms: Option<(i64, i64)>,
     /// `None` until the first heartbeat.
     last: Option<Heartbeat>,
-    /// It is not serving, and others lead its partitions where they can.
+    /// The broker is not serving, and its leaderships were transferred where possible.
     has_handed_over: bool,
     /// Its process has ended, and the next one waits to register.
     has_restarted: bool,
@@ -214,7 +214,7 @@ impl Sessions {
         })
     }
 
-    /// These are the voters, and `reached_ms` is when the last request of a broker has arrived at this controller.
+    /// Updates which `voters` reach this controller. `reached_ms` returns when the last request of a broker arrived.
     pub fn reached(
         &mut self,
         voters: BTreeSet<BrokerId>,
@@ -225,12 +225,13 @@ impl Sessions {
         self.reach.update(voters, |id| age_ms(id) < self.timeout_ms / 2, now_ms);
     }
 
-    /// Whether no majority of the voters reaches this controller. [`Sessions::pinged`] should then know which brokers answer it.
+    /// Whether no majority of the voters reaches this controller. The caller should then ping the brokers, and report
+    /// to [`Sessions::pinged`].
     pub fn is_cut_off(&self) -> bool {
         self.reach.is_cut_off()
     }
 
-    /// Another broker has answered this controller, or not. While it is cut off, an answer counts as a heartbeat.
+    /// Records whether a broker has answered a ping. While this controller is cut off, an answer counts as a heartbeat.
     pub fn pinged(&mut self, id: BrokerId, answers: bool, now_ms: i64) {
         self.reach.pinged(id, answers);
         if let Some(session) = self.brokers.get_mut(&id).filter(|_| self.reach.is_cut_off()) {
@@ -254,15 +255,16 @@ impl Sessions {
         Some(last.feature_level)
     }
 
-    /// The brokers whose heartbeats are missing. [`Sessions::connect_attempted`] should know whether their ports take connections.
+    /// The brokers whose heartbeats are missing. The caller should connect to their ports, and report to
+    /// [`Sessions::connect_attempted`].
     pub fn silent(&mut self, image: &MetadataImage, now_ms: i64) -> Vec<BrokerId> {
         self.follow(image, now_ms);
         self.brokers.iter().filter(|(_, session)| session.is_silent(now_ms)).map(|(id, _)| *id).collect()
     }
 
     /// A broker that has started again wants to register, and would leave its partitions to the others that are in sync.
-    /// Returns one of which it has to be known first whether it is still there: after a power failure, it could be the only one
-    /// that does not come back.
+    /// Returns a silent broker that must first be heard or fenced: after a power failure, it could be the only one that
+    /// does not come back.
     pub fn in_doubt(&mut self, image: &MetadataImage, restarted: BrokerId, now_ms: i64) -> Option<BrokerId> {
         self.follow(image, now_ms);
         image.broker(restarted).filter(|broker| !broker.fenced)?;
@@ -274,8 +276,8 @@ impl Sessions {
         })
     }
 
-    /// The port of a silent broker has refused a connection, or not. Any other failure says nothing about the broker: only
-    /// this controller may be unable to reach it.
+    /// Records whether the port of a silent broker has refused a connection. Any other failure says nothing about the
+    /// broker: only this controller may be unable to reach it.
     pub fn connect_attempted(&mut self, id: BrokerId, is_refused: bool, now_ms: i64) {
         if let Some(session) = self.brokers.get_mut(&id) {
             let first_ms = session.refused_ms.map_or(now_ms, |(first_ms, _)| first_ms);
@@ -283,7 +285,8 @@ impl Sessions {
         }
     }
 
-    /// The metadata has changed. [`Sessions::next`] then looks at the partitions that this concerns, and otherwise at all.
+    /// Notes a change of the metadata, so that [`Sessions::next`] checks only the partitions concerned. After a change
+    /// that it was not told of, it checks all.
     pub fn changed(&mut self, image: &MetadataImage, changes: &Changes) {
         self.seen = image.offset();
         for id in changes.topics_deleted.iter().flat_map(|topic| partitions_of(topic)) {
@@ -294,7 +297,7 @@ impl Sessions {
         }
         if let Unsettled::Partitions(ids) = &mut self.unsettled {
             ids.extend(changes.partitions_changed.iter().chain(&changes.partitions_created));
-            // With another `min.insync.replicas`, a drain or a reassignment may go on.
+            // With another `min.insync.replicas`, a drain or a reassignment may continue.
             ids.extend(
                 changes
                     .topics_created
@@ -316,7 +319,7 @@ impl Sessions {
         now_ms: i64,
     ) -> Result<Vec<MetadataRecord>, ControllerError> {
         if image.offset() < self.seen {
-            // There is a newer one.
+            // The image is outdated: a newer one has been seen.
             return Ok(Vec::new());
         }
         if image.offset() > self.seen {
@@ -385,7 +388,7 @@ impl Sessions {
         Ok(balanced)
     }
 
-    /// Judges anew which brokers are fit, and which are drained because they are not.
+    /// Determines again which brokers are fit, and which are drained because they are not.
     fn review(&mut self, image: &MetadataImage, now_ms: i64) {
         let is_fit = |(id, session): &(&BrokerId, &Session)| {
             let is_heard =
@@ -419,7 +422,7 @@ impl Sessions {
         p.replicas.iter().filter(|id| self.fit.contains(id)).count() >= topic.min_in_sync(p)
     }
 
-    /// Whether fit brokers lead all partitions of this one, and are enough for them and for the quorum.
+    /// Whether fit brokers lead all partitions of broker `id`, and are enough for them and for the quorum.
     fn can_do_without(&self, image: &MetadataImage, id: BrokerId) -> bool {
         let mut its = all_partitions(image).filter(|(_, _, p)| p.replicas.contains(&id));
         !self.fit.contains(&id)
@@ -438,7 +441,7 @@ impl Sessions {
         last.is_none_or(|heartbeat| !heartbeat.unreachable.contains(&to))
     }
 
-    /// Whether enough running replicas reach this one for `min.insync.replicas`.
+    /// Whether enough running replicas reach `leader` for `min.insync.replicas`.
     fn can_be_followed(
         &self,
         image: &MetadataImage,
@@ -510,7 +513,7 @@ impl Sessions {
         }
     }
 
-    /// Nothing has to be decided any more, except that preferred leaders get their partitions back later.
+    /// Notes that no change is due any more, and which partitions are to go back to their preferred leaders later.
     fn settle(&mut self, image: &MetadataImage) {
         let is_moved = |p: &PartitionImage| p.replicas.first() != Some(&p.leader);
         match std::mem::replace(&mut self.unsettled, Unsettled::Partitions(BTreeSet::new())) {
@@ -539,7 +542,7 @@ impl Sessions {
             || session.refused_ms.is_some_and(|(first_ms, last_ms)| last_ms - first_ms >= REFUSED_MS)
     }
 
-    /// Begins a full session for each new incarnation of a broker, and forgets those that are over.
+    /// Begins a full session for each new incarnation of a broker, and forgets sessions that have ended.
     fn follow(&mut self, image: &MetadataImage, now_ms: i64) {
         let mut sessions = std::mem::take(&mut self.brokers);
         sessions.retain(|id, session| {

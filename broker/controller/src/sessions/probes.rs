@@ -7,13 +7,13 @@ use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 
 use crate::Backoff;
 
-/// For this long, a broker must answer no probe.
+/// A broker counts as unreachable once it has answered no probe for this long.
 const UNREACHABLE_MS: i64 = 4_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Probed {
     failing_since_ms: Option<i64>,
-    /// Begins when it answers again, so that leadership does not follow a link that comes and goes.
+    /// Begins when the broker answers again, so that leadership does not follow a flapping connection.
     pause: Backoff,
 }
 
@@ -23,7 +23,7 @@ impl Probed {
     }
 }
 
-/// See the module's documentation. All times are those of one monotonic clock.
+/// The recent results of this broker's probes of its peers. All times are those of one monotonic clock.
 #[derive(Clone, Debug, Default)]
 pub struct Probes(BTreeMap<(BrokerId, BrokerEpoch), Probed>);
 

@@ -13,12 +13,13 @@ const RESIGN_MS: i64 = 1_000;
 pub(crate) struct Reach {
     voters: BTreeSet<BrokerId>,
     cut_off_since_ms: Option<i64>,
-    /// The brokers that have answered their last ping since then. Fenced ones count: they have no session, but still vote.
+    /// The brokers that have answered their last ping since the controller was cut off. Fenced ones count: they have no
+    /// session, but still vote.
     answering: BTreeSet<BrokerId>,
 }
 
 impl Reach {
-    /// These are the voters, and `reaches` says which of them have reached the controller lately.
+    /// Sets the `voters`. `reaches` says which of them have reached the controller lately.
     pub fn update(&mut self, voters: BTreeSet<BrokerId>, reaches: impl Fn(BrokerId) -> bool, now_ms: i64) {
         self.voters = voters;
         let is_cut_off = !self.is_majority(reaches);
@@ -36,7 +37,7 @@ impl Reach {
         }
     }
 
-    /// Whether this is true of more than half of the voters, or none are known.
+    /// Whether `is_true` holds for more than half of the voters, or none are known.
     pub fn is_majority(&self, is_true: impl Fn(BrokerId) -> bool) -> bool {
         self.voters.is_empty()
             || self.voters.iter().filter(|id| is_true(**id)).count() > self.voters.len() / 2

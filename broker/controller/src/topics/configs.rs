@@ -483,7 +483,7 @@ fn check(
                 "{name} can only be altered for one listener of one broker, with the prefix listener.name.NAME. and a broker id"
             )));
         }
-        require_level(image, SAFE_DEFAULTS_LEVEL, "Altering keys for TLS")?;
+        require_level(image, SAFE_DEFAULTS_LEVEL, "Altering TLS settings")?;
         return Ok(value.to_string());
     }
     let setting = table::known_broker_setting(name)?;

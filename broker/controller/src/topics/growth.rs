@@ -49,7 +49,7 @@ pub(crate) fn wanted_at_upgrade(image: &MetadataImage) -> impl Iterator<Item = M
     })
 }
 
-/// The records of an administrator's reassignments, with those that end the growth of topics which lose replicas by them.
+/// Extends the records of an administrator's reassignments: a topic that loses replicas by them no longer grows.
 pub(crate) fn with_growth_ended(
     image: &MetadataImage,
     mut records: Vec<MetadataRecord>,
@@ -70,7 +70,7 @@ pub(crate) fn with_growth_ended(
     records
 }
 
-/// Begins the next reassignments that add replicas, or records that a topic has all that it wants.
+/// Begins the next reassignments that add replicas, or records that a topic has reached its wanted replication factor.
 pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
     if image.wanted_replicas().is_empty() {
         return Ok(Vec::new());

@@ -54,7 +54,8 @@ pub(crate) fn check_cleanup(image: &MetadataImage, name: &str) -> Result<(), Con
     Ok(())
 }
 
-/// The default is for as many brokers as there are, so that one alone can have the topic.
+/// The replication factor in `setting`. Its default is limited to the number of brokers, so that a single broker can
+/// have the topic.
 fn replication_factor(image: &MetadataImage, setting: &str) -> i16 {
     let Some((value, source)) = broker_setting(setting).map(|setting| broker_value(image, setting)) else {
         return 1;

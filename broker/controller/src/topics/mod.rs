@@ -25,7 +25,7 @@ pub(crate) use self::new_partitions::added_partitions;
 pub use self::new_partitions::{NewPartitions, create_partitions, create_partitions_within};
 use super::ControllerError;
 
-/// Asks a client's quota for a valid change of so many partitions of one topic (KIP-599).
+/// Checks a valid change of one topic against the client's quota (KIP-599). The argument is the number of partitions.
 pub type Admit<'a> = &'a dyn Fn(usize) -> Result<(), ControllerError>;
 
 /// One result per topic, in the order of the request.

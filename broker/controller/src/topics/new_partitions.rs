@@ -85,8 +85,7 @@ pub(crate) fn added_partitions(
         return reject(ResponseError::InvalidPartitions, message);
     }
     if request.name == SHARE_STATE_TOPIC {
-        let message =
-            "With more partitions of this topic, share groups would not find their state, and skip records.";
+        let message = "Partitions cannot be added to this topic: share groups would not find their state, and skip records.";
         return reject(ResponseError::PolicyViolation, message);
     }
     let added = count - now;

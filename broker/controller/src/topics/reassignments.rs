@@ -16,7 +16,7 @@ use crate::placement::check_assignment;
 use crate::replicas::{Located, partition_change, with_leader};
 use crate::{ControllerError, require_level};
 
-/// Where a partition should be.
+/// The requested replicas of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reassign {
     pub topic: String,
@@ -87,8 +87,8 @@ fn find<'a>(image: &'a MetadataImage, request: &Reassign) -> Result<Located<'a>,
     Ok((topic, *number, p))
 }
 
-/// The partition on its way to `target`, or there if that takes neither a copy nor another leader. Replicas of an earlier target
-/// that have not caught up are given up.
+/// The partition on its way to `target`, or already there if that needs neither replication nor another leader.
+/// Replicas of an earlier target that have not caught up are removed.
 pub(crate) fn moving_to(topic: &TopicImage, p: &PartitionImage, target: Vec<BrokerId>) -> PartitionImage {
     let original = p.original().to_vec();
     let is_needed = |id: &&BrokerId| original.contains(id) || p.isr.contains(id) || p.elr.contains(id);
@@ -126,7 +126,7 @@ pub(crate) fn completed(
         return None;
     }
     if is_available || next.isr.len() >= min_in_sync {
-        // Records are committed without them.
+        // Records are committed without the eligible replicas, so these no longer have all of them.
         next.elr.clear();
     }
     if p.leader == NO_LEADER || target.contains(&p.leader) {

@@ -1,4 +1,5 @@
-//! How far consumer groups are behind. The coordinator knows their offsets, and the leader of each partition what follows them.
+//! How far consumer groups are behind. The coordinator knows their offsets, and the leader of each partition knows the
+//! records after them.
 
 use chronik_core::log::AbortedTransaction;
 use chronik_core::metadata::MetadataImage;
@@ -30,7 +31,7 @@ pub struct TopicLag {
     pub partitions: Vec<PartitionLag>,
 }
 
-/// A committed offset, and what follows it.
+/// A committed offset, and the unread records after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionLag {
     pub index: i32,
@@ -41,7 +42,7 @@ pub struct PartitionLag {
     pub unread: Option<Unread>,
 }
 
-/// What a partition has from a committed offset on.
+/// The records of a partition from a committed offset on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unread {
     pub high_watermark: Offset,
@@ -51,19 +52,19 @@ pub struct Unread {
 /// The first batch that a consumer would be given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Oldest {
-    /// There is none.
+    /// There is no unread batch.
     Nothing,
     /// The answer stays the same until the log begins after `last_offset`.
     Decided { last_offset: Offset, timestamp_ms: i64 },
-    /// It may still be aborted.
+    /// The batch is not below the last stable offset, and may still be aborted.
     Undecided { timestamp_ms: i64 },
-    /// It could not be read in time, or has no timestamp.
+    /// The batch could not be read in time, or has no timestamp.
     Unknown,
 }
 
 impl Oldest {
-    /// `None` if no consumer processes this batch. Many commit the offset after their last record, so that a marker or an aborted
-    /// transaction stays unread for as long as nothing else is written.
+    /// `None` if no consumer processes this batch. Many consumers commit the offset after their last record, so that a
+    /// marker or an aborted transaction stays unread for as long as nothing else is written.
     pub fn of(batch: &BatchHeader, last_stable: Offset, aborted: &[AbortedTransaction]) -> Option<Oldest> {
         let is_aborted = aborted.iter().any(|txn| txn.contains(batch));
         if batch.is_control() || batch.record_count == 0 || is_aborted {
@@ -79,7 +80,8 @@ impl Oldest {
 }
 
 impl PartitionLag {
-    /// Never negative, although a client may commit any offset, and a new leader may not know the high watermark yet.
+    /// The lag in records. Never negative, although a client may commit any offset, and a new leader may not know the
+    /// high watermark yet.
     pub fn records(&self) -> Option<i64> {
         Some(self.unread?.high_watermark.saturating_sub(self.committed).saturating_sub(self.done).max(0))
     }

@@ -84,7 +84,7 @@ pub enum Call {
     CopyOffsets(OffsetCommitRequest),
     /// Asks which offsets the link of this name has copied.
     ListCopied(String),
-    /// With the result of the transaction coordinator's verification. The caller must check first that the
+    /// The request, with the result of the transaction coordinator's verification. The caller must check first that the
     /// partition's log accepts the batch.
     TxnOffsetCommit(TxnOffsetCommitRequest, Verified, i16),
     /// Ends a producer's transaction in this partition. The caller must check first that the partition's log accepts
@@ -126,11 +126,11 @@ pub enum Answer {
     OffsetFetch(OffsetFetchResponseGroup),
     OffsetDelete(OffsetDeleteResponse),
     DescribeGroup(DescribedGroup),
-    /// Without the authorized operations.
+    /// The description, without the authorized operations.
     ConsumerGroupDescribe(DescribedConsumerGroup),
     ListGroups(Vec<ListedGroup>),
     DeleteGroup(DeletableGroupResult),
-    /// With the topics that the member is assigned.
+    /// The response, and the topics that the member is assigned.
     ShareGroupHeartbeat(ShareGroupHeartbeatResponse, Vec<TopicId>),
     ShareGroupDescribe(DescribedShareGroup),
     EmptyShareGroup(Result<(), ControllerError>),
@@ -146,7 +146,7 @@ pub struct Step {
     /// Written instead of records.
     pub marker: Option<EndMarker>,
     pub answers: Vec<(Ticket, Answer)>,
-    /// To be logged.
+    /// The offsets and groups that have expired, for the caller to log.
     pub expired: Vec<Expired>,
 }
 
@@ -303,7 +303,7 @@ impl Shard {
         self.offsets.end(producer, commit);
     }
 
-    /// While loading: all records so far are from before a restore, which `later_restores` others have followed.
+    /// While loading: all records so far are from before a restore. `later_restores` is the number of restores after that one.
     pub fn replayed_restored(&mut self, later_restores: usize) {
         self.offsets.clamp_to_restored(&self.image, later_restores);
     }
@@ -324,7 +324,7 @@ impl Shard {
         ctx.step
     }
 
-    /// `random` becomes part of a new member's id.
+    /// Handles a call. `random` becomes part of a new member's id.
     pub fn handle(&mut self, now: impl Into<Now>, ticket: Ticket, call: Call, random: Uuid) -> Step {
         let Shard { config, image, groups, offsets, timers } = self;
         let mut ctx = Context::new(now.into(), config, image, timers);
@@ -436,7 +436,7 @@ impl Shard {
         ctx.step
     }
 
-    /// Iterates over all groups.
+    /// The numbers for the metrics. Takes time in proportion to the number of groups and members.
     pub fn counts(&self) -> Counts {
         let mut counts = Counts { offsets: self.offsets.count(), ..Counts::default() };
         for group in self.groups.values() {
@@ -487,7 +487,7 @@ impl Group {
         match self {
             Group::Classic(group) => group.is_subscribed_to(topic),
             Group::Consumer(group) => group.is_subscribed_to(topic),
-            // This is asked for committed offsets, of which it has none.
+            // This matters only for committed offsets, and a share group has none.
             Group::Share(_) => false,
         }
     }

@@ -13,7 +13,7 @@ pub(super) enum Timer {
     Session(StrBytes, StrBytes),
     /// The time for a member of the consumer protocol to revoke partitions is over.
     Revocation(StrBytes, StrBytes),
-    /// The time for a member of the classic protocol in such a group to rejoin is over.
+    /// The time for a member of the classic protocol in a group of the consumer protocol to rejoin is over.
     MemberJoin(StrBytes, StrBytes),
     /// The time for such a member to request its assignment after joining is over.
     MemberSync(StrBytes, StrBytes),

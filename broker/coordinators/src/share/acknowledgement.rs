@@ -1,4 +1,4 @@
-//! What a member says about the records that it has acquired.
+//! A member's acknowledgements of the records that it has acquired.
 
 use chronik_protocol::ids::Offset;
 use kafka_protocol::error::ResponseError;

@@ -9,7 +9,7 @@ pub fn is_enabled(image: &MetadataImage) -> bool {
     image.feature_level() >= SHARE_GROUPS_LEVEL
 }
 
-/// The comments give Kafka's names.
+/// The settings of one share group. The comments give Kafka's names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareConfig {
     /// `share.record.lock.duration.ms`

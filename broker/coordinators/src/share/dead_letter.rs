@@ -5,7 +5,7 @@ use chronik_protocol::record_batch::BatchBuilder;
 
 use super::config::ShareConfig;
 
-/// No fewer than a batch has beside its records, and a record beside its key, its value and the values of its headers.
+/// An upper bound for the bytes of a batch beside its records, and for those of a record beside its key, value and header values.
 const OVERHEAD_BYTES: usize = 256;
 
 /// A batch of dead letters from one share-partition.
@@ -43,7 +43,8 @@ impl<'a> DeadLetterBatch<'a> {
         }
     }
 
-    /// Adds a letter, unless the batch is full. A record that no batch has room for gets a letter without key and value.
+    /// Adds a dead letter, and returns false if the batch is full. A record that is too large for any batch loses its
+    /// key and value.
     pub fn add(&mut self, offset: Offset, deliveries: i16, key: Option<&[u8]>, value: Option<&[u8]>) -> bool {
         // Kafka's words, which applications may compare.
         let message = match deliveries >= self.deliveries_max {

@@ -30,7 +30,7 @@ impl ShareKey {
     }
 }
 
-/// What is stored of a window. Offsets from `start` on that are in no range have never been delivered.
+/// The stored state of a window. Offsets from `start` on that are in no range have never been delivered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     /// All records below it are done. Negative until the group has fetched from the partition.
@@ -48,7 +48,7 @@ pub struct StoredRange {
     pub deliveries: i16,
 }
 
-/// With Kafka's numbers. Acquisitions are not stored.
+/// The stored state of a record, with Kafka's numbers. Acquisitions are not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoredState {
     Available = 0,

@@ -9,7 +9,7 @@ use crate::coordinator::{Reader, RecordError, Writer};
 
 /// `DeliveryCompleteCount`
 const DONE_TAG: u32 = 0;
-/// Chronik's own.
+/// Tags that only Chronik uses.
 const EPOCH_START_TAG: u32 = 10_000;
 const EARLIER_EPOCHS_TAG: u32 = 10_001;
 

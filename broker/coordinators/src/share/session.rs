@@ -10,7 +10,7 @@ pub const OPEN: i32 = 0;
 /// The epoch of the request that closes it.
 pub const CLOSE: i32 = -1;
 
-/// Whose session it is.
+/// The group and member that a session belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionKey {
     pub group: String,
@@ -20,7 +20,7 @@ pub struct SessionKey {
 #[derive(Debug)]
 pub struct Session {
     connection: u64,
-    /// Of the next request.
+    /// The epoch that the next request must have.
     epoch: i32,
     pub partitions: BTreeSet<TopicIdPartition>,
     /// The index of the partition that the next fetch tries first, modulo their number.
@@ -104,7 +104,7 @@ impl Sessions {
         self.0.remove(key);
     }
 
-    /// Closes the sessions of a connection, and returns whose they were.
+    /// Closes the sessions of a connection, and returns their keys.
     pub fn disconnect(&mut self, connection: u64) -> Vec<SessionKey> {
         self.0.extract_if(.., |_, session| session.connection == connection).map(|(key, _)| key).collect()
     }

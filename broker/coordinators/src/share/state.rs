@@ -23,15 +23,15 @@ pub const NO_WRITER: LeaderEpoch = LeaderEpoch(-1);
 /// The state of a share-partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
-    /// Chosen by the leader that has loaded it last. Only that one may write. 0: nobody.
+    /// Chosen by the leader that has loaded the state last. Only that leader may write; with 0, none may.
     pub state_epoch: i32,
     /// Counts that leader's writes, so that one which arrives late replaces no newer one. It wraps.
     pub sequence: i32,
-    /// Of the last write.
+    /// The leader epoch of the last write.
     pub leader_epoch: LeaderEpoch,
-    /// Where that epoch began in the writer's log.
+    /// The offset at which `leader_epoch` began in the writer's log.
     pub epoch_start: Offset,
-    /// The last epochs before it in that log, with their ends, newest first. Older versions have stored none.
+    /// The last epochs before `leader_epoch` in the writer's log, with their ends, newest first. Older versions have stored none.
     #[serde(default)]
     pub earlier_epochs: Vec<(LeaderEpoch, Offset)>,
     pub snapshot: Snapshot,
@@ -66,7 +66,7 @@ impl Stored {
     }
 }
 
-/// What the coordinator of a group's state is asked.
+/// A request to the share coordinator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum StateRequest {
     /// The group is assigned these topics.
@@ -92,7 +92,7 @@ pub enum StateRequest {
         group: String,
         starts: Vec<(TopicIdPartition, Offset)>,
     },
-    /// Without topics: all.
+    /// Deletes the group's state in these topics, or in all for `None`.
     Delete {
         group: String,
         topics: Option<Vec<TopicId>>,
@@ -131,12 +131,12 @@ pub struct Progress {
     pub leader_epoch: LeaderEpoch,
 }
 
-/// See the module's documentation.
+/// The states of all share-partitions that are stored in one partition of `__share_group_state`.
 #[derive(Debug)]
 pub struct Shard {
     image: Arc<MetadataImage>,
     states: BTreeMap<ShareKey, Stored>,
-    /// The topics that have a state, with how many. After a change of the metadata only these are looked at.
+    /// The topics that have a state, with the number of their states. After a change of the metadata only these are looked at.
     topics: BTreeMap<TopicId, usize>,
     with_dead_letters: BTreeSet<ShareKey>,
     records: Vec<Record>,
@@ -178,7 +178,7 @@ impl Shard {
         self.remove_deleted_topics();
     }
 
-    /// To be called after loading.
+    /// Removes the states of topics that no longer exist. To be called after loading.
     pub fn remove_deleted_topics(&mut self) {
         let is_deleted = |id: &TopicId| self.image.topic_by_id(*id).is_none();
         if self.topics.keys().any(is_deleted) {
@@ -246,7 +246,7 @@ impl Shard {
                 let mut topics = Vec::from_iter(starts.iter().map(|(partition, _)| partition.topic_id));
                 topics.dedup();
                 if topics.iter().any(|id| self.image.topic_by_id(*id).is_none()) {
-                    // This broker may not know of it yet.
+                    // This broker may not know the topic yet.
                     return Err(ResponseError::CoordinatorNotAvailable);
                 }
                 topics.into_iter().for_each(|id| self.initialize(&group, id, now_ms));

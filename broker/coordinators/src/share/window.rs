@@ -18,7 +18,7 @@ use super::{Snapshot, StoredRange, StoredState};
 
 /// A window grows beyond its size to the end of a batch, but never beyond this, which limits the size of a snapshot.
 pub const OFFSETS_MAX: i64 = 20_000;
-/// Before it, a snapshot may have this many ranges that are done or wait for the dead-letter topic.
+/// Before the records in flight, a snapshot may have this many ranges that are done or wait for the dead-letter topic.
 pub const WAITING_RANGES_MAX: usize = 4_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ struct Span {
     first: Offset,
     end: Offset,
     state: State,
-    /// Including the current one. 0 if it is done.
+    /// The delivery count, including the current delivery. 0 if the span is done.
     deliveries: i16,
 }
 
@@ -58,7 +58,7 @@ impl Batch {
     }
 }
 
-/// What a member asks for.
+/// The member that fetches, and its limits for the acquisition.
 #[derive(Clone, Debug)]
 pub struct Demand {
     pub member: Arc<str>,
@@ -84,11 +84,11 @@ pub struct Counts {
     pub accepted: u64,
     pub released: u64,
     pub rejected: u64,
-    /// At the delivery limit.
+    /// Offsets that were archived because they reached the delivery limit.
     pub exhausted: u64,
 }
 
-/// See the module's documentation.
+/// The delivery state of one share-partition, from its start offset on.
 #[derive(Clone, Debug)]
 pub struct Window {
     start: Offset,
@@ -159,7 +159,8 @@ impl Window {
         self.spans.last().map_or(self.start, |span| span.end)
     }
 
-    /// From where the window's size counts. Waiting letters hold up nobody: the group may be needed to make room for them.
+    /// The offset from which the window's size counts. Records that wait for the dead-letter topic do not count, since
+    /// the group's progress may be needed to free space for them.
     fn base(&self) -> Offset {
         let decided =
             self.spans.iter().take_while(|span| matches!(span.state, State::Archiving | State::Done));
@@ -211,7 +212,8 @@ impl Window {
         acquired
     }
 
-    /// If the next records are suspect, where their delivery ends. Each is half the size of the one before, and the last has one record.
+    /// If the next records are suspect, where their delivery ends. Each delivery is half the size of the one before,
+    /// and the last has one record.
     fn suspects_end(&mut self, from: Offset, config: &ShareConfig) -> Option<Offset> {
         let span = self.spans.iter().find(|span| span.end > from && span.state == State::Available)?;
         let (first, end, deliveries) = (span.first.max(from), span.end, span.deliveries);
@@ -266,7 +268,7 @@ impl Window {
         }
     }
 
-    /// Nothing at these offsets is delivered.
+    /// Marks these offsets as done without a delivery, unless they are acquired or wait for the dead-letter topic.
     fn skip(&mut self, offsets: Range<Offset>) {
         if offsets.is_empty() {
             return;
@@ -368,7 +370,8 @@ impl Window {
         ends.min()
     }
 
-    /// The records below `log_start` were deleted. Those that members hold, or that wait for the dead-letter topic, may still get letters.
+    /// The records below `log_start` were deleted. Those that members hold, or that wait for the dead-letter topic, may
+    /// still become dead letters.
     pub fn advance(&mut self, log_start: Offset) {
         if log_start <= self.start {
             return;
@@ -417,7 +420,7 @@ impl Window {
         index + 1
     }
 
-    /// The spans that have exactly those of these offsets that are in the window.
+    /// Splits spans at both ends of `offsets`, and returns the indexes of the spans between them.
     fn indexes(&mut self, offsets: &Range<Offset>) -> Range<usize> {
         self.split(offsets.start)..self.split(offsets.end)
     }
@@ -438,7 +441,8 @@ impl Window {
     }
 }
 
-/// After this many deliveries they shrink, so that a record which crashes its consumers takes no others with it.
+/// After this many deliveries, records are suspect: they are delivered in ever smaller ranges, so that a record which
+/// crashes its consumers takes no others with it.
 fn suspect_from(config: &ShareConfig) -> i16 {
     ((config.deliveries_max + 1) / 2).max(2)
 }

@@ -88,7 +88,7 @@ impl Context<'_> {
             _ => None,
         };
         match abort_ms {
-            // The first deadline stays while the transaction goes on: the clock may have shown its start again since.
+            // The first deadline stays while the transaction continues: the clock may have shown its start again since.
             Some(at_ms) => self.timers.schedule_if_absent(Timer::Abort(id.clone()), at_ms),
             None => self.timers.cancel(Timer::Abort(id.clone())),
         }

@@ -100,7 +100,7 @@ pub enum Call {
         timeout_ms: i32,
         /// The producer's current id and epoch, if it has one (KIP-360).
         expected: Option<Producer>,
-        /// A new producer gets a fresh id in place of a lower one than this.
+        /// If the stored producer id is lower than this, a new producer gets a fresh one instead.
         first_reliable_id: ProducerId,
         fresh: Option<ProducerId>,
     },
@@ -154,7 +154,7 @@ pub enum Answer {
     MarkersWritten,
 }
 
-/// Transaction markers to write to the given partitions. The shell adds the coordinator's epoch.
+/// Transaction markers to write to the given partitions. The caller adds the coordinator's epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Markers {
     pub transactional_id: StrBytes,
@@ -174,7 +174,7 @@ pub struct Step {
     /// To be written once this step's records are durable, and retried until they succeed. [`Call::MarkersWritten`]
     /// must follow.
     pub markers: Vec<Markers>,
-    /// To be logged.
+    /// The transactions and transactional ids that have expired, for the caller to log.
     pub expired: Vec<Expired>,
 }
 
@@ -331,7 +331,7 @@ impl Shard {
         known.is_some_and(|known| known.state.pending_outcome().is_some())
     }
 
-    /// Iterates over all transactional ids.
+    /// The numbers for the metrics. Takes time in proportion to the number of transactional ids.
     pub fn counts(&self) -> Counts {
         let mut counts = Counts::default();
         for transaction in self.transactions.values() {

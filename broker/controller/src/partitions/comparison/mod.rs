@@ -24,7 +24,8 @@ pub struct Comparison {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Longest {
     pub broker_id: BrokerId,
-    /// It has missed a deletion since it left the ISR, and must make up for that before it leads.
+    /// The log start offset to which the replica must delete records before it leads, because it has missed a deletion
+    /// since it left the ISR.
     pub must_start_at: Option<Offset>,
 }
 
@@ -41,7 +42,7 @@ pub fn longest_log(p: &PartitionImage, reports: &[LogReport]) -> Option<Longest>
     let counts = |id: &&BrokerId| {
         p.is_candidate(**id) || p.early_acks.former_with_records().any(|former| former == **id)
     };
-    // Of equal ones, this takes the last: the preferred leader.
+    // Of equally long logs, `max_by_key` takes the last, which in this order is the preferred leader's.
     let others = p.replicas.iter().rev().filter(counts).filter_map(|id| report_of(*id));
     let best = others.filter(|report| report.contains(base)).max_by_key(|report| {
         (report.epoch_before(report.end), report.end, p.is_candidate(report.broker_id))
@@ -62,7 +63,10 @@ fn elect(image: &MetadataImage, comparison: &Comparison) -> Result<Option<Metada
     }
     let is_ready = |it: &Longest| it.must_start_at.is_none() && is_active(image, it.broker_id);
     let Some(Longest { broker_id: leader, .. }) = longest_log(p, &comparison.reports).filter(is_ready) else {
-        return reject(ResponseError::EligibleLeadersNotAvailable, "These logs do not decide who leads.");
+        return reject(
+            ResponseError::EligibleLeadersNotAvailable,
+            "The reported logs are not enough to elect a leader, or the replica with the longest log is not ready.",
+        );
     };
     let elr = p.elr.iter().copied().filter(|id| *id != leader).collect();
     partition_change(topic, number, p, PartitionImage { leader, isr: vec![leader], elr, ..p.clone() }, false)

@@ -90,7 +90,7 @@ impl ConsumerGroup {
         let updated = UpdatedGroup { group: self, without: members, member: None, regexes };
         let (epoch, record) = next_epoch(self.epoch, updated.metadata_hash(ctx.image));
         records.push(record);
-        // An empty group has its assignment, so the next member need not wait for the interval between two.
+        // An empty group counts as assigned, so that the next member need not wait for the assignment interval.
         if members.len() == self.members.len() {
             records.push(ConsumerRecord::TargetEpoch(Some(TargetEpochValue { epoch, timestamp_ms: 0 })));
         }

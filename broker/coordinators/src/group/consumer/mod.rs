@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Each change of the subscriptions or topics gives the group a new *epoch*, for which a *target* assignment is
-//! computed. Each member first revokes the partitions that it must give up. Then it reaches the new epoch, and gets
+//! computed. Each member first revokes the partitions that it loses. Then it reaches the new epoch, and gets
 //! the partitions that are free. So a partition never has two owners at the same time.
 //!
 //! Requests are first translated to records, without changing the group. The records are then written and applied
@@ -142,7 +142,7 @@ impl ConsumerGroup {
         self.members.is_empty()
     }
 
-    /// Iterates over all members.
+    /// The group's state. Takes time in proportion to the number of members.
     pub fn state(&self) -> State {
         if self.members.is_empty() {
             State::Empty

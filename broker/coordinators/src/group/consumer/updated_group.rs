@@ -38,7 +38,7 @@ impl<'a> UpdatedGroup<'a> {
         topics
     }
 
-    /// The partitions of those topics.
+    /// The partitions of all subscribed topics.
     pub fn subscribed_partitions(&self, image: &MetadataImage) -> impl Iterator<Item = (TopicId, i32)> {
         let topics = self.subscribed_topics().into_iter().filter_map(|name| image.topic(name));
         topics.flat_map(|topic| (0..topic.partitions.len() as i32).map(|partition| (topic.id, partition)))

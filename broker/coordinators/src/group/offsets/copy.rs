@@ -10,7 +10,7 @@ use super::super::Groups;
 use super::super::context::Context;
 use super::{Committed, Offsets, commit};
 
-/// Of OffsetCommit; it determines only error codes.
+/// The version of OffsetCommit that is used. It determines only error codes.
 const VERSION: i16 = 9;
 
 /// Stored as the leader epoch of a copied offset. Clients see none.
@@ -32,7 +32,8 @@ pub(in super::super) fn copied(ctx: &Context<'_>, offsets: &Offsets, link: &str)
     found
 }
 
-/// Commits those of the offsets that differ, and deletes those that are negative. Offsets that were committed here are never replaced.
+/// Commits the offsets that have changed, and deletes copied offsets for which the request has a negative one. Offsets
+/// that were committed here are never replaced.
 ///
 /// # Errors
 /// `NonEmptyGroup` while the group has members or such offsets, or the error of the commit.

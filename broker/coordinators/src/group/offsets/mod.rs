@@ -36,7 +36,7 @@ pub(super) type GroupOffsets = OfGroup<Committed>;
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
     committed: ByPartition<Committed>,
-    /// By the producers of undecided transactions.
+    /// The offsets of undecided transactions, by producer.
     pending: ByPartition<BTreeMap<ProducerId, Committed>>,
     /// The pending partitions of each producer: group, topic, partition. No set is empty.
     producers: BTreeMap<ProducerId, BTreeSet<(StrBytes, StrBytes, i32)>>,
@@ -109,7 +109,8 @@ impl Offsets {
         self.amended.insert(self.commits);
     }
 
-    /// Lowers all offsets to where their partitions were restored. Otherwise a group would skip the records that get the lost offsets.
+    /// Lowers all offsets to the ends at which their partitions were restored. Otherwise a group would skip the records
+    /// that get the lost offsets.
     pub fn clamp_to_restored(&mut self, image: &MetadataImage, later_restores: usize) {
         let amended = &mut self.amended;
         let mut clamp = |partition: i32, Committed { value, order }: &mut Committed| {

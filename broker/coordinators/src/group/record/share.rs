@@ -52,7 +52,7 @@ impl ShareMemberValue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct ShareGroupValue {
     pub epoch: i32,
-    /// Of the ids and the numbers of partitions of the subscribed topics.
+    /// A hash of the ids and the numbers of partitions of the subscribed topics.
     pub topics_hash: i64,
 }
 

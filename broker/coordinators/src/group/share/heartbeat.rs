@@ -17,7 +17,7 @@ use super::{ShareGroup, assignor, find, is_free};
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
 
-/// Also returns the topics of the member's assignment.
+/// Handles a ShareGroupHeartbeat. Also returns the topics of the member's assignment.
 pub(in super::super) fn heartbeat(
     ctx: &mut Context<'_>,
     groups: &mut Groups,
@@ -51,7 +51,7 @@ fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
     } else if request.member_epoch < LEAVE {
         "MemberEpoch is invalid."
     } else if !topics.iter().map(|topic| &topic.0).chain(&request.rack_id).all(|text| writable(text)) {
-        "A name is too long."
+        "A topic name or the rack id is too long."
     } else {
         return Ok(());
     };
@@ -112,7 +112,8 @@ impl ShareGroup {
         Ok((response.with_assignment(assignment), member.target.keys().copied().collect()))
     }
 
-    /// Checks that there is room for a new member, and that another one knows its epoch, or missed only responses.
+    /// Checks `group.share.max.size` for a new member. A known member must send its current epoch, or the previous one
+    /// if responses were lost.
     fn admit(&self, ctx: &Context<'_>, request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
         let (id, epoch) = (&request.member_id, request.member_epoch);
         let max: usize = setting!("group.share.max.size").value(ctx.image).parse().unwrap_or_default();

@@ -31,11 +31,11 @@ pub(super) struct ShareGroup {
     members: BTreeMap<StrBytes, Member>,
     /// The epoch for which the members' targets were computed.
     assignment_epoch: i32,
-    /// When that was, by the steady clock.
+    /// When the targets were computed, by the steady clock.
     assigned_ms: Option<i64>,
     /// The offset of the metadata with which `topics_hash` was compared.
     checked_at: Option<u64>,
-    /// Until then its state is being deleted, and nobody may join.
+    /// Until this time the group's state is being deleted, and nobody may join.
     deleting_until_ms: Option<i64>,
 }
 
@@ -53,7 +53,7 @@ pub enum ShareChange {
 struct Member {
     metadata: ShareMemberValue,
     target: Partitions,
-    /// What it was told last, and in which epoch. `None` after loading.
+    /// The epoch and the assignment that the member was sent last. `None` after loading.
     current: Option<(i32, Partitions)>,
     previous_epoch: i32,
 }
