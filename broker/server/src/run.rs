@@ -43,7 +43,7 @@ const HAND_OVER_LIMIT: Duration = Duration::from_secs(5);
 /// The longest wait for the tier's last uploads.
 const FLUSH_LIMIT: Duration = Duration::from_secs(10);
 /// Clients get the shutdown timeout divided by this to finish their requests.
-const CLIENTS_PART: u32 = 2;
+const CLIENTS_DIVISOR: u32 = 2;
 
 /// Runs a broker until it receives SIGTERM or SIGINT, or fails.
 pub fn run(config: Config) -> Result<()> {
@@ -277,7 +277,7 @@ async fn serve(
     broker.groups.stop();
     broker.txn.stop();
     broker.shares.store.coordinator.stop();
-    connections.stop(limit / CLIENTS_PART).await;
+    connections.stop(limit / CLIENTS_DIVISOR).await;
     if let Some(tier) = broker.tier.as_ref().filter(|_| is_alone) {
         tier.flush(flush_limit).await;
     }

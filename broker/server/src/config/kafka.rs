@@ -13,10 +13,10 @@ pub(super) enum Meaning {
     NoEffect,
     /// It is accepted only with one of these values, or without a value, because they ask for nothing. Otherwise the text
     /// says what to do.
-    Asks { nothing: &'static [&'static str], instead: &'static str },
+    Unsupported { harmless: &'static [&'static str], instead: &'static str },
 }
 
-use Meaning::{Asks, NoEffect, Sets};
+use Meaning::{NoEffect, Sets, Unsupported};
 
 /// The meaning of a key; `None` if Kafka does not have it, either.
 pub(super) fn meaning(name: &str) -> Option<Meaning> {
@@ -31,9 +31,9 @@ pub(super) fn meaning(name: &str) -> Option<Meaning> {
     let (_, key) = of_listener(name)?;
     match meaning(key) {
         Some(NoEffect) => Some(NoEffect),
-        Some(asks @ Asks { .. }) => Some(asks),
+        Some(unsupported @ Unsupported { .. }) => Some(unsupported),
         _ if key == "max.connection.creation.rate" => {
-            Some(Asks { nothing: &["2147483647"], instead: "set it for all listeners together" })
+            Some(Unsupported { harmless: &["2147483647"], instead: "set it for all listeners together" })
         }
         _ if find(key).is_some() => Some(PER_LISTENER),
         // A SASL mechanism may precede the key.
@@ -73,7 +73,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 const PER_LISTENER: Meaning =
-    Asks { nothing: &[], instead: "set the key for all listeners, without listener.name" };
+    Unsupported { harmless: &[], instead: "set the key for all listeners, without listener.name" };
 
 /// The beginnings of keys that belong to plug-ins of Kafka and to programs around it.
 const PLUGINS: [&str; 7] = [
@@ -116,70 +116,70 @@ const TABLE: &[(&str, Meaning)] = &[
     ("log.roll.hours", Sets("log.roll.ms", |hours| milliseconds(hours, 3_600_000))),
     (
         "process.roles",
-        Asks {
-            nothing: &["broker", "broker,controller", "controller,broker"],
+        Unsupported {
+            harmless: &["broker", "broker,controller", "controller,broker"],
             instead: "every broker is its own controller, and there are no others: start brokers only",
         },
     ),
     (
         "advertised.host.name advertised.port host.name port",
-        Asks {
-            nothing: &[],
+        Unsupported {
+            harmless: &[],
             instead: "write listeners=PLAINTEXT://HOST:PORT, and advertised.listeners if clients need another address",
         },
     ),
     (
         "control.plane.listener.name",
-        Asks {
-            nothing: &[],
+        Unsupported {
+            harmless: &[],
             instead: "remove the key, and its listener from listeners and advertised.listeners",
         },
     ),
     (
         "alter.config.policy.class.name create.topic.policy.class.name",
-        Asks { nothing: &[], instead: "there are no policies for topics and settings; remove the key" },
+        Unsupported { harmless: &[], instead: "there are no policies for topics and settings; remove the key" },
     ),
     (
         "client.quota.callback.class quota.consumer.default quota.producer.default",
-        Asks { nothing: &[MAX], instead: "remove the key, and set quotas with chronik quotas" },
+        Unsupported { harmless: &[MAX], instead: "remove the key, and set quotas with chronik quotas" },
     ),
     (
         "max.connections.per.ip.overrides",
-        Asks { nothing: &[], instead: "max.connections.per.ip applies to all addresses; remove the key" },
+        Unsupported { harmless: &[], instead: "max.connections.per.ip applies to all addresses; remove the key" },
     ),
     (
         "delete.topic.enable",
-        Asks { nothing: &["true"], instead: "every client may delete topics; remove the key" },
+        Unsupported { harmless: &["true"], instead: "every client may delete topics; remove the key" },
     ),
     (
         "log.cleaner.enable",
-        Asks {
-            nothing: &["true"],
+        Unsupported {
+            harmless: &["true"],
             instead: "topics with cleanup.policy=compact are always compacted; remove the key",
         },
     ),
     (
         "log.message.timestamp.difference.max.ms",
-        Asks {
-            nothing: &[MAX],
+        Unsupported {
+            harmless: &[MAX],
             instead: "set log.message.timestamp.before.max.ms and log.message.timestamp.after.max.ms instead",
         },
     ),
     (
         "sasl.oauthbearer.allow.unverified.audience sasl.oauthbearer.allow.unverified.issuer",
-        Asks {
-            nothing: &["false"],
+        Unsupported {
+            harmless: &["false"],
             instead: "tokens are always checked; set sasl.oauthbearer.expected.issuer and sasl.oauthbearer.expected.audience",
         },
     ),
     (
         "transaction.two.phase.commit.enable",
-        Asks { nothing: &["false"], instead: "there is no two-phase commit; remove the key" },
+        Unsupported { harmless: &["false"], instead: "there is no two-phase commit; remove the key" },
     ),
     (
         "zookeeper.metadata.migration.enable",
-        Asks {
-            nothing: &["false"],
+        Unsupported {
+            harmless: &["false"],
             instead: "metadata is not read from ZooKeeper; remove the key, and copy the topics with MirrorMaker 2",
         },
     ),
@@ -388,7 +388,10 @@ mod tests {
         ] {
             assert!(matches!(meaning(name), Some(NoEffect)), "{name}");
         }
-        assert!(matches!(meaning("listener.name.in.max.connections"), Some(Asks { nothing: [], .. })));
+        assert!(matches!(
+            meaning("listener.name.in.max.connections"),
+            Some(Unsupported { harmless: [], .. })
+        ));
         for name in
             ["listener.name.in", "listener.name.in.ssl.keystore.locaton", "ssl.keystore.locaton", "listeners"]
         {

@@ -61,7 +61,7 @@ impl Values {
                             Err(why) => errors.push(reject(why)),
                         }
                     }
-                    Some(Meaning::Asks { nothing, instead }) if !asks_nothing(&value, nothing) => {
+                    Some(Meaning::Unsupported { harmless, instead }) if !is_harmless(&value, harmless) => {
                         errors.push(reject(instead.to_string()));
                     }
                     Some(_) => drop(self.without_effect.insert(name, value)),
@@ -110,10 +110,10 @@ fn checked(name: &str, value: String) -> Result<String, String> {
     Ok(value)
 }
 
-/// Whether a value is empty, or one of `nothing`.
-fn asks_nothing(value: &str, nothing: &[&str]) -> bool {
+/// Whether a value is empty, or one of `harmless`.
+fn is_harmless(value: &str, harmless: &[&str]) -> bool {
     let value: String = value.chars().filter(|c| !c.is_whitespace()).collect();
-    value.is_empty() || nothing.iter().any(|known| value.eq_ignore_ascii_case(known))
+    value.is_empty() || harmless.iter().any(|known| value.eq_ignore_ascii_case(known))
 }
 
 /// Whether a value contains `${PROVIDER:…}`, which the `config.providers` of Kafka replace.

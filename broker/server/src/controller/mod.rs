@@ -47,7 +47,7 @@ const SESSION_MIN_MS: i64 = 1_000;
 /// How long a heartbeat may be under way. The next one may reach another controller.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// How often it is checked whether heartbeats are missing.
-const LOOK: Duration = Duration::from_millis(150);
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// How long a stopping broker waits until it is fenced.
 const LEAVE_LIMIT: Duration = Duration::from_secs(1);
 
@@ -128,8 +128,8 @@ impl Controller {
         let (weak, control) = (Arc::downgrade(&controller), metadata.control());
         control.spawn(send_heartbeats(weak.clone(), peers.clone()));
         control.spawn(probes::probe(weak.clone(), peers.clone()));
-        control.spawn(look_for_silent(weak.clone(), peers));
-        control.spawn(do_duties(weak));
+        control.spawn(probe_silent_brokers(weak.clone(), peers));
+        control.spawn(write_broker_changes(weak));
         controller
     }
 
@@ -154,7 +154,7 @@ impl Controller {
     }
 
     /// What keeps this broker from following. Its own metadata may be too old to say so.
-    pub fn inability(&self) -> Option<Impairment> {
+    pub fn own_impairment(&self) -> Option<Impairment> {
         let is_stalled = self.disk.borrow().is_stalled();
         is_stalled.then_some(Impairment::Stalled).or(self.is_outdated().then_some(Impairment::Outdated))
     }
@@ -268,7 +268,7 @@ impl Controller {
 
     /// Asks brokers whose heartbeats are missing whether they are there. After the death of a process, its port refuses
     /// connections at once.
-    async fn look_for_silent(&self, peers: &Arc<Peers>) {
+    async fn probe_silent_brokers(&self, peers: &Arc<Peers>) {
         if !self.has_others() {
             // It does not send heartbeats to itself, either.
             return;
@@ -278,7 +278,7 @@ impl Controller {
         let mut looking = JoinSet::new();
         for id in silent.into_iter().filter(|id| *id != self.broker_id) {
             let peers = peers.clone();
-            looking.spawn(async move { (id, peers.refuses(id).await) });
+            looking.spawn(async move { (id, peers.refuses_connections(id).await) });
         }
         while let Some(Ok((id, is_refused))) = looking.join_next().await {
             self.with_sessions(|sessions| sessions.asked(id, is_refused, steady_ms()));
@@ -343,7 +343,7 @@ impl Controller {
     }
 
     /// Writes all changes that are due, if this broker is the active controller.
-    async fn do_duties(&self) -> Result<(), ControllerError> {
+    async fn write_broker_changes(&self) -> Result<(), ControllerError> {
         let due = |image: &MetadataImage| -> Result<Vec<MetadataRecord>, ControllerError> {
             let next = self.with_sessions(|sessions| sessions.next(image, steady_ms()));
             next.unwrap_or_else(|| Ok(Vec::new()))
@@ -413,21 +413,21 @@ async fn send_heartbeats(controller: Weak<Controller>, peers: Arc<Peers>) {
 }
 
 /// Runs until the controller is dropped.
-async fn look_for_silent(controller: Weak<Controller>, peers: Arc<Peers>) {
+async fn probe_silent_brokers(controller: Weak<Controller>, peers: Arc<Peers>) {
     while let Some(controller) = controller.upgrade() {
-        tokio::join!(controller.look_for_silent(&peers), controller.resign_if_cut_off(&peers));
+        tokio::join!(controller.probe_silent_brokers(&peers), controller.resign_if_cut_off(&peers));
         drop(controller);
-        sleep(LOOK).await;
+        sleep(SILENCE_CHECK_INTERVAL).await;
     }
 }
 
 /// Runs until the controller is dropped. Becoming the active controller is no change of the metadata, so it looks for that as
 /// often as heartbeats come.
-async fn do_duties(controller: Weak<Controller>) {
+async fn write_broker_changes(controller: Weak<Controller>) {
     loop {
         let due = {
             let Some(controller) = controller.upgrade() else { return };
-            match controller.do_duties().await {
+            match controller.write_broker_changes().await {
                 Ok(()) => {}
                 Err(e) if e.code == ResponseError::NotController => {}
                 Err(e) => tracing::warn!("cannot write what follows from the heartbeats: {e}"),

@@ -20,10 +20,10 @@ async fn a_killed_broker_is_fenced_until_it_is_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_whose_process_has_died_is_fenced_before_its_session_ends() {
     let mut nodes = cluster::<2>().await;
-    assert!(!nodes[0].peers().refuses(BrokerId(2)).await);
+    assert!(!nodes[0].peers().refuses_connections(BrokerId(2)).await);
     nodes[1].stop().await;
     until("its port refuses connections", || is_fenced(&nodes[0], 2)).await;
-    assert!(nodes[0].peers().refuses(BrokerId(2)).await);
+    assert!(nodes[0].peers().refuses_connections(BrokerId(2)).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

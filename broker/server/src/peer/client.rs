@@ -101,13 +101,13 @@ impl PeerClient {
             match opened {
                 Ok(connection) => {
                     let connection = Arc::new(connection);
-                    peers.found(to);
+                    peers.record_reachable(to);
                     (state.open, state.failed) = (Some(connection.clone()), None);
                     Ok(connection)
                 }
                 Err(why) => {
                     let times = state.failed.as_ref().map_or(0, |(times, ..)| *times);
-                    peers.lost(to, &why);
+                    peers.record_unreachable(to, &why);
                     let pause = (RETRY_FIRST * 2_u32.saturating_pow(times.min(8))).min(RETRY_MAX);
                     state.failed = Some((times.saturating_add(1), why.clone(), Instant::now() + pause));
                     Err(why)
@@ -200,7 +200,7 @@ impl Connection {
         let mut messages = Messages::new(read);
         let other = handshake::connect(peers, address, to, channel, &mut messages, &mut write).await?;
         messages.accept_large();
-        peers.met(&other, seen);
+        peers.record_handshake(&other, seen);
         let replaced = replaced(peers.process_of(other.broker_id), other.process);
 
         let (queue, mut queued) = mpsc::channel::<Frame>(QUEUE);
@@ -251,7 +251,7 @@ impl Connection {
             waiting.answers.insert(id, answer);
             waiting.silent_since.get_or_insert_with(Instant::now);
         }
-        let _forget = Forget { connection: self, id };
+        let _pending = PendingRequest { connection: self, id };
         let sent = self.queue.send(frame).await;
         let answer = match sent {
             Ok(()) => timeout(limit, answered).await,
@@ -270,16 +270,16 @@ impl Connection {
 
 /// Forgets a request that was answered or given up. If it was given up after a long silence, the other side may be gone
 /// without having closed the connection.
-struct Forget<'a> {
+struct PendingRequest<'a> {
     connection: &'a Connection,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         let mut waiting = lock(&self.connection.waiting);
-        let given_up = waiting.answers.remove(&self.id).is_some();
-        if given_up && waiting.silent_since.is_some_and(|since| since.elapsed() > SILENCE_LIMIT) {
+        let is_abandoned = waiting.answers.remove(&self.id).is_some();
+        if is_abandoned && waiting.silent_since.is_some_and(|since| since.elapsed() > SILENCE_LIMIT) {
             waiting.closed.get_or_insert_with(|| "it does not answer any more".to_string());
             waiting.answers.clear();
         }

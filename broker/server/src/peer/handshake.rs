@@ -179,7 +179,7 @@ impl Message for Hello {}
 impl Message for Reply {}
 
 /// Why two brokers cannot talk to each other, in the same words for both; `None` if they can.
-pub fn objection(me: &Introduction, other: &Introduction) -> Option<(String, Reason)> {
+pub fn reason_to_refuse(me: &Introduction, other: &Introduction) -> Option<(String, Reason)> {
     if let (Some(mine), Some(theirs)) = (me.cluster(), other.cluster())
         && mine != theirs
     {
@@ -253,8 +253,8 @@ pub async fn connect(
             let wrong =
                 wrong.map(|to| (format!("broker {to} was expected there, but it is {from}"), Reason::Other));
             // It is the other one that is excluded then.
-            let admitted = || peers.services.objection(&from).map(|(why, _)| (why, Reason::Other));
-            if let Some((why, reason)) = wrong.or_else(|| objection(&me, &from)).or_else(admitted) {
+            let admitted = || peers.services.reason_to_refuse(&from).map(|(why, _)| (why, Reason::Other));
+            if let Some((why, reason)) = wrong.or_else(|| reason_to_refuse(&me, &from)).or_else(admitted) {
                 return Err(refused(why, reason));
             }
             // One line for each pair of brokers is enough.
@@ -293,8 +293,8 @@ pub async fn accept(
         } else if to.is_some_and(|to| to != me.broker_id) {
             Some((format!("this is {me}"), Reason::Other))
         } else {
-            let admitted = || peers.services.objection(&from);
-            objection(&me, &from).or_else(admitted)
+            let admitted = || peers.services.reason_to_refuse(&from);
+            reason_to_refuse(&me, &from).or_else(admitted)
         };
         if let Some((why, reason)) = refusal {
             send(write, encode(&Reply::Refused { why: why.clone(), reason })?).await?;

@@ -202,7 +202,7 @@ impl Peers {
 
     /// Remembers the address of a broker that has introduced itself. One that does not belong to the cluster yet may have to
     /// take another id.
-    fn met(&self, other: &Introduction, seen: SocketAddr) {
+    fn record_handshake(&self, other: &Introduction, seen: SocketAddr) {
         if other.cluster_id.is_none() {
             return;
         }
@@ -219,7 +219,7 @@ impl Peers {
     }
 
     /// No connection to a broker could be opened. Logged once until there is one again, and when it gives a reason.
-    fn lost(&self, id: BrokerId, why: &PeerError) {
+    fn record_unreachable(&self, id: BrokerId, why: &PeerError) {
         let before = lock(&self.lost).insert(id, why.clone());
         let is_reason = matches!(why, PeerError::Refused { .. });
         if before.is_none_or(|before| is_reason && before != *why) {
@@ -227,7 +227,7 @@ impl Peers {
         }
     }
 
-    fn found(&self, id: BrokerId) {
+    fn record_reachable(&self, id: BrokerId) {
         if lock(&self.lost).remove(&id).is_some() {
             tracing::info!("broker {id} is reached again");
         }
@@ -239,7 +239,7 @@ impl Peers {
     }
 
     /// Why other brokers cannot be reached, for a message; empty if all can.
-    pub fn troubles(&self) -> String {
+    pub fn connection_errors(&self) -> String {
         let lost = lock(&self.lost);
         let lost = lost.iter().map(|(id, why)| format!("; broker {id}: {why}"));
         lost.collect()
@@ -252,7 +252,7 @@ impl Peers {
 
     /// Whether a broker's process has ended: each of its addresses refuses connections. Any other failure says nothing about
     /// the broker.
-    pub async fn refuses(&self, id: BrokerId) -> bool {
+    pub async fn refuses_connections(&self, id: BrokerId) -> bool {
         let routes = self.routes_to(id);
         for Route { target, .. } in &routes {
             let connected = self.dialer.connect(target, REFUSAL_LIMIT).await;
@@ -272,17 +272,17 @@ impl Peers {
         // The senders exist as long as `self`.
         let why = tokio::select! {
             why = excluded.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()),
-            why = restored.wait_for(|it| self.is_own(it.as_ref())) => why.ok().and_then(|it| Some(it.as_ref()?.1.clone())),
+            why = restored.wait_for(|it| self.is_own_claim(it.as_ref())) => why.ok().and_then(|it| Some(it.as_ref()?.1.clone())),
         };
         why.unwrap_or_default()
     }
 
     /// Whether another broker has said that this one runs on an old copy of its disk.
     pub fn is_restored(&self) -> bool {
-        self.is_own(self.restored.borrow().as_ref())
+        self.is_own_claim(self.restored.borrow().as_ref())
     }
 
-    fn is_own(&self, refused: Option<&(DiskClaim, String)>) -> bool {
+    fn is_own_claim(&self, refused: Option<&(DiskClaim, String)>) -> bool {
         refused.is_some_and(|(claim, _)| Some(*claim) == self.me().disk)
     }
 
@@ -375,7 +375,7 @@ impl Peers {
     }
 
     #[cfg(test)]
-    async fn take_time(&self, request: &PeerRequest) {
+    async fn delay_entries(&self, request: &PeerRequest) {
         if let PeerRequest::Quorum { request, .. } = request
             && let message::quorum::QuorumRequest::Append(rpc) = &**request
             && !rpc.entries.is_empty()

@@ -98,7 +98,7 @@ async fn connection(
     let purpose = channel.purpose;
     tracing::debug!(%from, "{caller} has connected for {purpose:?}");
     if let Some(port) = caller.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) {
-        peers.met(&caller, SocketAddr::new(from.ip().to_canonical(), port));
+        peers.record_handshake(&caller, SocketAddr::new(from.ip().to_canonical(), port));
     }
     let key = (caller.broker_id, caller.disk_uuid, channel);
     // Additional fetchers must not leave the quorum without a place.
@@ -182,12 +182,12 @@ async fn serve_requests(
         if !purpose.is_bulk() {
             super::lock(&peers.reached).insert(caller.broker_id, chronik_storage::clock::steady_ms());
         }
-        if let Some((why, _)) = handshake::objection(&peers.me.load(), &caller) {
+        if let Some((why, _)) = handshake::reason_to_refuse(&peers.me.load(), &caller) {
             // This broker had no cluster at the handshake, and has another one now.
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
         if !purpose.is_bulk()
-            && let Some((why, _)) = peers.services.objection(&caller)
+            && let Some((why, _)) = peers.services.reason_to_refuse(&caller)
         {
             // It was replaced while it was away, or this broker had no metadata at the handshake. The next handshake tells it.
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
@@ -198,7 +198,7 @@ async fn serve_requests(
         tasks.spawn(async move {
             let _permit = permit;
             #[cfg(test)]
-            peers.take_time(&request.body).await;
+            peers.delay_entries(&request.body).await;
             let body = peers.services.answer(caller.broker_id, request.body).await.map_err(|e| e.to_string());
             let frame = encode(&Answer { id: request.id, body }).or_else(|e| {
                 let body = Err(format!("the answer cannot be sent: {e}"));

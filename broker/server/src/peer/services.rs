@@ -48,7 +48,7 @@ pub trait Service: Send + Sync {
 
     /// Why no connection with another broker is possible, in addition to the checks of the handshake. Only
     /// [`Part::Metadata`] is asked.
-    fn objection(&self, _other: &Introduction) -> Option<(String, Reason)> {
+    fn reason_to_refuse(&self, _other: &Introduction) -> Option<(String, Reason)> {
         None
     }
 }
@@ -69,9 +69,9 @@ impl Services {
         service.as_ref().ok_or(ServiceError::Starting)?.upgrade().ok_or(ServiceError::Stopping)
     }
 
-    /// See [`Service::objection`].
-    pub(super) fn objection(&self, other: &Introduction) -> Option<(String, Reason)> {
-        self.get(Part::Metadata).ok()?.objection(other)
+    /// See [`Service::reason_to_refuse`].
+    pub(super) fn reason_to_refuse(&self, other: &Introduction) -> Option<(String, Reason)> {
+        self.get(Part::Metadata).ok()?.reason_to_refuse(other)
     }
 
     /// Whether other brokers are checked against the metadata yet.

@@ -75,7 +75,7 @@ async fn a_broker_is_reached_where_it_was_seen_whatever_its_name_leads_to() {
         b.peers.introduce(|me| me.address = name.clone());
         b.peers.ask(&a.address, PeerRequest::Ping).await.unwrap();
         a.peers.dialer.answer(&name, found);
-        assert!(!a.peers.refuses(BrokerId(2)).await, "{found:?}");
+        assert!(!a.peers.refuses_connections(BrokerId(2)).await, "{found:?}");
         a.peers.dialer.answer(&name, found);
         assert_eq!(a.peers.call(BrokerId(2), PeerRequest::Ping).await, Ok(PeerResponse::Done), "{found:?}");
     }

@@ -29,7 +29,7 @@ use super::wal::{Done, MetaEntry, MetaEntryKind, MetaWal, Replayed};
 pub(super) const FILE_BYTES: u64 = 16 << 20;
 const MAX_FILES: usize = 6;
 /// A snapshot is due once this many files are in use. Each start uses a new file.
-const CROWDED_FILES: usize = 3;
+const SNAPSHOT_AT_FILES: usize = 3;
 
 const CHECKPOINT: &str = "checkpoint";
 
@@ -202,8 +202,8 @@ impl MetaWal for DiskWal {
         self.wal.max_entry_bytes()
     }
 
-    fn is_crowded(&self) -> bool {
-        self.wal.fill().0 >= CROWDED_FILES
+    fn is_short_of_files(&self) -> bool {
+        self.wal.fill().0 >= SNAPSHOT_AT_FILES
     }
 }
 

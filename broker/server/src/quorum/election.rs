@@ -35,7 +35,8 @@ const ROUND: Duration = Duration::from_millis(200);
 /// How long other voters have to answer whether they hear the leader.
 const ANSWER_LIMIT: Duration = Duration::from_millis(HEARTBEAT_MS);
 /// When to look whether a leader that has closed its connections has ended. Its port may be closed a little later.
-const LOOKS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(30), Duration::from_millis(100)];
+const EXIT_CHECK_DELAYS: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(30), Duration::from_millis(100)];
 
 /// A random time up to `most`.
 fn up_to(most: Duration) -> Duration {
@@ -45,18 +46,18 @@ fn up_to(most: Duration) -> Duration {
 
 /// What a voter knows of the leader.
 #[derive(Clone, Copy)]
-struct View {
+struct LeaderView {
     /// `None` while there is an election.
     leader: Option<NodeId>,
     /// The time since the leader's last message, or since this voter has voted; `None` if neither was since its start.
     silence: Option<Duration>,
 }
 
-impl View {
-    async fn of(raft: &Raft) -> Result<View, Fatal<NodeId>> {
+impl LeaderView {
+    async fn of(raft: &Raft) -> Result<LeaderView, Fatal<NodeId>> {
         let view = raft.with_raft_state(|state| {
             let vote = state.vote_ref();
-            View {
+            LeaderView {
                 leader: vote.is_committed().then_some(vote.leader_id.node_id),
                 silence: state.vote_last_modified().map(|at| at.elapsed()),
             }
@@ -80,10 +81,10 @@ pub async fn run(
 ) {
     let mut departures = peers.as_ref().map(|peers| peers.departures());
     let mut ended = None;
-    let mut patience = LEASE + up_to(SPREAD);
+    let mut election_timeout = LEASE + up_to(SPREAD);
     let mut round = ROUND;
     loop {
-        let Ok(View { leader, silence }) = View::of(&raft).await else { return };
+        let Ok(LeaderView { leader, silence }) = LeaderView::of(&raft).await else { return };
         let (leads, voters) = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow();
@@ -102,15 +103,15 @@ pub async fn run(
             sleep(ROUND).await;
             continue;
         }
-        let has_ended_before = ended.is_some() && ended == leader;
+        let has_exited_before = ended.is_some() && ended == leader;
         let head_start = if resignation.is_recent() { 3 * LEASE } else { Duration::ZERO };
         if let Some(rest) = silence.and_then(|silence| head_start.checked_sub(silence)) {
             sleep(rest).await;
             continue;
         }
-        if !has_ended_before || !has_ended(peers.as_ref(), leader, &LOOKS[..1]).await {
+        if !has_exited_before || !has_exited(peers.as_ref(), leader, &EXIT_CHECK_DELAYS[..1]).await {
             ended = None;
-            let limit = if leader.is_some() { patience } else { round };
+            let limit = if leader.is_some() { election_timeout } else { round };
             let rest = silence.and_then(|silence| limit.checked_sub(silence)).unwrap_or_default();
             let departed = async {
                 if let (Some(departures), Some(_)) = (&mut departures, leader)
@@ -125,19 +126,19 @@ pub async fn run(
                     () = sleep(rest) => continue,
                     () = departed => {}
                 }
-                if !has_ended(peers.as_ref(), leader, &LOOKS).await {
+                if !has_exited(peers.as_ref(), leader, &EXIT_CHECK_DELAYS).await {
                     continue;
                 }
                 ended = leader;
             }
         }
-        if is_wanted(peers.as_ref(), me, &voters, log.last()).await {
+        if majority_wants_election(peers.as_ref(), me, &voters, log.last()).await {
             tracing::info!("no active controller is heard: voting for a new one");
             if raft.trigger().elect().await.is_err() {
                 return;
             }
             round = if leader.is_some() { ROUND } else { (round * 2).min(LEASE) } + up_to(ROUND);
-            patience = LEASE + up_to(SPREAD);
+            election_timeout = LEASE + up_to(SPREAD);
         }
         // Not exactly when others ask, either.
         sleep(ROUND / 2 + up_to(ROUND)).await;
@@ -176,11 +177,11 @@ pub async fn report(raft: Raft) {
 }
 
 /// Whether the process of this leader has ended, after one of these pauses.
-async fn has_ended(peers: Option<&Arc<Peers>>, leader: Option<NodeId>, pauses: &[Duration]) -> bool {
+async fn has_exited(peers: Option<&Arc<Peers>>, leader: Option<NodeId>, pauses: &[Duration]) -> bool {
     let (Some(peers), Some(leader)) = (peers, leader) else { return false };
     for pause in pauses {
         sleep(*pause).await;
-        if peers.refuses(broker_id(leader)).await {
+        if peers.refuses_connections(broker_id(leader)).await {
             return true;
         }
     }
@@ -189,29 +190,29 @@ async fn has_ended(peers: Option<&Arc<Peers>>, leader: Option<NodeId>, pauses: &
 
 /// Whether enough voters, including this one, want an election. During a change of the voters, the old and the new ones have
 /// to agree.
-async fn is_wanted(
+async fn majority_wants_election(
     peers: Option<&Arc<Peers>>,
     me: NodeId,
     voters: &[BTreeSet<NodeId>],
     last_log_id: Option<LogId>,
 ) -> bool {
-    let mut wanting = BTreeSet::from([me]);
-    let mut asked = JoinSet::new();
+    let mut agreeing = BTreeSet::from([me]);
+    let mut responses = JoinSet::new();
     let others: BTreeSet<NodeId> = voters.iter().flatten().copied().filter(|voter| *voter != me).collect();
     for voter in others {
         let Some(peers) = peers.cloned() else { continue };
-        asked.spawn(async move {
+        responses.spawn(async move {
             let answer =
                 send(&peers, voter, ANSWER_LIMIT, QuorumRequest::MayElect { from: me, last_log_id }).await;
             (voter, matches!(answer, Ok(QuorumResponse::MayElect(true))))
         });
     }
-    while !is_majority(voters, &wanting)
-        && let Some(answer) = asked.join_next().await
+    while !is_majority(voters, &agreeing)
+        && let Some(answer) = responses.join_next().await
     {
-        wanting.extend(answer.ok().filter(|(_, wants)| *wants).map(|(voter, _)| voter));
+        agreeing.extend(answer.ok().filter(|(_, wants)| *wants).map(|(voter, _)| voter));
     }
-    is_majority(voters, &wanting)
+    is_majority(voters, &agreeing)
 }
 
 /// Whether these members can elect a leader.
@@ -228,7 +229,7 @@ pub async fn may_elect(
     from: NodeId,
     last_log_id: Option<LogId>,
 ) -> bool {
-    let Ok(view) = View::of(raft).await else { return false };
+    let Ok(view) = LeaderView::of(raft).await else { return false };
     let last = log.last();
     if view.leader == Some(me) || last_log_id < last {
         return false;
@@ -238,7 +239,7 @@ pub async fn may_elect(
     // openraft would refuse to vote during the lease, unless there is an election.
     !view.has_lease()
         || (goes_ahead()
-            && has_ended(peers, view.leader, &LOOKS[..1]).await
+            && has_exited(peers, view.leader, &EXIT_CHECK_DELAYS[..1]).await
             && raft.trigger().elect().await.is_ok())
 }
 

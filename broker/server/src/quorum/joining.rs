@@ -8,7 +8,7 @@ use chronik_storage::BoxFuture;
 use thiserror::Error;
 use tokio::time::timeout;
 
-use super::waiting::Waiting;
+use super::waiting::WaitLog;
 use crate::peer::{PeerError, PeerRequest, PeerResponse, Peers, Reason};
 
 /// The pause after all seeds were asked.
@@ -48,7 +48,7 @@ pub async fn join_cluster(
     join: &Join,
     report: impl Fn(&str),
 ) -> Result<(String, u32), JoinError> {
-    let mut waiting = Waiting::new();
+    let mut waiting = WaitLog::new();
     let is_placed = seeds.current.is_some();
     loop {
         if let Some(current) = &seeds.current

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::log::LogStore;
 use super::snapshot::{self, SnapshotDir};
 use super::store::{MetadataStore, QuorumError, QuorumOptions};
-use super::waiting::Waiting;
+use super::waiting::WaitLog;
 use crate::peer::message::raft::LogId;
 use crate::peer::{PeerError, PeerRequest, PeerResponse, Peers, ServiceError};
 
@@ -31,7 +31,7 @@ pub async fn fetch(
     purged: LogId,
 ) -> Result<(), QuorumError> {
     let peers = options.peers.as_ref().ok_or(QuorumError::LostSnapshot { index: purged.index })?;
-    let mut waiting = Waiting::new();
+    let mut waiting = WaitLog::new();
     loop {
         let mut reasons = Vec::new();
         for address in peers.addresses_with(&options.seeds) {

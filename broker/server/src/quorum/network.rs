@@ -169,13 +169,13 @@ impl RaftNetwork<TypeConfig> for Remote {
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let repeated = self.unanswered.filter(|end| Some(*end) > rpc.prev_log_id && Some(*end) <= last);
         if let Some(end) = repeated {
-            let question = AppendEntriesRequest {
+            let probe = AppendEntriesRequest {
                 vote: rpc.vote,
                 prev_log_id: Some(end),
                 entries: Vec::new(),
                 leader_commit: rpc.leader_commit,
             };
-            match self.append(question, &option).await? {
+            match self.append(probe, &option).await? {
                 AppendEntriesResponse::Success if Some(end) == last => {
                     self.unanswered = None;
                     return Ok(AppendEntriesResponse::Success);

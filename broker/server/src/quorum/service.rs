@@ -36,7 +36,7 @@ impl Service for MetadataStore {
         })
     }
 
-    fn objection(&self, other: &Introduction) -> Option<(String, Reason)> {
+    fn reason_to_refuse(&self, other: &Introduction) -> Option<(String, Reason)> {
         let restored = || format!("the disk of {other} is from before its last start, as in a backup");
         let excluded = self.why_excluded(other).map(|why| (why, Reason::Excluded));
         excluded.or_else(|| self.is_restored(other).then(|| (restored(), Reason::Restored)))

@@ -9,14 +9,14 @@ const CHANGED: Duration = Duration::from_secs(10);
 /// The same reason is logged as often as this.
 const AGAIN: Duration = Duration::from_secs(60);
 
-pub struct Waiting {
+pub struct WaitLog {
     since: Instant,
     logged: Option<(Instant, String)>,
 }
 
-impl Waiting {
-    pub fn new() -> Waiting {
-        Waiting { since: Instant::now(), logged: None }
+impl WaitLog {
+    pub fn new() -> WaitLog {
+        WaitLog { since: Instant::now(), logged: None }
     }
 
     /// Whether to log this reason now.
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_long_wait_is_logged_now_and_then() {
-        let mut waiting = Waiting::new();
+        let mut waiting = WaitLog::new();
         let start = waiting.since;
         let mut logged = Vec::new();
         for second in 0..200 {

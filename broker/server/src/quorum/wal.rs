@@ -52,7 +52,7 @@ pub trait MetaWal: Send + Sync + 'static {
     fn max_entry_bytes(&self) -> u64;
 
     /// Whether space is running out, so that a snapshot should be taken to release some.
-    fn is_crowded(&self) -> bool;
+    fn is_short_of_files(&self) -> bool;
 }
 
 /// A log in memory, for tests of the quorum and of code that uses a [`MetadataStore`](super::MetadataStore).
@@ -109,7 +109,7 @@ impl MetaWal for MemoryWal {
         1 << 24
     }
 
-    fn is_crowded(&self) -> bool {
+    fn is_short_of_files(&self) -> bool {
         false
     }
 }

@@ -91,7 +91,7 @@ impl Replication {
         if fetches.is_empty() {
             return;
         }
-        let answers = self.ask_behind(leader, fetches, limits).await.unwrap_or_else(|why| {
+        let answers = self.request_catch_up(leader, fetches, limits).await.unwrap_or_else(|why| {
             // A lost connection is in the log already.
             tracing::debug!("replicas cannot catch up with broker {leader}: {why}");
             Vec::new()
@@ -130,7 +130,7 @@ impl Replication {
         }
     }
 
-    async fn ask_behind(
+    async fn request_catch_up(
         &self,
         leader: BrokerId,
         fetches: Vec<(TopicIdPartition, Fetch)>,

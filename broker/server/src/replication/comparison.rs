@@ -46,7 +46,7 @@ pub async fn run(replication: Arc<Replication>) {
                 replication.compare(&image, some).await;
             }
             if !blocked.is_empty() && warn_at.take_if(|at| *at <= Instant::now()).is_some() {
-                warn_of(&image, &blocked);
+                warn_of_missing_brokers(&image, &blocked);
             }
             sleep(RETRY).await;
             // Partitions learn of a change before the image shows it.
@@ -55,7 +55,7 @@ pub async fn run(replication: Arc<Replication>) {
     }
 }
 
-fn warn_of(image: &MetadataImage, blocked: &[Waiting<'_>]) {
+fn warn_of_missing_brokers(image: &MetadataImage, blocked: &[Waiting<'_>]) {
     let former = blocked.iter().flat_map(|(_, p)| p.early_acks.former_with_records());
     let away: BTreeSet<BrokerId> = former.filter(|id| !is_active(image, *id)).collect();
     let away: Vec<String> = away.iter().map(ToString::to_string).collect();

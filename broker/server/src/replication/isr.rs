@@ -22,7 +22,7 @@ const CHANGES_MAX: usize = 500;
 const CHECK_EVERY_MAX_MS: i64 = 5_000;
 
 /// Runs until it is aborted.
-pub async fn keep(replication: Arc<Replication>) {
+pub async fn run(replication: Arc<Replication>) {
     let changed = replication.logs.queues.controller.clone();
     let check_every = (replication.lag_max_ms / 2).clamp(1, CHECK_EVERY_MAX_MS);
     let mut checks = interval(Duration::from_millis(check_every as u64));

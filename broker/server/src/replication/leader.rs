@@ -31,17 +31,17 @@ impl Replication {
         request: ReplicateRequest,
     ) -> Result<ReplicateResponse, ReplicationError> {
         let (number, session) = (request.number, self.session(follower, &request)?);
-        let Session { changed, turns, .. } = &*session;
-        changed.until(|_| turns.may_arrive(number)).await;
+        let Session { changed, order, .. } = &*session;
+        changed.until(|_| order.may_arrive(number)).await;
         self.record_request(&session, request)?;
         let mut until = Instant::now() + self.poll;
         loop {
-            changed.until(|_| turns.is_next(number)).await;
-            let mut answers = match turns.has_room() {
+            changed.until(|_| order.is_next(number)).await;
+            let mut answers = match order.has_room() {
                 true => self.find_records(&session).await?,
                 false => Vec::new(),
             };
-            if !answers.is_empty() || turns.is_due(number) || Instant::now() >= until {
+            if !answers.is_empty() || order.is_due(number) || Instant::now() >= until {
                 self.add_bounds(&session, &mut answers)?;
                 changed.wake();
                 return Ok(ReplicateResponse::new(answers));
@@ -50,8 +50,8 @@ impl Replication {
                 until = until.min(Instant::now() + BOUNDS_DELAY);
             }
             let waited = changed.until(|changed| {
-                let has_records = turns.has_room() && !changed.is_empty();
-                has_records || turns.is_due(number) || turns.has_ended()
+                let has_records = order.has_room() && !changed.is_empty();
+                has_records || order.is_due(number) || order.has_ended()
             });
             // An error means that the time is up.
             let _ = timeout_at(until, waited).await;
@@ -81,7 +81,7 @@ impl Replication {
                 follower: (follower, broker_epoch),
                 fetcher,
                 changed: queues.queue(fetcher.index).clone(),
-                turns: Default::default(),
+                order: Default::default(),
                 wanted: Default::default(),
             };
             sessions.insert((follower, fetcher.index), Arc::new(session));
@@ -94,7 +94,7 @@ impl Replication {
     fn record_request(&self, session: &Session, request: ReplicateRequest) -> Result<(), ReplicationError> {
         let ReplicateRequest { number, broker_epoch, fetches, flushed, dropped, has_room, bytes_max, .. } =
             request;
-        let Session { follower: (follower, _), changed, turns, .. } = session;
+        let Session { follower: (follower, _), changed, order, .. } = session;
         let now_ms = steady_ms();
         session.with(|wanted| {
             (wanted.last_ms, wanted.answer_bytes) = (now_ms, Window::granted(bytes_max));
@@ -116,7 +116,7 @@ impl Replication {
                     }
                 }
             }
-            turns.arrive(has_room);
+            order.arrive(has_room);
         })?;
         changed.wake();
         for (partition, report) in flushed {
@@ -240,13 +240,13 @@ impl Replication {
                     answers.push((partition, stream.number, Answer { to: stream.next, found }));
                 }
             }
-            session.turns.answer();
+            session.order.answer();
         })
     }
 
     /// Answers a follower that is behind, at once. Partitions that lack the least get their records first, since they can soon be
     /// in sync, and others perhaps no answer, as those whose throttle is used up.
-    pub async fn answer_behind(
+    pub async fn answer_catch_up(
         &self,
         follower: BrokerId,
         CatchUpRequest { broker_epoch, mut fetches, bytes_max }: CatchUpRequest,

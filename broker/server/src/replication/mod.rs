@@ -125,7 +125,7 @@ impl Replication {
         repair::connect(&replication);
         {
             let mut tasks = lock(&replication.tasks);
-            tasks.running.spawn_on(isr::keep(replication.clone()), metadata.control());
+            tasks.running.spawn_on(isr::run(replication.clone()), metadata.control());
             tasks.running.spawn(comparison::run(replication.clone()));
             tasks.running.spawn(set_aside(replication.logs.clone()));
         }

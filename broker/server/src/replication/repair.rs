@@ -59,7 +59,7 @@ impl Replication {
     ///
     /// # Errors
     /// The reason why this broker does not have the records.
-    pub async fn answer_damaged(&self, request: RepairRequest) -> Result<RepairAnswer, ReplicationError> {
+    pub async fn answer_repair(&self, request: RepairRequest) -> Result<RepairAnswer, ReplicationError> {
         Ok(self
             .logs
             .get(request.partition)

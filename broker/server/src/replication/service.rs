@@ -22,13 +22,11 @@ impl Service for Replication {
                     .map(PeerResponse::Replicated)
                     .map_err(ServiceError::refused),
                 PeerRequest::CatchUp(request) => {
-                    Ok(PeerResponse::Replicated(self.answer_behind(caller, request).await))
+                    Ok(PeerResponse::Replicated(self.answer_catch_up(caller, request).await))
                 }
-                PeerRequest::Repair(request) => self
-                    .answer_damaged(request)
-                    .await
-                    .map(PeerResponse::Repair)
-                    .map_err(ServiceError::refused),
+                PeerRequest::Repair(request) => {
+                    self.answer_repair(request).await.map(PeerResponse::Repair).map_err(ServiceError::refused)
+                }
                 PeerRequest::LogReports(asked) => Ok(PeerResponse::LogReports(self.log_reports(&asked))),
                 _ => Err(ServiceError::Misrouted),
             }

@@ -23,8 +23,8 @@ pub struct Session {
     pub fetcher: Fetcher,
     /// The partitions of this fetcher that have new records, or a new high watermark.
     pub changed: Arc<ChangedPartitions>,
-    pub turns: Turns,
-    pub wanted: Mutex<Wanted>,
+    pub order: RequestOrder,
+    pub wanted: Mutex<Subscription>,
 }
 
 impl Session {
@@ -32,21 +32,21 @@ impl Session {
     ///
     /// # Errors
     /// When another session has replaced this one.
-    pub fn with<T>(&self, act: impl FnOnce(&mut Wanted) -> T) -> Result<T, ReplicationError> {
+    pub fn with<T>(&self, act: impl FnOnce(&mut Subscription) -> T) -> Result<T, ReplicationError> {
         let mut wanted = lock(&self.wanted);
-        if self.turns.has_ended() { Err(ReplicationError::UnknownSession) } else { Ok(act(&mut wanted)) }
+        if self.order.has_ended() { Err(ReplicationError::UnknownSession) } else { Ok(act(&mut wanted)) }
     }
 
     /// From now on, it takes none of the changed partitions, which the next session needs.
     pub fn end(&self) {
-        let _ = self.with(|_| self.turns.answered.store(ENDED, Ordering::SeqCst));
+        let _ = self.with(|_| self.order.answered.store(ENDED, Ordering::SeqCst));
         self.changed.wake();
     }
 }
 
 /// What the follower wants.
 #[derive(Default)]
-pub struct Wanted {
+pub struct Subscription {
     pub streams: HashMap<TopicIdPartition, Stream>,
     /// The partitions of which it may not know the high watermark or the start of the log.
     pub moved: HashSet<TopicIdPartition>,
@@ -56,7 +56,7 @@ pub struct Wanted {
     pub answer_bytes: usize,
 }
 
-impl Wanted {
+impl Subscription {
     /// A partition of which something can be sent.
     pub fn open(&mut self, partition: TopicIdPartition) -> Option<&mut Stream> {
         self.streams.get_mut(&partition).filter(|stream| stream.state != StreamState::Over)
@@ -65,14 +65,14 @@ impl Wanted {
 
 /// The progress of a session's requests. It changes only within [`Session::with`].
 #[derive(Default)]
-pub struct Turns {
+pub struct RequestOrder {
     arrived: AtomicU64,
     answered: AtomicU64,
     /// Whether the follower takes records, according to its last request.
     has_room: AtomicBool,
 }
 
-impl Turns {
+impl RequestOrder {
     pub fn arrive(&self, has_room: bool) {
         self.has_room.store(has_room, Ordering::SeqCst);
         self.arrived.fetch_add(1, Ordering::SeqCst);

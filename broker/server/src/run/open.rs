@@ -384,7 +384,7 @@ impl Startup<'_> {
         // Everything is recovered and may be served, as soon as the active controller knows that.
         let broker_epoch = request_registration(metadata, seeds, registration).await?;
         if is_restored {
-            restored::forget(config)?;
+            restored::clear_restored_mark(config)?;
         }
         if let Some(peers) = peers {
             peers.introduce(|me| me.broker_epoch = Some(broker_epoch));

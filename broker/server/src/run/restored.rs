@@ -80,7 +80,7 @@ pub(super) fn count_start(
 }
 
 /// The controller has taken this broker out of every ISR, so its records are as good as those of any other follower.
-pub(super) fn forget(config: &Config) -> Result<()> {
+pub(super) fn clear_restored_mark(config: &Config) -> Result<()> {
     for dir in [&config.data_dir, &config.wal_dir, &config.metadata_dir] {
         if let Some(starts) = Starts::load(dir)? {
             Starts { is_restored: false, ..starts }.store(dir)?;

@@ -11,7 +11,7 @@ use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::sleep;
 
-use super::{MetadataStore, elsewhere, not_controller, stopping, storage_error};
+use super::{MetadataStore, not_controller, redirect_to, stopping, storage_error};
 use crate::peer::message::raft::{Applied, NodeId, Raft};
 
 /// How long the answer to a write may take after the next leader was elected.
@@ -84,7 +84,9 @@ impl MetadataStore {
     pub(super) async fn confirm(&self) -> Result<(), ControllerError> {
         let confirmed = self.raft.ensure_linearizable().await;
         confirmed.map(drop).map_err(|e| match e {
-            RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)) => elsewhere(forward.leader_id),
+            RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)) => {
+                redirect_to(forward.leader_id)
+            }
             RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)) => {
                 not_controller("The active controller does not reach a majority of the voters")
             }
@@ -123,7 +125,7 @@ impl MetadataStore {
             for batch in batches {
                 written = tokio::select! {
                     written = raft.client_write(batch) => Some(written),
-                    () = forgotten(&raft, term) => None,
+                    () = write_abandoned(&raft, term) => None,
                 };
                 if !matches!(&written, Some(Ok(response)) if response.data == Applied::Whole) {
                     break;
@@ -138,7 +140,7 @@ impl MetadataStore {
         match written {
             Ok(response) => Ok((response.data, response.log_id.index)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(elsewhere(forward.leader_id))
+                Err(redirect_to(forward.leader_id))
             }
             Err(RaftError::Fatal(Fatal::Stopped)) => Err(stopping()),
             Err(e) => Err(storage_error(format!("The metadata could not be written: {e}"))),
@@ -147,13 +149,13 @@ impl MetadataStore {
 
     /// Requests a snapshot if there are many entries to replay, or if the log is running out of files.
     pub(in crate::quorum) async fn maybe_snapshot(&self) {
-        let is_crowded = self.wal.is_crowded();
+        let is_short_of_files = self.wal.is_short_of_files();
         let snapshot = self.raft.metrics().borrow().snapshot;
         let requested = async {
-            if is_crowded && let Some(snapshot) = snapshot {
+            if is_short_of_files && let Some(snapshot) = snapshot {
                 self.raft.trigger().purge_log(snapshot.index).await?;
             }
-            if is_crowded || self.shared.unsaved_records() >= self.snapshot_every {
+            if is_short_of_files || self.shared.unsaved_records() >= self.snapshot_every {
                 self.raft.trigger().snapshot().await?;
             }
             Ok::<_, Fatal<NodeId>>(())
@@ -167,7 +169,7 @@ impl MetadataStore {
 
 /// Resolves some time after the term of a write has ended. If the next leader sends a snapshot, openraft never answers the
 /// write, and no other change could be made on this broker.
-async fn forgotten(raft: &Raft, term: u64) {
+async fn write_abandoned(raft: &Raft, term: u64) {
     let mut metrics = raft.metrics();
     if metrics.wait_for(|metrics| metrics.current_term > term).await.is_err() {
         // The quorum has stopped, which the write will say.

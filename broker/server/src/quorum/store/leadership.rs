@@ -9,7 +9,7 @@ use openraft::error::Fatal;
 use openraft::{RaftMetrics, ServerState};
 use tokio::time::timeout;
 
-use super::{MetadataStore, VOTERS_LIMIT, elsewhere, is_former, stopping, storage_error};
+use super::{MetadataStore, VOTERS_LIMIT, is_former, redirect_to, stopping, storage_error};
 use crate::peer::message::raft::{LogId, NodeId, Voter, broker_id as broker_id_of};
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::quorum::election;
@@ -62,7 +62,7 @@ impl MetadataStore {
             Err(Fatal::Stopped) => Err(stopping()),
             Err(e) => Err(storage_error(format!("The metadata could not be written: {e}"))),
             Ok(()) if self.is_leading(&metrics) => Ok(()),
-            Ok(()) => Err(elsewhere(metrics.current_leader.filter(|leader| *leader != self.me))),
+            Ok(()) => Err(redirect_to(metrics.current_leader.filter(|leader| *leader != self.me))),
         }
     }
 

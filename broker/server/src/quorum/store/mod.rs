@@ -71,7 +71,7 @@ impl QuorumOptions {
     pub const SNAPSHOT_EVERY: u64 = 10_000;
     /// This part of [`QuorumOptions::snapshot_every`] is kept behind a snapshot, so that a follower that lags a little does
     /// not need the whole snapshot.
-    const KEPT_PART: u64 = 50;
+    const KEPT_DIVISOR: u64 = 50;
 }
 
 /// Why the store cannot be opened.
@@ -141,7 +141,7 @@ fn not_controller(why: impl Into<String>) -> ControllerError {
 }
 
 /// This broker does not lead, or not any more; `leader` may.
-fn elsewhere(leader: Option<NodeId>) -> ControllerError {
+fn redirect_to(leader: Option<NodeId>) -> ControllerError {
     match leader.map(broker_id_of) {
         Some(leader) => not_controller(format!("The active controller is broker {leader}")),
         None => not_controller("There is no active controller"),

@@ -23,7 +23,7 @@ use crate::quorum::machine::{Machine, Shared};
 use crate::quorum::network::{Network, follow_newer_leaders};
 use crate::quorum::resignation::Resignation;
 use crate::quorum::snapshot::SnapshotDir;
-use crate::quorum::waiting::Waiting;
+use crate::quorum::waiting::WaitLog;
 use crate::quorum::wal::{MemoryWal, MetaWal, Replayed};
 use crate::quorum::{election, members, missing_snapshot};
 
@@ -149,7 +149,7 @@ impl MetadataStore {
             snapshot_max_chunk_size: SNAPSHOT_PART_BYTES,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every.max(1)),
             max_in_snapshot_log_to_keep: match options.peers {
-                Some(_) => options.snapshot_every / QuorumOptions::KEPT_PART,
+                Some(_) => options.snapshot_every / QuorumOptions::KEPT_DIVISOR,
                 None => 0,
             },
             ..Config::default()
@@ -266,14 +266,14 @@ impl MetadataStore {
         seeds: &[String],
     ) -> Result<BrokerAnswer, QuorumError> {
         let asking = async {
-            let mut waiting = Waiting::new();
+            let mut waiting = WaitLog::new();
             loop {
                 let e = match self.ask_controller(request).await {
                     Err(e) if e.is_for_next_controller() => e,
                     answer => return answer,
                 };
                 if let Some(peers) = &self.peers {
-                    let why = format!("{e}{}", peers.troubles());
+                    let why = format!("{e}{}", peers.connection_errors());
                     if waiting.is_due(&why) {
                         let voters = names(self.raft.metrics().borrow().membership_config.membership());
                         tracing::info!("waiting for the metadata quorum (brokers {voters}): {why}");
@@ -306,14 +306,14 @@ impl MetadataStore {
         if found != options.cluster_id {
             return Err(QuorumError::OtherCluster { found, expected: options.cluster_id.clone() });
         }
-        if self.wal.is_crowded() {
+        if self.wal.is_short_of_files() {
             // Each start uses a new file, so wait until files are released: a broker that is restarted again and again
             // must not fill its disk.
             let upto = self.applied_offset();
             let is_released = || self.raft.metrics().borrow().purged.is_some_and(|id| id.index >= upto);
             // Repeated, because openraft forgets a purge that it has postponed as a leader when it is deposed.
             let released = async {
-                while self.wal.is_crowded() && !is_released() {
+                while self.wal.is_short_of_files() && !is_released() {
                     self.maybe_snapshot().await;
                     sleep(RETRY).await;
                 }
