@@ -1,4 +1,4 @@
-//! The inside of the program `chronik`, not a stable interface: its tools and its load generator. The broker itself is in
+//! The tools and the load generator of the program `chronik`. This is not a stable interface. The broker itself is in
 //! `chronik-server` and `chronik-storage`.
 
 // `println!` and `eprintln!` panic when the output is closed, as in `chronik config | head`.

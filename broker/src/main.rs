@@ -57,7 +57,10 @@ enum Command {
     },
     /// Run several brokers on this machine, for development and tests
     DevCluster(DevClusterArgs),
-    /// Measure a broker: write records, read them back, and print the results
+    /// Measure a broker: write records, optionally read them back, and print the results
+    ///
+    /// Each producer has its own connection, and sends its next request when it gets a response. With --verify,
+    /// all records are read back and compared with the acknowledgements, by offset and contents.
     Bench(Box<BenchArgs>),
     /// Measure a storage device, or inspect and verify a write-ahead log
     Wal(WalArgs),
@@ -67,17 +70,17 @@ enum Command {
     Topics(TopicsArgs),
     /// List, describe and delete consumer groups and share groups, and reset their offsets
     Groups(GroupsArgs),
-    /// List, add and remove access rules
+    /// List, add and remove access rules (ACLs)
     Acls(AclsArgs),
     /// List and describe transactional ids
     Transactions(TransactionsArgs),
-    /// Show the state of a cluster, move replicas, and take brokers out of service
+    /// Show the state of a cluster, reassign replicas, and take brokers out of service
     Cluster(ClusterArgs),
     /// Inspect the disks of stopped brokers, and recover a cluster that has lost most of its voters
     Quorum(QuorumArgs),
-    /// Show what is in the tier, bring deleted topics back, and list and verify backups
+    /// Show the state of the tier (object storage), undelete topics, and list and verify backups
     Tier(TierArgs),
-    /// Copy topics from another cluster with the same offsets, to move from Kafka or to keep a standby
+    /// Manage cluster links, which copy topics from another cluster with the same offsets, to migrate or to keep a standby
     Link(Box<LinkArgs>),
     /// Show and alter settings of brokers, topics and groups, and log levels
     Configs(ConfigsArgs),
@@ -88,26 +91,35 @@ enum Command {
     /// List, set and remove quotas of users, client ids and addresses
     Quotas(QuotasArgs),
     /// Write lines from standard input to a topic
+    ///
+    /// Each line becomes the value of a record. With --key-separator, the text before the first separator is the key, and
+    /// empty lines are skipped. Records with the same key go to the same partition, which Kafka's Java client would also
+    /// choose. Windows line endings and a byte-order mark are not part of a record.
+    ///
+    /// A line that cannot be sent is reported with its number. The other lines are sent, and the exit status is 1.
     Produce(ProduceArgs),
     /// Print the records of a topic
+    ///
+    /// By default, reads from the beginning and stops at the end. On a terminal, each record is printed as
+    /// one line with partition, offset, time, key, value and headers; otherwise, only values are printed.
     Consume(ConsumeArgs),
     /// Print completions for a shell
     Completions {
         /// Shell to complete commands in
         shell: Shell,
     },
-    /// Write the manual pages, where `man` finds them
+    /// Install the manual pages for `man`
     Man {
-        /// Directory for the pages [default: share/man/man1 beside the program's bin]
+        /// Directory for the pages [default: share/man/man1 beside the program's bin directory]
         dir: Option<PathBuf>,
     },
 }
 
 #[derive(Subcommand)]
 enum ConfigCommand {
-    /// Say what a broker would do with a configuration file, without starting one
+    /// Check a configuration file, and show how a broker would use it, without starting one
     Check {
-        /// Chronik's or Kafka's: Java properties or YAML
+        /// Configuration file of Chronik or Kafka, as Java properties or YAML
         file: PathBuf,
     },
 }
@@ -147,7 +159,7 @@ fn main() {
     };
     match result {
         Ok(()) => {}
-        // As in `chronik config | head`.
+        // A closed pipe is not a failure, as in `chronik config | head`.
         Err(e) if is_closed_pipe(&e) => {}
         Err(e) => {
             note(format_args!("chronik: {}", in_one_line(&e)));

@@ -1,4 +1,5 @@
-//! `chronik bench connections`: a connection counts when it has the API versions, and TLS and SASL are done if they are configured.
+//! `chronik bench connections`: measures the rate of new connections. A connection counts when ApiVersions is answered, and
+//! TLS and SASL are done if they are configured.
 
 use std::io::{Write, stdout};
 use std::time::{Duration, Instant};
@@ -31,8 +32,10 @@ pub struct ConnectionsArgs {
     json: bool,
 }
 
+/// Runs `chronik bench connections`.
+///
 /// # Errors
-/// That of the first connection that fails.
+/// When a connection fails.
 pub fn run(args: &ConnectionsArgs) -> Result<()> {
     match args.hold {
         Some(connections) => runtime()?.block_on(hold(args, connections)),

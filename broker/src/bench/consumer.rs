@@ -21,7 +21,7 @@ use super::stats::histogram;
 use crate::cli::runtime;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// As in Kafka's consumer.
+/// The default `fetch.max.wait.ms` of Kafka's consumer.
 const WAIT_MS: i32 = 500;
 const PARTITION_BYTES: i32 = 1 << 20;
 
@@ -32,7 +32,7 @@ struct Consumer {
     offsets: BTreeMap<i32, i64>,
 }
 
-/// Reads until the load, which has `begun`, has `ended`, and a fetch finds nothing more. Returns latencies in nanoseconds.
+/// Reads until `ended` is set and a fetch finds nothing more. `begun` is the start of the load. Returns latencies in nanoseconds.
 ///
 /// # Errors
 /// When a broker cannot be reached or returns an error, also because another one has become the leader.

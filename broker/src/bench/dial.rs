@@ -31,7 +31,7 @@ impl<'a> Dialer<'a> {
         Ok(if is_secured { Self::Secured(runtime, transport) } else { Self::Plaintext })
     }
 
-    /// `within` applies to each step.
+    /// Connects to `address`. The time limit `within` applies to each step separately.
     pub(super) fn connect(&self, address: &str, within: Duration) -> io::Result<Wire> {
         let Self::Secured(runtime, transport) = self else { return plaintext(address, within) };
         let connected = runtime.block_on(Connection::connect_with(address, within, &**transport));

@@ -254,7 +254,7 @@ impl<'a> Engine<'a> {
         for event in events.iter() {
             let (flags, tag) = (event.flags, event.data.u64());
             if tag == TIMER {
-                // It only had to wake the loop. `release` arms it again.
+                // The timer only has to wake the loop. `release` arms it again.
                 continue;
             }
             let index = tag as usize;

@@ -65,7 +65,7 @@ pub struct Frame {
     seed: u64,
 }
 
-/// The frames of a run, by the number of requests that one stands for.
+/// The frames of a run, by the number of accumulated requests in each.
 pub struct Frames<'a> {
     layout: Layout<'a>,
     built: BTreeMap<u32, Frame>,

@@ -40,10 +40,7 @@ pub use verify::Verification;
 
 use crate::cli::{Server, count, key_value, note, runtime};
 
-/// Measure a broker: write records, optionally read them back, and print the results
-///
-/// Each producer has its own connection, and sends its next request when it gets a response. With --verify,
-/// all records are read back and compared with the acknowledgements, by offset and contents.
+/// Options of `chronik bench`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct BenchArgs {
@@ -56,10 +53,10 @@ pub struct BenchArgs {
     /// Topic to produce to, created if it does not exist [default: a new one, deleted afterwards]
     #[arg(long, short)]
     topic: Option<String>,
-    /// Number of partitions of a new topic [default: the broker's]
+    /// Number of partitions of a new topic [default: num.partitions of the broker]
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// Number of replicas of a new topic [default: the broker's]
+    /// Number of replicas of a new topic [default: default.replication.factor of the broker]
     #[arg(long, value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
     /// WAL profile of a new topic (Chronik only: sets chronik.wal.profile)
@@ -77,7 +74,7 @@ pub struct BenchArgs {
     /// Read all records back afterwards and verify them
     #[arg(long)]
     verify: bool,
-    /// Consume the records meanwhile, and measure the latency until they arrive
+    /// Consume the records during the load, and measure the end-to-end latency
     #[arg(long, requires = "rate")]
     end_to_end: bool,
     /// Keep the topic even if it was created for this run
@@ -95,7 +92,7 @@ enum BenchCommand {
     Compare(compare::CompareArgs),
     /// Measure how many connections a broker accepts and authenticates per second, or keep many of them open
     Connections(connections::ConnectionsArgs),
-    /// Run the standard loads against a cluster of Chronik or Kafka, and print a table to compare or to size it
+    /// Run the standard loads against a cluster of Chronik or Kafka, and print a table for comparing or sizing clusters
     Standard(standard::StandardArgs),
 }
 
@@ -182,7 +179,7 @@ impl LoadArgs {
         ensure!(
             self.accumulate == 1
                 || !keep_ledger && batch_bytes * u64::from(self.accumulate) <= BATCH_BYTES_MAX,
-            "--accumulate cannot be combined with --verify, nor lead to batches of more than {BATCH_BYTES_MAX} bytes"
+            "--accumulate cannot be combined with --verify, and must not lead to batches of more than {BATCH_BYTES_MAX} bytes"
         );
         ensure!(!self.duration.is_zero(), "--duration must not be zero");
         Ok(Load {
@@ -286,7 +283,8 @@ impl BenchArgs {
         }
     }
 
-    /// Runs the load and prints the results. Sets `verification_failed` if the topic shows that the broker has lost records.
+    /// Runs the load and prints the results. Sets `verification_failed` if records are wrong, missing or unreadable, so that the
+    /// topic is kept as evidence.
     fn measure(
         &self,
         runtime: &Runtime,
@@ -314,7 +312,7 @@ impl BenchArgs {
         }
         let good = report.verification.as_ref().is_none_or(Verification::is_good);
         *verification_failed = read.is_err() || !good;
-        // Print the measurements even if reading back has failed. That and missing records matter more than the output.
+        // Print the measurements even if reading back has failed. A failed read and missing records take precedence over an output error.
         let published = self.load.publish(&report);
         read?;
         ensure!(good, "acknowledged records are missing or wrong in topic {}", plan.topic);
@@ -340,7 +338,7 @@ impl BenchArgs {
             let outcome = self.load.run(engine);
             end.send_replace(true);
             let latency = consumers.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            Ok((outcome?, Some(Latency::of(&latency.context("the consumers")?))))
+            Ok((outcome?, Some(Latency::of(&latency.context("the end-to-end consumers failed")?))))
         })
     }
 

@@ -14,7 +14,7 @@ use super::wire::Wire;
 pub(super) struct Pending {
     pub(super) correlation: i32,
     pub(super) request: u32,
-    /// How many requests it stands for, from `request` on.
+    /// The number of accumulated requests in it, from `request` on.
     pub(super) count: u32,
     /// Index into the plan's targets.
     pub(super) target: u32,

@@ -24,7 +24,7 @@ pub struct Latency {
     pub p999_us: f64,
     /// 99.99th percentile.
     pub p9999_us: f64,
-    /// The longest.
+    /// Maximum.
     pub max_us: f64,
     /// Arithmetic mean.
     pub mean_us: f64,
@@ -33,7 +33,7 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// From nanoseconds.
+    /// Summarizes a histogram of latencies in nanoseconds.
     pub(super) fn of(latency: &Histogram<u64>) -> Latency {
         let micros = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
         let quantiles = (3..=40).map(|tenths| 1.0 - 0.1_f64.powf(f64::from(tenths) / 10.0));

@@ -128,7 +128,7 @@ pub fn run(args: &StandardArgs) -> Result<()> {
     let mut rows = vec![HEADER.map(String::from).to_vec()];
     let measured = args.loads(seed).into_iter().try_for_each(|(name, load)| {
         note(format_args!("Measuring: {name}."));
-        // Again for each load, since leaders may have moved.
+        // Plan again for each load, since leaders may have moved.
         let plan = runtime.block_on(plan::prepare(&mut client, &topic, None))?;
         rows.push([vec![name.to_owned()], args.measure(&plan, &load).context(name)?].concat());
         anyhow::Ok(())

@@ -12,7 +12,7 @@ const FRAME_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub struct Wire {
     stream: TcpStream,
-    /// It keeps the unsent bytes instead of `output`.
+    /// The TLS session, if any. It buffers the unsent bytes instead of `output`.
     tls: Option<Box<ClientConnection>>,
     input: Vec<u8>,
     /// The start of the first unread frame.
@@ -134,7 +134,7 @@ impl Wire {
     fn read(&mut self) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.stream.read(&mut self.input[self.filled..]) };
         tls.read_tls(&mut self.stream)?;
-        // All of it must fit: epoll does not know of what is left in there.
+        // All decrypted bytes must be read now, because epoll does not report those left in the TLS buffer.
         let decrypted = tls.process_new_packets().map_err(io::Error::other)?.plaintext_bytes_to_read();
         self.input.resize(self.input.len().max(self.filled + decrypted), 0);
         tls.reader().read(&mut self.input[self.filled..])

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::{Server, Table, count, note, runtime};
 
-/// List, add and remove access rules
+/// List, add and remove access rules (ACLs)
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
 pub struct AclsArgs {
@@ -29,21 +29,21 @@ pub struct AclsArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List rules; for a resource, also the prefixes and wildcards that apply to it
+    /// List ACLs; for a resource, also the prefixed and wildcard ACLs that apply to it
     List(Rules),
-    /// Add a rule for every combination of user, host, resource and operation
+    /// Add an ACL for every combination of user, host, resource and operation
     Add(Rules),
-    /// Remove the rules that `add` makes from these options; what is not given matches everything
+    /// Remove the ACLs that `add` would create with these options; an omitted option matches any value
     Remove {
         #[command(flatten)]
         rules: Rules,
-        /// Only show the rules
+        /// Only list the ACLs that would be removed
         #[arg(long)]
         dry_run: bool,
     },
 }
 
-/// Options with a value can be repeated.
+/// The options that select ACLs. Each option with a value can be repeated.
 #[derive(Debug, Args)]
 struct Rules {
     /// Name of a user, or * for everybody
@@ -64,19 +64,19 @@ struct Rules {
     /// The cluster itself
     #[arg(long)]
     cluster: bool,
-    /// The names of topics, groups and transactional ids are prefixes
+    /// Treat the names of topics, groups and transactional ids as prefixes
     #[arg(long)]
     prefixed: bool,
-    /// Such as read, write, describe-configs or all; separate several with commas
+    /// Operation, such as read, write, describe-configs or all; separate several with commas
     #[arg(long, value_delimiter = ',', value_parser = operation)]
     operation: Vec<Operation>,
-    /// What a producer needs: Write, Describe and Create on topics, Write and Describe on transactional ids
+    /// The operations that a producer needs: Write, Describe and Create on topics, Write and Describe on transactional ids
     #[arg(long, requires = "topic", conflicts_with_all = ["operation", "deny"])]
     producer: bool,
-    /// What a consumer needs: Read and Describe on topics, Read on groups
+    /// The operations that a consumer needs: Read and Describe on topics, Read on groups
     #[arg(long, requires = "topic", requires = "group", conflicts_with_all = ["operation", "deny"])]
     consumer: bool,
-    /// Rules that deny; they win over those that allow
+    /// Deny the operations instead of allowing them; a denial takes precedence
     #[arg(long)]
     deny: bool,
 }
@@ -98,7 +98,7 @@ fn operation(name: &str) -> Result<Operation, String> {
     found.copied().ok_or_else(|| format!("the operations are {:?}", Operation::VALUES))
 }
 
-/// Each value; or, if there is none, `None` for any.
+/// The values of an option, or a single `None`, which matches anything, if the option was omitted.
 fn each_or_any<T: Clone>(values: &[T]) -> Vec<Option<T>> {
     if values.is_empty() { vec![None] } else { values.iter().cloned().map(Some).collect() }
 }
@@ -125,7 +125,9 @@ impl Rules {
             (ResourceType::Topic, false, _) => vec![Read, Describe],
             (ResourceType::Group, _, true) => vec![Read],
             (ResourceType::TransactionalId, true, _) => vec![Write, Describe],
-            _ => bail!("this shortcut has no rights on a {kind:?}; use another command with --operation"),
+            _ => bail!(
+                "the shortcut (--producer or --consumer) has no operations on a {kind:?}; use --operation in a separate command"
+            ),
         })
     }
 
@@ -158,13 +160,13 @@ impl Rules {
         Ok(filters)
     }
 
-    /// For changes. Rules that deny are removed only with `--deny`, because removing them grants rights.
+    /// The filters for `add` and `remove`. Rules that deny are removed only with `--deny`, because removing them grants rights.
     fn exact_filters(&self) -> Result<Vec<Filter>> {
         self.filters(PatternFilter::Only(PatternType::Literal), Some(Permission::Allow))
     }
 }
 
-/// The rule that a filter spells out. Rules that could never apply are refused, although servers store them.
+/// Converts a filter that has all fields into an ACL. Rules that could never apply are refused, although servers store them.
 fn rule(filter: Filter) -> Result<Acl> {
     let Some(principal) = filter.principal else { bail!("name a user with --user") };
     let (Some(resource_type), Some(name), PatternFilter::Only(pattern_type)) =
@@ -173,7 +175,7 @@ fn rule(filter: Filter) -> Result<Acl> {
         bail!("name a resource with --topic, --group, --transactional-id or --cluster")
     };
     let (Some(operation), Some(permission)) = (filter.operation, filter.permission) else {
-        bail!("name the rights with --operation, --producer or --consumer")
+        bail!("name the operations with --operation, --producer or --consumer")
     };
     let known = resource_type.operations();
     ensure!(
@@ -223,7 +225,7 @@ async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
         Command::Remove { rules, dry_run } => {
             ensure!(
                 !rules.user.is_empty() || !rules.resources().is_empty(),
-                "name a user or a resource whose rules to remove"
+                "name a user or a resource whose ACLs are to be removed"
             );
             let (filters, mut client) = (rules.exact_filters()?, args.server.connect().await?);
             if *dry_run {
@@ -231,8 +233,10 @@ async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
             }
             let removed = BTreeSet::from_iter(client.delete_acls(&filters).await?);
             note(match removed.len() {
-                0 => "Removed nothing. Rules with a prefix need --prefixed, those that deny need --deny."
-                    .to_owned(),
+                0 => {
+                    "Removed nothing. To remove prefixed ACLs, add --prefixed; to remove denials, add --deny."
+                        .to_owned()
+                }
                 number => format!("Removed {}.", count(number, "ACL")),
             });
             Ok(removed)

@@ -1,4 +1,4 @@
-//! `chronik cluster`: shows the state of a cluster, and looks after it.
+//! `chronik cluster`: shows the state of a cluster, and maintains its brokers and replicas.
 
 pub(super) mod admin;
 mod give_up;
@@ -24,7 +24,7 @@ use plan::MoveOptions;
 
 use super::{DeferredErrorWriter, Server, runtime};
 
-/// Show the state of a cluster, move replicas, and take brokers out of service
+/// Show the state of a cluster, reassign replicas, and take brokers out of service
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
 pub struct ClusterArgs {
@@ -36,19 +36,19 @@ pub struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show the brokers, the controller and its quorum, and the partitions that are not well
+    /// Show the brokers, the controller, the metadata quorum, and the offline and under-replicated partitions
     Status {
-        /// Print JSON, with all these partitions
+        /// Print JSON, which lists all affected partitions
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         admin: AdminOptions,
     },
-    /// Compare the replicas of a topic or of all, as consumers would see them
+    /// Compare the records of each partition's replicas, as consumers would see them
     Verify(verify::VerifyArgs),
-    /// Have a broker drop its replica of a partition and copy the leader's; --admin must be that broker's
+    /// Resynchronize a replica: its broker discards the log and fetches it again from the leader
     Recopy(recopy::RecopyArgs),
-    /// Continue offline partitions without the records that were lost with their brokers
+    /// Bring offline partitions online without the records on their lost brokers; this loses data
     GiveUp(give_up::GiveUpArgs),
     /// Add replicas to all topics that have too few, internal topics first
     Replicate {
@@ -60,29 +60,29 @@ enum Command {
     },
     /// Propose a plan that spreads replicas and leaders evenly over brokers and racks
     Rebalance {
-        /// Carry the plan out
+        /// Execute the plan
         #[arg(long, conflicts_with = "dry_run")]
         execute: bool,
         #[command(flatten)]
         options: MoveOptions,
     },
-    /// Show, wait for or cancel the moves of replicas that are in progress
+    /// Show, wait for or cancel the partition reassignments that are in progress
     Reassignments(reassignments::ReassignmentsArgs),
-    /// Have others lead a broker's partitions, so that it can stop unnoticed
+    /// Transfer the leadership of a broker's partitions to other brokers, so that it can stop without disrupting clients
     Drain(MaintenanceArgs),
     /// Place no new replicas on a broker
     Cordon(MaintenanceArgs),
-    /// Move all replicas of a broker to others, so that it can be given up
+    /// Move all replicas off a broker, so that it can be removed from the cluster
     Decommission(MaintenanceArgs),
-    /// Remove a broker that has stopped from the cluster; its disks cannot be used again
+    /// Remove a stopped broker from the cluster; its disks cannot be used again
     Unregister(MemberArgs),
-    /// Let a broker vote in the metadata quorum
+    /// Add a broker to the voters of the metadata quorum
     AddVoter(MemberArgs),
-    /// Take a broker's vote in the metadata quorum away
+    /// Remove a broker from the voters of the metadata quorum
     RemoveVoter(MemberArgs),
-    /// Raise the feature level to that of this version; older versions cannot run the cluster afterwards
+    /// Raise the cluster's feature level to the highest that this version supports; older versions cannot run the cluster afterwards
     Upgrade {
-        /// Only check that all brokers support it
+        /// Only check that all brokers support the new feature level
         #[arg(long)]
         dry_run: bool,
     },

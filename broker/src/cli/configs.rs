@@ -28,7 +28,7 @@ enum Command {
     Describe {
         #[command(flatten)]
         of: ResourceArgs,
-        /// Show only these settings, with their meaning and where their values come from
+        /// Show only these settings, with their meaning and the source of their values
         #[arg(value_name = "NAME")]
         names: Vec<String>,
         /// Include settings with default values
@@ -42,7 +42,7 @@ enum Command {
     Alter {
         #[command(flatten)]
         of: ResourceArgs,
-        /// Set a setting
+        /// Set a value; can be repeated
         #[arg(long, short, value_name = "NAME=VALUE", value_parser = key_value)]
         config: Vec<(String, String)>,
         /// Remove a setting's value, so that the next one in precedence applies
@@ -69,7 +69,7 @@ struct ResourceArgs {
     /// The log levels of a broker, by its id
     #[arg(long, value_name = "ID")]
     loggers: Option<i32>,
-    /// A subscription to clients' metrics, which exists while it has settings
+    /// A client metrics subscription, which exists as long as it has settings
     #[arg(long, value_name = "NAME")]
     client_metrics: Option<String>,
 }
@@ -126,7 +126,7 @@ pub fn run(args: ConfigsArgs) -> Result<()> {
     })
 }
 
-/// The settings of a list, ordered by name.
+/// The settings to list, ordered by name. Defaults are included only with `all`, and for log levels.
 fn selected(resource: &dyn Configurable, mut settings: Vec<ConfigDetails>, all: bool) -> Vec<ConfigDetails> {
     let all = all || has_log_levels(resource);
     settings.retain(|s| all || s.entry.source != ConfigSource::Default);

@@ -13,10 +13,7 @@ use serde_json::{Value, json};
 
 use super::{Server, count, find_topic, note, runtime, time};
 
-/// Print the records of a topic
-///
-/// By default, reads from the beginning and stops at the end. On a terminal, each record is printed as
-/// one line with partition, offset, time, key, value and headers; otherwise, only values are printed.
+/// Options of `chronik consume`.
 #[derive(Debug, Args)]
 pub struct ConsumeArgs {
     #[command(flatten)]
@@ -30,14 +27,14 @@ pub struct ConsumeArgs {
     /// Start at the first available record (the default, unless only --follow is used)
     #[arg(long, conflicts_with = "offset")]
     from_beginning: bool,
-    /// Start at this offset, at `earliest` or `latest`, or this many records before the end: -10
+    /// Start at this offset, at `earliest` or `latest`, or, if negative, this many records before the end
     #[arg(long, short, value_name = "OFFSET", allow_negative_numbers = true, value_parser = start)]
     offset: Option<Start>,
     /// Start at the first record at or after this time: a date, such as 2026-11-23 or 2026-11-23T15:04:05 (UTC), or
     /// '2h ago', or milliseconds since 1970
     #[arg(long, value_name = "TIME", value_parser = time::parse, conflicts_with_all = ["offset", "from_beginning"])]
     from_time: Option<i64>,
-    /// Take records from this share group's queue, and accept them when they are printed. Waits for new records
+    /// Consume as a member of this share group, and accept each record once it is printed. Waits for new records
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "offset", "from_beginning", "from_time"])]
     share_group: Option<String>,
     /// Stop after this many records
@@ -64,7 +61,7 @@ enum Start {
     Time(i64),
 }
 
-/// Reads a start as in Kafka's console consumer or kcat.
+/// Parses a start position as in Kafka's console consumer or kcat.
 fn start(text: &str) -> Result<Start, String> {
     match text {
         "earliest" | "beginning" => return Ok(Start::Earliest),
@@ -83,7 +80,7 @@ fn start(text: &str) -> Result<Start, String> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Format {
-    /// One readable line with everything
+    /// One line with partition, offset, time, key, value and headers
     Line,
     /// The value, followed by a line feed
     Value,

@@ -1,7 +1,7 @@
 //! `chronik dev-cluster`: runs several brokers as processes on this machine, for development and tests.
 //!
 //! The data directory has a directory for each broker, `broker-1` and so on, with its `data`, its `log`, its process id in
-//! `pid` while it runs, and `restart` while it is to be started again: that is how `chronik dev-cluster restart` asks the
+//! `pid` while it runs, and a file `restart`, by which `chronik dev-cluster restart` sends its request to the
 //! command that runs the brokers.
 
 mod member;
@@ -36,12 +36,12 @@ pub struct DevClusterArgs {
 
 #[derive(Debug, Args)]
 struct ClusterArgs {
-    /// Number of brokers; at least as many as the data directory has
+    /// Number of brokers; at least as many as already have data in --data-dir
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u16).range(1..=100))]
     brokers: u16,
     /// Address of the first broker for Kafka clients; the others use the next ports
     ///
-    /// For other brokers, they listen 100 ports above, and for health checks and metrics 200 ports above, on 127.0.0.1.
+    /// Each broker also listens on 127.0.0.1: at its port plus 100 for other brokers, and plus 200 for health checks and metrics.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = HostPort::parse)]
     listen: HostPort,
     /// Directory for the brokers' data, logs and process ids
@@ -54,7 +54,7 @@ struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start a broker that has ended, or stop a running one and start it again
+    /// Start a broker that has exited, or restart a running one
     Restart {
         /// Id of the broker
         broker: u16,
@@ -62,7 +62,7 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
-    /// Become a broker that ends when its parent process does
+    /// Run a broker that exits when its parent process does
     #[command(hide = true)]
     Member {
         parent: i32,
@@ -85,7 +85,7 @@ const ADMIN_PORTS: u16 = 200;
 /// Runs `chronik dev-cluster`. Must not be called inside an async runtime, since it creates its own.
 ///
 /// # Errors
-/// With a message for the user, which has the end of a broker's log if that does not start.
+/// With a message for the user, which includes the last lines of the log of a broker that does not start.
 pub fn run(args: DevClusterArgs) -> Result<()> {
     match args.command {
         None => runtime()?.block_on(args.cluster.run()),
@@ -129,14 +129,14 @@ impl ClusterArgs {
         while !members.iter_mut().all(Member::has_ended) {
             tokio::select! {
                 () = tokio::time::sleep(TICK) => {}
-                // The user has lost patience.
+                // A second signal kills the brokers.
                 () = signals.any() => members.iter_mut().for_each(Member::kill),
             }
         }
         result
     }
 
-    /// Starts the brokers and watches them. Returns only if one of them does not start with the others.
+    /// Starts the brokers and watches them. Returns only on an error, such as a broker that fails its first start.
     async fn supervise(&self, members: &mut [Member]) -> Result<()> {
         for member in &mut *members {
             member.start(&self.settings(member.id)?)?;
@@ -177,7 +177,7 @@ impl ClusterArgs {
         }
     }
 
-    /// Whether as many brokers vote about the metadata as are needed to go on without one of them.
+    /// Whether the metadata quorum has three voters, so that it survives the loss of one. With fewer brokers, one is enough.
     async fn has_voters(&self, members: &[Member]) -> bool {
         let needed = if self.brokers < 3 { 1 } else { 3 };
         let Some(member) = members.first() else { return false };
@@ -195,7 +195,12 @@ impl ClusterArgs {
     fn own_settings(&self, broker: u16) -> Result<Vec<(&'static str, String)>> {
         let port = |broker: u16, above: u16| {
             let port = self.listen.port.checked_add(above + broker - 1).filter(|_| self.listen.port > 0);
-            port.with_context(|| format!("there is no room for all ports above {}", self.listen))
+            port.with_context(|| {
+                format!(
+                    "the port of --listen {} is 0 or too high to derive the other ports from it",
+                    self.listen
+                )
+            })
         };
         let clients = HostPort { host: self.listen.host.clone(), port: port(broker, 0)? };
         let peer = |broker| Ok(format!("127.0.0.1:{}", port(broker, PEER_PORTS)?));
@@ -254,19 +259,19 @@ impl ClusterArgs {
     }
 }
 
-/// Before any broker starts, so that the message names the port and nothing else.
+/// Checks that a broker's ports are free. This is done before any broker starts, so that the error names only the port.
 fn check_ports(broker: u16, config: &Config) -> Result<()> {
     let clients = config.listeners.iter().map(|listener| &listener.bind);
     let peers = config.peer_listener.iter().map(|listener| &listener.bind);
     for address in clients.chain(peers).chain(&config.admin_listen) {
         TcpListener::bind(address.to_string()).with_context(|| {
-            format!("broker {broker} cannot use {address}; choose other ports by --listen")
+            format!("broker {broker} cannot use {address}; choose other ports with --listen")
         })?;
     }
     Ok(())
 }
 
-/// Asks the command that runs the brokers, and waits until the broker is ready.
+/// Sends a restart request to the command that runs the brokers, and waits until the broker is ready.
 fn restart(data_dir: &Path, broker: u16) -> Result<()> {
     let dir = member_dir(data_dir, broker);
     ensure!(dir.is_dir(), "there is no broker {broker} in {}", data_dir.display());
@@ -284,7 +289,7 @@ fn restart(data_dir: &Path, broker: u16) -> Result<()> {
         if !matches!(identity::lock(data_dir), Err(IdentityError::Locked(_))) {
             let _ = std::fs::remove_file(&request);
             bail!(
-                "no cluster runs in {0}: start it by chronik dev-cluster --data-dir {0}",
+                "no cluster runs in {0}: start it with chronik dev-cluster --data-dir {0}",
                 data_dir.display()
             );
         }

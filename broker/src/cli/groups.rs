@@ -70,7 +70,7 @@ struct ResetArgs {
     topic: Vec<String>,
     #[command(flatten)]
     to: ResetTarget,
-    /// If there is no such group yet, create a share group
+    /// Create the group as a share group if it does not exist yet
     #[arg(long)]
     share: bool,
     /// Show the new offsets without setting them
@@ -84,23 +84,23 @@ struct ResetArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct ResetTarget {
-    /// To the first available record
+    /// Reset to the first available record
     #[arg(long)]
     to_earliest: bool,
-    /// To the end
+    /// Reset to the end of the log
     #[arg(long)]
     to_latest: bool,
-    /// To this offset
+    /// Reset to this offset
     #[arg(long, value_name = "OFFSET")]
     to_offset: Option<i64>,
-    /// To the first record at or after this time: a date, such as 2026-11-23 or 2026-11-23T15:04:05 (UTC), or
+    /// Reset to the first record at or after this time: a date, such as 2026-11-23 or 2026-11-23T15:04:05 (UTC), or
     /// milliseconds since 1970
     #[arg(long, value_name = "TIME", alias = "to-datetime", value_parser = time::parse)]
     to_time: Option<i64>,
-    /// To the first record of the last hours or days, such as PT2H30M or 2h30m
+    /// Reset to the first record that is at most this old, such as PT2H30M or 2h30m
     #[arg(long, value_name = "DURATION", value_parser = time::parse_duration)]
     by_duration: Option<i64>,
-    /// Forward by this number of records, or backward if it is negative
+    /// Move the offsets forward by this number of records, or backward if it is negative
     #[arg(long, value_name = "RECORDS", allow_negative_numbers = true)]
     shift_by: Option<i64>,
 }
@@ -141,7 +141,7 @@ async fn list(client: &mut Client, json: bool, out: &mut impl Write) -> Result<(
 struct Row {
     offset: Option<i64>,
     end: Option<i64>,
-    /// In a share group, whose records are not done in order.
+    /// The lag of a share group. It does not follow from the offsets, since records are not acknowledged in order.
     share_lag: Option<i64>,
     member: Option<usize>,
 }
@@ -286,7 +286,7 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
     table(out, shown)
 }
 
-/// The members of a group of the new protocol, with their current and their target partitions.
+/// Prints the members of a group of the consumer protocol (KIP-848), with their current and their target partitions.
 fn show_reconciliation(group: &Group, out: &mut impl Write) -> Result<()> {
     let members = group.members.iter().filter_map(|member| Some((member, member.progress.as_ref()?)));
     let mut shown = vec![["MEMBER", "EPOCH", "HOST", "CURRENT", "TARGET"].map(str::to_owned).to_vec()];

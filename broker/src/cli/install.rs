@@ -1,4 +1,4 @@
-//! `chronik completions` and `chronik man`: what a package would install beside the program.
+//! `chronik completions` and `chronik man`: shell completions and manual pages.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub fn manual(program: Command, dir: Option<PathBuf>) -> Result<()> {
     let dir = match dir {
         Some(dir) => dir,
         None => beside(&std::env::current_exe().context("cannot find the running program")?)
-            .context("the program is not in a directory named bin; name the one for the manual pages")?,
+            .context("cannot choose a directory for the manual pages, because the program is not in a directory named bin; run `chronik man DIR`")?,
     };
     let written = std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(program, &dir));
     written.with_context(|| format!("cannot write to {}", dir.display()))?;

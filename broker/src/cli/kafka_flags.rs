@@ -1,5 +1,5 @@
-//! Flags that users of Kafka's tools and of kcat know, and that are not hidden aliases of an option here: some ask for what a
-//! command does anyway and are accepted, the others get a tip.
+//! The flags of Kafka's tools and of kcat that are not hidden aliases of an option here. Those that ask for a command's default
+//! behaviour are accepted. The others fail with a tip on what to use instead.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use clap::builder::UnknownArgumentValueParser;
 use clap::{Arg, ArgAction, Command};
 
-/// Command, flag, and an option that says the opposite.
+/// Flags that are accepted without an effect: the command, the flag, and the option that conflicts with it.
 const NO_OP_FLAGS: [(&str, &str, Option<&str>); 11] = [
     ("consume", "-e", Some("follow")),
     ("consume", "-q", None),
@@ -26,15 +26,14 @@ const RECORD_TIP: &str = "`--format line` and `--format json` show keys, headers
 const GROUP_TIP: &str =
     "this command reads without a group; `chronik groups describe` shows what a group has read";
 const INPUT_TIP: &str = "`--key-separator TEXT` separates keys, and `--null-marker TEXT` stands for null";
-const ENTITY_TIP: &str =
-    "name it by `--topic NAME`, `--broker ID`, `--loggers ID`, `--client-metrics NAME` or `--cluster`";
+const ENTITY_TIP: &str = "select the entity with `--topic NAME`, `--broker ID`, `--loggers ID`, `--client-metrics NAME` or `--cluster`";
 
-/// Command, flag with its value if it takes one, and what to use here.
+/// Flags that fail with a tip: the command, the flag with its value if it takes one, and the tip.
 const TIPS: [(&str, &str, &str); 34] = [
     ("", "-L", "`chronik topics list` lists the topics"),
     ("", "-P", "`chronik produce` writes records"),
     ("", "-C", "`chronik consume` prints records"),
-    ("", "-b HOST:PORT", "this is an option of commands, such as `chronik topics list`"),
+    ("", "-b HOST:PORT", "put this option after a command, as in `chronik topics list -b HOST:PORT`"),
     ("configs", "--describe", "`chronik configs describe` is a command"),
     ("configs", "--alter", "`chronik configs alter` is a command"),
     ("configs", "--entity-type TYPE", "begin with `chronik configs describe` or `chronik configs alter`"),
@@ -58,7 +57,7 @@ const TIPS: [(&str, &str, &str); 34] = [
     ("groups", "--describe", "`chronik groups describe GROUP` is a command"),
     ("groups", "--delete", "`chronik groups delete GROUP` is a command"),
     ("groups", "--reset-offsets", "`chronik groups reset-offsets GROUP` is a command"),
-    ("produce", "-l", "the file is the standard input: `chronik produce --topic TOPIC < FILE`"),
+    ("produce", "-l", "pass the file as standard input: `chronik produce --topic TOPIC < FILE`"),
     ("produce", "-Z", "use `--null-marker ''`"),
     ("produce", "--property NAME=VALUE", INPUT_TIP),
     ("produce", "--reader-property NAME=VALUE", INPUT_TIP),
@@ -67,15 +66,19 @@ const TIPS: [(&str, &str, &str); 34] = [
     ("topics", "--describe", "`chronik topics describe TOPIC` is a command"),
     ("topics", "--alter", "`chronik topics alter TOPIC` is a command"),
     ("topics", "--delete", "`chronik topics delete TOPIC` is a command"),
-    ("transactions", "--transactional-id ID", "`chronik transactions describe ID` takes it without a flag"),
+    (
+        "transactions",
+        "--transactional-id ID",
+        "`chronik transactions describe ID` takes the id without a flag",
+    ),
     (
         "transactions describe",
         "--transactional-id ID",
-        "`chronik transactions describe ID` takes it without a flag",
+        "`chronik transactions describe ID` takes the id without a flag",
     ),
 ];
 
-/// Adds these flags to the program's commands. They are hidden from its help.
+/// Adds the flags of Kafka's tools and kcat to the program's commands. They are hidden from its help.
 pub fn with_kafka_flags(mut program: Command) -> Command {
     for (command, flag, opposite) in NO_OP_FLAGS {
         let flag = hidden(flag).action(ArgAction::SetTrue).conflicts_with_all(opposite);
@@ -89,7 +92,7 @@ pub fn with_kafka_flags(mut program: Command) -> Command {
     program
 }
 
-/// The program's arguments, in which `--config FILE` is `--command-config FILE` also for the commands that have
+/// Rewrites `--config FILE` to `--command-config FILE` in the arguments of the commands that also have
 /// `--config NAME=VALUE`. clap cannot choose an option by its value.
 pub fn with_command_config(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments = Vec::from_iter(arguments);

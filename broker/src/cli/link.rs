@@ -20,7 +20,7 @@ use self::definition::Definition;
 use super::cluster::admin::{AdminServer, ClusterOptions};
 use super::{DeferredErrorWriter, runtime};
 
-/// How long a command waits until the cluster has looked at the source.
+/// How long a command waits until the cluster has first read the source's state.
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
@@ -41,7 +41,7 @@ struct Target {
 
 #[derive(Debug, Args)]
 struct TopicFilter {
-    /// Only those of its topics that match this regular expression
+    /// Apply only to the link's topics that match this regular expression
     #[arg(long, value_name = "REGEX")]
     topics: Option<String>,
 }
@@ -56,7 +56,7 @@ struct Scope {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Begin to copy topics, their settings and the offsets of groups from another cluster
+    /// Create a link, which copies topics, their settings and group offsets from another cluster
     #[command(mut_arg("source", |arg| arg.required(true)), mut_arg("topics", |arg| arg.required(true)))]
     Create {
         #[command(flatten)]
@@ -64,7 +64,7 @@ enum Command {
         #[command(flatten)]
         link: Target,
     },
-    /// Change the filters, the throttle or the address of a link
+    /// Change the filters, the throttle or the source address of a link
     Alter {
         #[command(flatten)]
         definition: Definition,
@@ -79,7 +79,7 @@ enum Command {
         #[command(flatten)]
         cluster: ClusterOptions,
     },
-    /// Show the state and the lag of each topic, and what needs attention
+    /// Show the state and the lag of each linked topic, and the link's problems and warnings
     Status {
         /// Print JSON
         #[arg(long)]
@@ -89,13 +89,13 @@ enum Command {
     },
     /// Stop copying; the topics stay read-only
     Pause(Scope),
-    /// Copy again after a pause; also does what retry and cancel do
+    /// Resume copying after a pause; also retries failed topics and cancels a pending promotion
     Resume(Scope),
-    /// Copy failed topics again, unless they differ from the source
+    /// Resume copying failed topics, unless they have diverged from the source
     Retry(Scope),
-    /// Remove the warnings
+    /// Dismiss the warnings of the link's topics
     Dismiss(Scope),
-    /// Make the topics writable, as soon as the source stands still and all of it is copied
+    /// Make the linked topics writable, as soon as the source stops receiving writes and all records are copied
     Promote {
         #[command(flatten)]
         some: TopicFilter,
@@ -104,7 +104,7 @@ enum Command {
         #[command(flatten)]
         link: Target,
     },
-    /// Cancel a promotion that still waits
+    /// Cancel a pending promotion; copying continues
     Cancel(Scope),
     /// Delete a link; its promoted topics stay
     Delete {
@@ -116,7 +116,7 @@ enum Command {
     },
 }
 
-/// One link, on an admin server.
+/// Sends the requests for one link to an admin server.
 struct LinkClient {
     target: Target,
     admin: AdminServer,
@@ -179,7 +179,10 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
             let (spec, link) = (definition.apply(LinkSpec::default())?, LinkClient::of(link).await?);
             let (name, all) = (&link.target.name, link.admin.get::<Vec<LinkStatus>>("/v1/links").await?);
             let is_taken = all.iter().any(|other| other.name == *name && other.spec != spec);
-            ensure!(!is_taken, "there is a link {name} already; `chronik link alter {name}` changes it");
+            ensure!(
+                !is_taken,
+                "link {name} already exists with other options; use `chronik link alter {name}` to change it"
+            );
             link.define(&spec, definition.dry_run, out).await
         }
         Command::Alter { definition, link } => {

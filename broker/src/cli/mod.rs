@@ -1,8 +1,8 @@
-//! The command line tools: `chronik topics`, `produce`, `consume`, `groups`, `transactions`, `cluster`, `configs`,
-//! `link`, `log-dirs`, `quorum`, `segment`, `tier`, `wal` and `dev-cluster`. `install` has what belongs to an installed program: completions and manual pages.
+//! The command line tools, with one module for each command. `install` has the commands for completions and manual pages,
+//! and `kafka_flags` the flags of Kafka's tools and kcat.
 //!
-//! Each consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
-//! They return the error of a closed pipe like any other; `main` ends the program quietly then.
+//! Each command consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
+//! `run` returns the error of a closed pipe like any other, and `main` then ends the program quietly.
 
 pub mod acls;
 pub mod cluster;
@@ -43,7 +43,7 @@ pub struct Server {
     #[arg(long, short, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = with_ports)]
     #[arg(env = "CHRONIK_BOOTSTRAP", aliases = ["bootstrap-server", "bootstrap-servers", "broker-list", "brokers"])]
     pub bootstrap: String,
-    /// Client properties with security.protocol, ssl.* and sasl.* keys, as for Kafka's tools
+    /// Client properties file with security.protocol, ssl.* and sasl.* keys, as for Kafka's tools
     #[arg(long = "command-config", value_name = "FILE", global = true, value_parser = ClientConfig::read)]
     #[arg(env = "CHRONIK_COMMAND_CONFIG", aliases = ["config", "producer.config", "consumer.config"])]
     pub client_config: Option<ClientConfig>,
@@ -56,7 +56,7 @@ impl Server {
     /// Connects a client to one of the servers.
     ///
     /// # Errors
-    /// When none of them responds.
+    /// When no server responds.
     pub async fn connect(&self) -> Result<Client, ClientError> {
         let config = self.config();
         let unusable = |why: String| ClientError::Connect {
@@ -96,7 +96,7 @@ pub fn runtime() -> Result<tokio::runtime::Runtime> {
 /// The metadata of a topic.
 ///
 /// # Errors
-/// When no topic can have this name, when there is none, or when the server cannot be reached.
+/// When the name is invalid, the topic does not exist, or the server cannot be reached.
 pub async fn find_topic(client: &mut Client, name: &str) -> Result<Topic> {
     check_topic_name(name).map_err(|error| anyhow::anyhow!(error.message))?;
     Ok(client.topic(name).await?)
@@ -110,7 +110,7 @@ fn is_refused(error: &ClientError, code: i16) -> bool {
 /// Parses `NAME=VALUE`.
 ///
 /// # Errors
-/// Without a name or an equals sign.
+/// When the name or the equals sign is missing.
 pub fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.trim().is_empty() => Ok((name.trim().to_owned(), value.to_owned())),

@@ -14,12 +14,12 @@ pub struct Table<const COLUMNS: usize> {
 }
 
 impl<const COLUMNS: usize> Table<COLUMNS> {
-    /// A list with these column names in capitals.
+    /// Creates a list. The column names are in capitals.
     pub fn new(names: [&'static str; COLUMNS], rows: impl IntoIterator<Item = [Value; COLUMNS]>) -> Self {
         Self { names, rows: rows.into_iter().collect() }
     }
 
-    /// Prints the list, or `empty` instead of an empty one. As JSON, an empty list is `[]`.
+    /// Prints the list, or the text `empty` if it has no rows. As JSON, an empty list is `[]`.
     ///
     /// # Errors
     /// When the output is closed.
@@ -88,12 +88,12 @@ pub fn count(number: impl Display, noun: &str) -> String {
     format!("{number} {stem}{ending}")
 }
 
-/// Prints a message on standard error. The work goes on if nobody can read it any more.
+/// Prints a message on standard error. A write error is ignored, so that the work continues.
 pub fn note(message: impl Display) {
     let _ = writeln!(io::stderr(), "{message}");
 }
 
-/// An output for work that must be done to its end, even if nobody reads its messages any more. Writing never fails; the
+/// The output of a command that must complete, even if nobody reads its messages any more. Writing never fails; the
 /// first error is kept until [`finish`](Self::finish).
 pub struct DeferredErrorWriter<W> {
     out: W,

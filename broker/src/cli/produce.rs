@@ -15,13 +15,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use super::topics::NO_SUCH_TOPIC;
 use super::{Server, count, find_topic, is_refused, key_value, note, runtime};
 
-/// Write lines from standard input to a topic
-///
-/// Each line becomes the value of a record. With --key-separator, the text before the first separator is the key, and
-/// empty lines are skipped. Records with the same key go to the same partition, which Kafka's Java client would also
-/// choose. Line ends of Windows and a byte-order mark are not part of a record.
-///
-/// A line that cannot be sent is reported with its number, and the others are sent. The exit status is 1 then.
+/// Options of `chronik produce`.
 #[derive(Debug, Args)]
 pub struct ProduceArgs {
     #[command(flatten)]
@@ -29,10 +23,10 @@ pub struct ProduceArgs {
     /// Topic to produce to
     #[arg(long, short)]
     topic: String,
-    /// Partition to produce to [default: chosen by key, or in turn without keys]
+    /// Partition to produce to [default: chosen by key, or round-robin without keys]
     #[arg(long, short)]
     partition: Option<i32>,
-    /// Text between key and value; \t is a tab, and \x1f the character with this number
+    /// Text between key and value; \t is a tab, and \x1f the character with this hexadecimal code
     #[arg(long, short, short_alias = 'K', value_name = "TEXT", value_parser = unescape)]
     key_separator: Option<String>,
     /// Text that stands for null as a key or value; a null value deletes its key from a compacted topic
@@ -59,7 +53,7 @@ const BATCH_BYTES: usize = 256 << 10;
 const RECORD_BYTES: usize = 16;
 /// How long to wait for further lines before a batch is sent.
 const LINGER: Duration = Duration::from_millis(5);
-/// After this many lines that cannot be sent, the input is probably not what the user thinks.
+/// Reading stops after this many lines that cannot be sent, since the input probably has the wrong format.
 const FAILED_MAX: u64 = 100;
 
 /// Errors that can be due to a single record of a batch: `MESSAGE_TOO_LARGE`, `RECORD_LIST_TOO_LARGE`,
@@ -137,7 +131,7 @@ async fn partitions(client: &mut Client, topic: &str) -> Result<Vec<i32>> {
 /// A line with its number, which begins at 1.
 type Line = (u64, Bytes);
 
-/// Lines that are read before they are sent. Each may have the size of the largest record.
+/// The maximum number of lines that are read ahead of sending. Each may have the size of the largest record.
 const READ_AHEAD: usize = 100;
 
 /// Reads lines on a separate thread, so that the sender can check whether there are more.
@@ -208,7 +202,7 @@ struct PendingBatch {
 struct Sender<'a> {
     client: &'a mut Client,
     args: &'a ProduceArgs,
-    /// By partition.
+    /// The pending batch of each partition.
     open: Vec<PendingBatch>,
     /// Counts batches: lines without a key are sent to one partition per batch, in turn.
     turn: usize,
@@ -273,7 +267,7 @@ impl Sender<'_> {
             (None, None) => self.turn % self.open.len(),
         };
         let bytes = key.as_ref().map_or(0, Bytes::len) + value.as_ref().map_or(0, Bytes::len);
-        // A large record does not share its batch, since the batch could become too large by it.
+        // A large record does not share its batch, since it could make the batch too large.
         if self.open.get(partition).is_some_and(|open| open.bytes + bytes > BATCH_BYTES) {
             self.flush(partition).await?;
         }

@@ -1,4 +1,4 @@
-//! `chronik quorum`: shows what the disks of stopped brokers know, and recovers a cluster that has lost most of its voters.
+//! `chronik quorum`: shows the metadata on the disks of stopped brokers, and recovers a cluster that has lost most of its voters.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -23,15 +23,15 @@ pub struct QuorumArgs {
 
 #[derive(Subcommand)]
 enum QuorumCommand {
-    /// Show what the disks of stopped brokers know, and which is the newest; changes nothing
+    /// Show the state of the metadata on the disks of stopped brokers, and which disk has the newest; changes nothing
     Inspect {
         #[command(flatten)]
         disks: DiskArgs,
-        /// Print a report as JSON, which stands for these disks on another machine
+        /// Print a report as JSON, which can be used in place of these disks on another machine
         #[arg(long)]
         json: bool,
     },
-    /// Show what is lost if the cluster continues with these disks only; with --execute, make the first one the only voter
+    /// Show what is lost if the cluster continues with these disks only; with --execute, make the first disk's broker the only voter
     Recover {
         #[command(flatten)]
         disks: DiskArgs,
@@ -48,7 +48,7 @@ enum QuorumCommand {
 struct DiskArgs {
     /// Data directory of a stopped broker, or a file with the output of `chronik quorum inspect --json`
     disk: PathBuf,
-    /// The same for the other surviving brokers
+    /// Data directories or reports of the other surviving brokers
     others: Vec<PathBuf>,
     /// `chronik.metadata.dir` of the first disk [default: DISK/metadata]
     #[arg(long, value_name = "DIR")]
@@ -129,7 +129,7 @@ fn inspect(args: &DiskArgs, json: bool, out: &mut impl Write) -> Result<()> {
     for id in disks.restored() {
         writeln!(out, "The disk of broker {id} is from before its last start, as in a backup.")?;
     }
-    let next = "These disks are no majority of the voters. If no other can be brought back, see `chronik quorum recover`.";
+    let next = "These disks are not a majority of the voters. If no other voter can be brought back, see `chronik quorum recover`.";
     Ok(writeln!(out, "{}", if disks.have_majority() { HAVE_MAJORITY } else { next })?)
 }
 
@@ -142,7 +142,7 @@ fn missing(disks: &Disks<'_>) -> String {
 fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Write) -> Result<()> {
     ensure!(
         args.disk.is_dir(),
-        "{} is no directory. Name the newest data directory first",
+        "{} is not a directory. Name the newest data directory first",
         args.disk.display()
     );
     let disk = args.open(&args.disk)?;
@@ -167,7 +167,7 @@ fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Wri
     if plan.outcome.image.tier().owner.is_some() {
         writeln!(
             out,
-            "If the tier has a newer backup, tiered topics continue with that, and lose less than is listed.\n"
+            "If the tier has a newer backup, tiered topics continue from that backup, and lose less than is listed.\n"
         )?;
     }
     print_partitions(&plan.outcome, out)?;
@@ -178,7 +178,7 @@ fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Wri
         )?);
     }
     let backup = runtime()?.block_on(plan.execute())?;
-    writeln!(out, "\nRecovered. The metadata from before is in {}.", backup.display())?;
+    writeln!(out, "\nRecovered. The previous metadata is saved in {}.", backup.display())?;
     Ok(writeln!(
         out,
         "Start broker {broker_id}, then any other survivors, then the lost brokers with empty disks."

@@ -39,12 +39,12 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Set quotas; others stay as they are
+    /// Set quotas; the quotas that are not named stay unchanged
     #[command(after_help = QUOTAS)]
     Set {
         #[command(flatten)]
         whose: EntityArgs,
-        /// Such as producer_byte_rate=10MiB
+        /// Quotas to set, such as producer_byte_rate=10MiB
         #[arg(required = true, value_name = "QUOTA=LIMIT", value_parser = limit)]
         limits: Vec<(Kind, f64)>,
     },
@@ -53,7 +53,7 @@ enum Command {
     Remove {
         #[command(flatten)]
         whose: EntityArgs,
-        /// Which ones [default: all]
+        /// Quotas to remove [default: all]
         #[arg(value_name = "QUOTA", value_parser = kind)]
         kinds: Vec<Kind>,
     },
@@ -61,22 +61,22 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct EntityArgs {
-    /// This user; ANONYMOUS for clients that do not authenticate
+    /// Name of a user; ANONYMOUS for clients that do not authenticate
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Each user without a quota of its own
+    /// The default for each user without a quota of its own
     #[arg(long, conflicts_with = "user", alias = "user-defaults")]
     default_user: bool,
-    /// This client id
+    /// A client id
     #[arg(long, value_name = "ID", alias = "client")]
     client_id: Option<String>,
-    /// Each client id without a quota of its own
+    /// The default for each client id without a quota of its own
     #[arg(long, conflicts_with = "client_id", alias = "client-defaults")]
     default_client_id: bool,
-    /// This IP address
+    /// An IP address
     #[arg(long, value_name = "ADDRESS")]
     ip: Option<std::net::IpAddr>,
-    /// Each address without a quota of its own
+    /// The default for each address without a quota of its own
     #[arg(long, conflicts_with = "ip", alias = "ip-defaults")]
     default_ip: bool,
 }
@@ -85,7 +85,7 @@ impl EntityArgs {
     fn filter(self) -> Entity {
         let name =
             |name: Option<String>, default: bool| name.map(Name::Named).or(default.then_some(Name::Default));
-        // ACLs have principals, but with that prefix a quota would never apply.
+        // ACLs name users as `User:NAME`, but a quota with that prefix would never apply.
         let user = self.user.map(|user| user.strip_prefix("User:").unwrap_or(&user).to_owned());
         Entity {
             user: name(user, self.default_user),
@@ -96,7 +96,9 @@ impl EntityArgs {
 
     fn entity(self) -> Result<Entity> {
         let entity = Some(self.filter()).filter(|entity| *entity != Entity::default());
-        entity.context("say whose quotas: --user, --client-id, --ip, or a default such as --default-user")
+        entity.context(
+            "specify whose quotas to change: --user, --client-id, --ip, or a default such as --default-user",
+        )
     }
 }
 

@@ -68,7 +68,7 @@ pub fn run(args: SegmentArgs) -> Result<()> {
     Ok(out.flush()?)
 }
 
-/// Calls `file` for every segment file in some paths, in the order of their names.
+/// Calls `file` for every segment file in or below `paths`, in the order of their names.
 fn each(paths: &[PathBuf], file: &mut dyn FnMut(&Path) -> Result<()>) -> Result<()> {
     let mut files = Vec::new();
     let mut dirs: Vec<PathBuf> = Vec::new();
@@ -113,7 +113,7 @@ fn walk(path: &Path, sink: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<(
     Ok(summary)
 }
 
-/// A file and its batches.
+/// Describes a segment file and its batches.
 fn as_json(path: &Path) -> Result<Value> {
     let mut batches = Vec::new();
     let summary = walk(path, &mut |at, header, batch| {

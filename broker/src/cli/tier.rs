@@ -1,4 +1,4 @@
-//! `chronik tier`: what a running cluster has in the tier, and what a store has of any cluster.
+//! `chronik tier`: shows a running cluster's data in the tier, and the backups of any cluster in a store.
 
 mod status;
 mod store;
@@ -24,9 +24,9 @@ pub struct TierArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show what a running cluster has in the tier, how far uploads lag, and the deleted topics that can be brought back
+    /// Show a running cluster's tiered topics, its upload lag, and the deleted topics that can be undeleted
     Status {
-        /// Show where the offsets of this topic are instead
+        /// Show instead which offsets of this topic are in the tier, and which are on the brokers
         #[arg(long, short)]
         topic: Option<String>,
         /// Print JSON
@@ -37,9 +37,9 @@ enum Command {
     },
     /// Bring a deleted topic back with the records that it had in the tier
     Undelete {
-        /// Name of the deleted topic, or its id if there are several
+        /// Name of the deleted topic, or its id if several had that name
         topic: String,
-        /// Give it another name
+        /// New name for the topic
         #[arg(long = "as", value_name = "NAME")]
         name: Option<String>,
         #[command(flatten)]

@@ -86,13 +86,13 @@ enum Command {
         /// New number of partitions, which must be larger than the current one
         #[arg(long, short, value_parser = clap::value_parser!(i32).range(1..))]
         partitions: Option<i32>,
-        /// Set a setting
+        /// Set a topic setting; can be repeated
         #[arg(long, short, value_name = "NAME=VALUE", value_parser = key_value)]
         config: Vec<(String, String)>,
         /// Reset a setting to its default
         #[arg(long, value_name = "NAME", alias = "delete-config")]
         reset: Vec<String>,
-        /// New number of replicas; new ones are copied while the topic is in use
+        /// New number of replicas; the topic stays available while new replicas catch up
         #[arg(long, short, value_parser = clap::value_parser!(u16).range(1..))]
         replication_factor: Option<u16>,
         #[command(flatten)]

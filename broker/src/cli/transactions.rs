@@ -24,7 +24,7 @@ pub struct TransactionsArgs {
 enum Command {
     /// List the transactional ids
     List {
-        /// Show only those in this state, such as Ongoing
+        /// List only the transactional ids in this state, such as Ongoing
         #[arg(long)]
         state: Option<String>,
         /// Print JSON

@@ -1,4 +1,4 @@
-//! `chronik users`: the users with SCRAM passwords. No argument takes a password, since others can see arguments.
+//! `chronik users`: the users with SCRAM passwords. No argument takes a password, since other processes can see arguments.
 
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use super::{Server, Table, runtime};
 pub struct UsersArgs {
     #[command(flatten)]
     server: Server,
-    /// Only this one of SCRAM-SHA-256 and SCRAM-SHA-512
+    /// Apply only to this mechanism: SCRAM-SHA-256 or SCRAM-SHA-512 [default: both]
     #[arg(long, global = true, value_parser = mechanism)]
     mechanism: Option<ScramMechanism>,
     #[command(subcommand)]
@@ -34,18 +34,18 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Create a user or change its password, which is asked for or read from standard input
+    /// Create a user or change its password, which is prompted for or read from standard input
     Set {
         /// Name of the user
         name: String,
         /// Read the password from this file
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
-        /// How often the password is hashed
+        /// Number of SCRAM iterations for hashing the password
         #[arg(long, default_value_t = *ITERATIONS.start())]
         #[arg(value_parser = clap::value_parser!(u32).range(i64::from(*ITERATIONS.start())..=i64::from(*ITERATIONS.end())))]
         iterations: u32,
-        /// Do not connect, but leave the user in a broker's data directory for its next start
+        /// Instead of connecting, write the user to this data directory; its broker adds the user at its next start
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
     },

@@ -27,24 +27,24 @@ pub struct WalArgs {
 
 #[derive(Subcommand)]
 enum WalCommand {
-    /// Measure a storage device, and show which flush mode and number of groups in flight a broker would choose
+    /// Measure a storage device, and show which flush mode and number of commit groups in flight a broker would choose
     Probe {
         /// Directory to write to; temporary files are removed again
         #[arg(default_value = ".")]
         dir: PathBuf,
     },
-    /// List the files and groups of a write-ahead log
+    /// List the files and commit groups of a write-ahead log
     Inspect {
         /// WAL directory, such as DATA/wal
         dir: PathBuf,
-        /// List every group, not only the files
+        /// List every commit group, not only the files
         #[arg(long)]
         groups: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// List the partitions that a broker does not serve because records were lost, or accept the loss
+    /// List the fenced partitions, which a broker does not serve because records were lost, or accept the loss
     Fenced {
         /// Data directory; its broker must be stopped
         data_dir: PathBuf,
@@ -209,7 +209,7 @@ fn fenced(data_dir: &Path, accept_loss: &[String], json: bool, out: &mut impl Wr
     }
     let accepted = fenced.iter().any(|(_, accepted, _)| *accepted);
     if accepted {
-        // It has only what its feature level has allowed.
+        // The newest feature level is safe here: the checkpoint contains only what the cluster's level has allowed.
         durable::replace(data_dir, CHECKPOINT_FILE, &checkpoint.encode(FEATURE_LEVEL))?;
     }
     if json {

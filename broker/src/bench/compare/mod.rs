@@ -151,8 +151,8 @@ async fn one_round(side: &mut Side, topics: &[Case], round: usize, began: i64) -
     Ok(timed_out)
 }
 
-/// Sends the batches of a round to some of the topics, and waits until these are compacted. Returns those that are not in
-/// time.
+/// Sends the batches of a round to some of the topics, and waits until these are compacted. Returns the names of the
+/// cases that are not compacted in time.
 async fn clean(
     side: &mut Side,
     topics: &[Case],

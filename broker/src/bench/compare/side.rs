@@ -76,7 +76,7 @@ impl Log {
     }
 }
 
-/// See the module's documentation.
+/// The client of one of the two brokers, and the state of each case's topic there.
 pub struct Side {
     /// The name in messages.
     pub name: &'static str,

@@ -140,7 +140,7 @@ fn enter(run: &Run, phase: usize) {
     run.enter(phase);
 }
 
-/// The load goes on if nobody reads this any more: the results are in a file.
+/// Ignores a closed output, since the results go to a file.
 fn print_phase(name: &str) {
     let _ = writeln!(std::io::stdout(), "{name}");
 }

@@ -24,7 +24,7 @@ const END_EVERY_MS: i64 = 1_000;
 /// A partition and its progress.
 #[derive(Debug)]
 pub struct Partition {
-    /// The partition itself.
+    /// The topic, index and kind of the partition.
     pub place: Place,
     /// The offset of the next record; everything below is acknowledged.
     pub next: AtomicI64,

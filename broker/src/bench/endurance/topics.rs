@@ -32,13 +32,13 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Whether compaction may take single records.
+    /// Whether compaction may remove individual records.
     pub fn compacts(self) -> bool {
         matches!(self, Self::Keyed | Self::Both)
     }
 }
 
-/// One for each kind and profile.
+/// The kind, WAL profile and name of each topic.
 const TOPICS: [(Kind, &str, &str); 9] = [
     (Kind::Sized, "low", "sized-low"),
     (Kind::Keyed, "low", "keyed-low"),
@@ -129,7 +129,7 @@ pub fn lay_out(count: usize, seed: u64, times: Times, profiles: bool) -> (Vec<Ne
 /// The expected key and value of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shape {
-    /// Only in compacted topics.
+    /// The number of the key; `None` unless the topic is compacted.
     pub key: Option<u64>,
     /// The size of the value; `None` for a tombstone.
     pub value_bytes: Option<usize>,

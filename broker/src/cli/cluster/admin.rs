@@ -1,4 +1,4 @@
-//! Calls the admin server of a broker, for what Kafka's protocol has no request for.
+//! Calls the admin server of a broker, for operations that Kafka's protocol does not have.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -77,11 +77,11 @@ impl AdminOptions {
                 // The server closes idle connections, and a change must not be sent on one that it is closing.
                 http: http_client::internal(tls.as_deref()).pool_max_idle_per_host(0).build()?,
             };
-            // A loopback address may be that of another cluster, on this machine.
+            // A loopback address may belong to another cluster on this machine.
             let found: Value = server.get("/v1/identity").await?;
             ensure!(
                 found["clusterId"].as_str() == cluster.id.as_deref(),
-                "{} belongs to another cluster",
+                "the admin server at {} belongs to another cluster",
                 server.address
             );
             if let Some(id) = only {
@@ -93,7 +93,7 @@ impl AdminOptions {
             return check(address.clone()).await;
         }
         let mut last =
-            only.map_or_else(|| anyhow!("there is no broker"), |id| anyhow!("broker {id} does not run"));
+            only.map_or_else(|| anyhow!("no broker is running"), |id| anyhow!("broker {id} is not running"));
         for broker in cluster.brokers.values().filter(|broker| only.is_none_or(|id| id == broker.id)) {
             match async { check(admin_address(client, broker).await?).await }.await {
                 Ok(server) => return Ok(server),
@@ -107,7 +107,7 @@ impl AdminOptions {
 async fn admin_address(client: &mut Client, broker: &Broker) -> Result<String> {
     let listen = client.broker_setting(broker.id, "chronik.admin.listen").await?;
     let address = listen.and_then(|listen| reachable(&listen, &broker.address));
-    let address = address.with_context(|| format!("broker {} has none", broker.id))?;
+    let address = address.with_context(|| format!("broker {} has no admin server", broker.id))?;
     let uses_tls = client
         .broker_setting(broker.id, "chronik.admin.tls")
         .await?
@@ -115,7 +115,7 @@ async fn admin_address(client: &mut Client, broker: &Broker) -> Result<String> {
     Ok(if uses_tls { format!("https://{address}") } else { address })
 }
 
-/// Where a server that listens at `listen` is reached, on the host that clients know by the address `advertised`.
+/// The address at which to reach a server that listens at `listen`. A wildcard is replaced by the host of `advertised`.
 fn reachable(listen: &str, advertised: &str) -> Option<String> {
     let (host, port) = listen.rsplit_once(':')?;
     let is_wildcard =
@@ -134,7 +134,11 @@ impl AdminServer {
         let exchanged = async { timeout(CALL_TIMEOUT, self.exchange(method, path, body)).await? };
         let (status, body) =
             exchanged.await.with_context(|| format!("no answer from the admin server at {address}"))?;
-        let unexpected = || format!("{address} does not answer {path} like the admin server of this version");
+        let unexpected = || {
+            format!(
+                "unexpected response to {path} from {address}; check that it is a Chronik admin server of this version"
+            )
+        };
         if status.is_success() {
             return serde_json::from_slice(&body).with_context(unexpected);
         }

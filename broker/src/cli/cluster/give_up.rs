@@ -1,4 +1,4 @@
-//! `chronik cluster give-up`: continues partitions whose records are lost with their brokers.
+//! `chronik cluster give-up`: brings offline partitions online without the records on their lost brokers.
 
 use std::io::Write;
 
@@ -12,32 +12,35 @@ use reqwest::Method;
 use super::admin::AdminOptions;
 use crate::cli::{Table, find_topic};
 
-/// The partitions in one request, whose body has a limit.
+/// The maximum number of partitions in one request, since the size of its body is limited.
 const PARTITIONS_MAX: usize = 200;
 
-/// What else is lost with a partition of an internal topic.
+/// The consequences of losing a partition of each internal topic.
 const INTERNAL_TOPIC_LOSSES: [(&str, &str); 3] = [
     (OFFSETS_TOPIC, "Some consumer groups lose their committed offsets."),
-    (SHARE_STATE_TOPIC, "Some share groups lose their progress, and begin as share.auto.offset.reset says."),
+    (
+        SHARE_STATE_TOPIC,
+        "Some share groups lose their progress, and restart according to share.auto.offset.reset.",
+    ),
     (
         TRANSACTIONS_TOPIC,
-        "Some open transactions will never end, and block read_committed. Use `kafka-transactions find-hanging` and `abort` afterwards.",
+        "Some open transactions will never end, and block read_committed consumers. Use `kafka-transactions find-hanging` and `abort` afterwards.",
     ),
 ];
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("which").args(["broker", "topic"]).required(true).multiple(true))]
 pub struct GiveUpArgs {
-    /// The offline partitions that have a replica on this broker
+    /// Select the offline partitions that have a replica on this broker
     #[arg(long, value_name = "ID")]
     broker: Option<i32>,
-    /// The offline partitions of this topic
+    /// Select the offline partitions of this topic
     #[arg(long, short)]
     topic: Option<String>,
-    /// Only this partition of the topic
+    /// Select only this partition of the topic
     #[arg(long, short, requires = "topic")]
     partition: Option<i32>,
-    /// Do it; otherwise, the partitions are only listed
+    /// Accept the loss of records and bring the partitions online; without this, they are only listed
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
@@ -60,10 +63,13 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
     };
     let all = topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (&topic.name, p)));
     let offline: Vec<(&String, &Partition)> = all.filter(|(_, p)| args.selects(p)).collect();
-    ensure!(!offline.is_empty(), "no such partition is offline, so there is nothing to give up");
+    ensure!(
+        !offline.is_empty(),
+        "none of the selected partitions is offline, so there is nothing to give up"
+    );
     let rows = offline.iter().map(|(topic, p)| {
         let lost = match p.replicas.iter().any(|id| cluster.brokers.contains_key(id)) {
-            true => "what the running replica lacks",
+            true => "the records that the running replica lacks",
             false => "all records that are not in a tier; their offsets are used again",
         };
         [topic.as_str().into(), p.index.into(), p.replicas.as_slice().into(), lost.into()]
@@ -77,7 +83,7 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
     if !args.accept_loss {
         return Ok(writeln!(
             out,
-            "\nNothing was changed. If the disks cannot come back, add --accept-loss."
+            "\nNothing was changed. If the disks are lost permanently, add --accept-loss."
         )?);
     }
     let server = args.admin.connect(client).await?;
@@ -94,10 +100,10 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
         for (name, why) in request.partitions.iter().zip(response.errors) {
             if let Some(why) = why {
                 refused += 1;
-                writeln!(out, "{}-{} is not given up: {why}", name.topic, name.partition)?;
+                writeln!(out, "Cannot give up {}-{}: {why}", name.topic, name.partition)?;
             }
         }
     }
-    ensure!(refused == 0, "{refused} of {} partitions are not given up", offline.len());
-    Ok(writeln!(out, "They have a leader again.")?)
+    ensure!(refused == 0, "{refused} of {} partitions could not be given up", offline.len());
+    Ok(writeln!(out, "The listed partitions have a leader again.")?)
 }

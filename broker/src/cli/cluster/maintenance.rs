@@ -1,5 +1,5 @@
 //! `chronik cluster drain`, `cordon` and `decommission`. The cluster does the work: a command that is interrupted can be run
-//! again, and goes on waiting.
+//! again, and resumes waiting.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -25,13 +25,13 @@ const RENEW_EVERY: Duration = Duration::from_secs(10);
 pub struct MaintenanceArgs {
     /// Id of the broker
     broker: i32,
-    /// Take it back
+    /// Undo or cancel the operation
     #[arg(long)]
     undo: bool,
     /// Only show what would happen
     #[arg(long)]
     dry_run: bool,
-    /// Return as soon as the cluster has begun
+    /// Return as soon as the operation has started, without waiting for it to complete
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -74,7 +74,7 @@ impl Job<'_> {
     fn preview(&self, progress: &Progress, out: &mut impl Write) -> Result<()> {
         let (id, name) = (self.args.broker, self.operation.name());
         if self.args.undo {
-            return Ok(writeln!(out, "Dry run: the {name} of broker {id} would be taken back.")?);
+            return Ok(writeln!(out, "Dry run: the {name} of broker {id} would be undone.")?);
         }
         print_partitions(&progress.pending, progress.pending_count, "WHAT HAPPENS", out)?;
         print_unavoidable(progress, out)?;
@@ -99,7 +99,7 @@ impl Job<'_> {
         let path = format!("{}?lease={}", self.path, self.lease);
         let mut progress: Progress = self.server.call(method, &path, Vec::new()).await?;
         if self.args.undo {
-            return Ok(writeln!(out, "The {name} of broker {id} is taken back.")?);
+            return Ok(writeln!(out, "The {name} of broker {id} is undone.")?);
         }
         if !progress.done {
             writeln!(out, "The {name} of broker {id} has begun: {}.", remaining_work(&progress))?;
@@ -111,7 +111,7 @@ impl Job<'_> {
         print_unavoidable(&progress, out)?;
         let next = match self.operation {
             Operation::Drain => {
-                format!("It stays so over restarts, until `chronik cluster drain {id} --undo`")
+                format!("It stays drained across restarts, until you run `chronik cluster drain {id} --undo`")
             }
             Operation::Cordon => "It gets no new replicas".to_owned(),
             Operation::Decommission => format!("Stop it, then run `chronik cluster unregister {id}`"),
@@ -128,7 +128,9 @@ impl Job<'_> {
             }
             match self.server.get::<Progress>(&self.path).await {
                 Ok(progress) if progress.done => return Ok(progress),
-                Ok(progress) if !progress.requested => bail!("the {} was taken back", self.operation.name()),
+                Ok(progress) if !progress.requested => {
+                    bail!("the {} was undone before it completed", self.operation.name())
+                }
                 Ok(progress) => {
                     let first = progress
                         .pending

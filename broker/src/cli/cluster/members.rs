@@ -32,16 +32,16 @@ pub async fn unregister(client: &mut Client, args: &MemberArgs, out: &mut impl W
     let replicas =
         topics.iter().flat_map(|topic| &topic.partitions).filter(|p| p.replicas.contains(&id)).count();
     if args.dry_run {
-        writeln!(out, "Dry run: broker {id} would be unregistered, and its disks refused from then on.")?;
+        writeln!(out, "Dry run: broker {id} would be unregistered, and its disks could not be used again.")?;
     } else {
         client.unregister_broker(id).await?;
-        writeln!(out, "Broker {id} is unregistered. Its disks are refused from now on.")?;
+        writeln!(out, "Broker {id} is unregistered. Its disks cannot be used again.")?;
     }
     if replicas > 0 {
         let replicas = count(replicas, "replica");
         writeln!(
             out,
-            "It still has {replicas}. Start a new broker {id}, or run `chronik cluster rebalance`."
+            "It is still assigned {replicas}. Start a new broker {id}, or run `chronik cluster rebalance`."
         )?;
     }
     Ok(())
@@ -97,7 +97,7 @@ pub async fn upgrade(client: &mut Client, dry_run: bool, out: &mut impl Write) -
     Ok(())
 }
 
-/// The topics that allow unclean elections, by a setting of their own or of the brokers.
+/// The topics that allow unclean elections, by a topic setting or a broker setting.
 async fn with_unclean_elections(client: &mut Client) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for topic in client.cluster(None).await?.topics {

@@ -1,4 +1,4 @@
-//! Commands that plan moves of replicas, show them, and carry them out: `chronik cluster rebalance` and `replicate`, and
+//! Commands that plan, show and execute reassignments: `chronik cluster rebalance` and `replicate`, and
 //! `chronik topics alter --replication-factor`.
 
 use std::cmp::Reverse;
@@ -14,18 +14,18 @@ use clap::Args;
 use super::reassignments::wait;
 use crate::cli::{Table, count, find_topic};
 
-/// The partitions that are listed before the others are only counted.
+/// The maximum number of partitions in a table. Further ones are only counted.
 pub const ROWS_MAX: usize = 20;
 
 #[derive(Debug, Args)]
 pub struct MoveOptions {
-    /// Bytes per second that each broker copies from now on, such as 50MiB (chronik.reassignment.bytes.per.second)
+    /// Limit reassignments to this many bytes per second and broker, such as 50MiB; stays set as chronik.reassignment.bytes.per.second
     #[arg(long, value_name = "RATE", value_parser = rate)]
     throttle: Option<u64>,
-    /// Only show the moves of replicas
+    /// Only show the planned reassignments
     #[arg(long)]
     dry_run: bool,
-    /// Return as soon as all moves have begun
+    /// Return as soon as all reassignments have started
     #[arg(long)]
     no_wait: bool,
 }
@@ -64,7 +64,7 @@ fn resized(current: &Placement, factor: usize, is_selected: impl Fn(&Placed) -> 
     })
 }
 
-/// Prints the largest moves, and what each broker has before and after all of them.
+/// Prints the largest moves, and each broker's numbers of replicas and leaderships before and after the plan.
 fn show(current: &Placement, plan: &Plan<'_>, sizes: &Sizes, out: &mut impl Write) -> Result<()> {
     let sized =
         plan.iter().map(|(p, target)| (sizes.to_copy(&p.topic, p.partition, &added(p, target)), p, target));
@@ -94,7 +94,7 @@ fn show(current: &Placement, plan: &Plan<'_>, sizes: &Sizes, out: &mut impl Writ
     Ok(writeln!(out, "\n{} to change, {bytes} to copy.", count(plan.len(), "partition"))?)
 }
 
-/// Shows a plan, and carries it out unless this is a dry run.
+/// Shows a plan, and executes it unless this is a dry run.
 async fn apply(
     current: &Placement,
     client: &mut Client,
@@ -109,7 +109,7 @@ async fn apply(
     if let Some(rate) = options.throttle {
         let name = Throttle::Reassignment.setting();
         client.alter_configs(&Resource::ClusterDefault, &[(name.to_owned(), Some(rate.to_string()))]).await?;
-        writeln!(out, "From now on, each broker copies at most {}/s ({name}).", readable(rate))?;
+        writeln!(out, "From now on, reassignments are limited to {}/s per broker ({name}).", readable(rate))?;
     }
     // All groups and transactions depend on the internal topics, which must not wait behind large ones.
     for (internal, which) in [(true, " of internal topics"), (false, "")] {
@@ -127,7 +127,7 @@ async fn apply(
     if options.no_wait {
         return Ok(writeln!(out, "`chronik cluster reassignments --wait` shows the progress.")?);
     }
-    // If this fails, the controller does it by itself within seconds.
+    // If this fails, the controller elects the preferred leaders within seconds.
     let _ = client.elect_preferred_leaders().await;
     Ok(writeln!(out, "Done.")?)
 }
@@ -141,7 +141,10 @@ async fn await_moves(client: &mut Client, moves: &[Move], out: &mut impl Write) 
         let has_arrived = targets
             .get(&(topic.clone(), partition))
             .is_none_or(|target| **target == Some(numbers(&replicas)));
-        ensure!(has_arrived, "the move of {topic}-{partition} was cancelled or changed meanwhile");
+        ensure!(
+            has_arrived,
+            "the reassignment of {topic}-{partition} was cancelled or changed before it completed"
+        );
     }
     Ok(())
 }
@@ -150,7 +153,7 @@ fn numbers(ids: &[BrokerId]) -> Vec<i32> {
     ids.iter().map(|id| id.0).collect()
 }
 
-/// The brokers of `target` that may have to copy the partition.
+/// The brokers of `target` that may have to replicate the whole partition.
 fn added(p: &Placed, target: &[BrokerId]) -> Vec<i32> {
     target.iter().filter(|id| p.is_moving || !p.replicas.contains(id)).map(|id| id.0).collect()
 }
@@ -196,7 +199,7 @@ pub async fn replicate(
     advise(client, &current, factor, out).await
 }
 
-/// Names the settings of a single broker that are wrong for a cluster. This is only advice, so silent brokers are left out.
+/// Warns of settings that suit a single broker, but not a cluster. This is only advice, so brokers that do not respond are skipped.
 async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &mut impl Write) -> Result<()> {
     const SEEDS: &str = "controller.quorum.bootstrap.servers";
     let mut reported = HashSet::new();
@@ -208,7 +211,7 @@ async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &m
         if lacks(SEEDS).await && lacks("chronik.placement.dir").await {
             writeln!(
                 out,
-                "Add the other brokers to {SEEDS} of broker {id}: with a new disk, it would found a second cluster."
+                "Add the other brokers to {SEEDS} of broker {id}: otherwise, it would create a second cluster if it started with an empty disk."
             )?;
         }
         for (name, usual) in [("default.replication.factor", factor), ("min.insync.replicas", factor - 1)] {
@@ -241,7 +244,7 @@ pub async fn rebalance(
         return apply(&current, client, &plan, options, out).await;
     }
     show(&current, &plan, &client.sizes().await?, out)?;
-    Ok(writeln!(out, "To carry this out: chronik cluster rebalance --execute")?)
+    Ok(writeln!(out, "To execute this plan: chronik cluster rebalance --execute")?)
 }
 
 #[cfg(test)]

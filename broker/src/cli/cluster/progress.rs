@@ -9,12 +9,12 @@ use chronik_client::readable;
 
 use crate::cli::count;
 
-/// How long a command goes on without an answer of the cluster, for example while a controller is elected.
+/// How long a command waits without a response from the cluster, for example while a controller is elected.
 const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The rate is that of this much of the recent past.
+/// The rate is averaged over this time.
 const WINDOW: Duration = Duration::from_secs(30);
 
-/// Paces a command's questions, and prints what is left: often at first, and less often the longer it takes.
+/// Paces a command's polling, and prints the remaining work: often at first, and less often the longer it takes.
 pub struct Meter {
     started: Instant,
     /// How many bytes were left, and when.
@@ -32,16 +32,16 @@ impl Meter {
         tokio::time::sleep(pause).await;
     }
 
-    /// A question has failed. Returns the error if the last answer was long ago.
+    /// Ignores a failed poll, unless the last response is older than [`NO_RESPONSE_TIMEOUT`].
     pub fn tolerate(&self, error: anyhow::Error) -> Result<()> {
         let answered = self.samples.back().map_or(Duration::ZERO, |(at, _)| *at);
         match self.started.elapsed() - answered < NO_RESPONSE_TIMEOUT {
             true => Ok(()),
-            false => Err(error.context("the cluster continues by itself, but its progress cannot be read")),
+            false => Err(error.context("cannot read the progress; the operation continues in the cluster")),
         }
     }
 
-    /// Notes what is left, and prints it if a line is due. `cause` is an example of what is waited for.
+    /// Records the remaining work, and prints it if a line is due. `cause` is one of the reasons for waiting.
     pub fn report(&mut self, partitions: usize, bytes: u64, cause: &str, out: &mut impl Write) -> Result<()> {
         let now = self.started.elapsed();
         let left = self.bytes_left(now, bytes);

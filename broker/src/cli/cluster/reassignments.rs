@@ -1,4 +1,4 @@
-//! `chronik cluster reassignments`: the moves of replicas that are in progress, whoever began them.
+//! `chronik cluster reassignments`: the reassignments that are in progress, whichever tool started them.
 
 use std::io::Write;
 
@@ -12,13 +12,13 @@ use crate::cli::{Table, count, is_refused};
 
 #[derive(Debug, Args)]
 pub struct ReassignmentsArgs {
-    /// Only those of this topic
+    /// Select only the reassignments of this topic
     #[arg(long, short)]
     topic: Option<String>,
-    /// Show their progress until they are complete
+    /// Show the progress until the reassignments are complete
     #[arg(long)]
     wait: bool,
-    /// Give the partitions their original replicas again
+    /// Cancel the reassignments; the partitions keep their original replicas
     #[arg(long)]
     cancel: bool,
     /// Only show what would be cancelled
@@ -59,7 +59,7 @@ pub async fn run(client: &mut Client, args: &ReassignmentsArgs, out: &mut impl W
         };
         match client.reassign(&Vec::from_iter(moving.into_iter().map(cancel))).await {
             Err(e) if is_refused(&e, ResponseError::NoReassignmentInProgress.code()) => {
-                writeln!(out, "Some were completed meanwhile. The others are cancelled.")?;
+                writeln!(out, "Some reassignments had already completed. The others are cancelled.")?;
             }
             Err(e) => return Err(e.into()),
             Ok(()) => writeln!(out, "Cancelled {counted}.")?,
@@ -84,7 +84,10 @@ pub async fn wait(
             Ok(moving) => {
                 let Some((largest, _)) = moving.iter().max_by_key(|(_, bytes)| bytes) else { return Ok(()) };
                 let target = largest.target().iter().map(i32::to_string).collect::<Vec<_>>().join(",");
-                let cause = format!("{}-{} is not in sync on {target} yet", largest.topic, largest.partition);
+                let cause = format!(
+                    "{}-{} is not yet in sync on all target replicas ({target})",
+                    largest.topic, largest.partition
+                );
                 meter.report(moving.len(), moving.iter().map(|(_, bytes)| bytes).sum(), &cause, out)?;
             }
             Err(e) => meter.tolerate(e.into())?,

@@ -1,4 +1,4 @@
-//! `chronik cluster recopy`: has a broker drop one replica and copy the leader's.
+//! `chronik cluster recopy`: resynchronizes one replica from its leader.
 
 use std::io::Write;
 
@@ -12,15 +12,19 @@ use super::admin::AdminOptions;
 use super::progress::Meter;
 use crate::cli::find_topic;
 
+/// Unlike other commands, this one cannot use the admin server of any broker.
+const ADMIN_HELP: &str = "Admin server of the broker given by --broker, with https:// if it uses TLS [default: its chronik.admin.listen]";
+
 #[derive(Debug, Args)]
+#[command(mut_arg("admin", |arg| arg.help(ADMIN_HELP)))]
 pub struct RecopyArgs {
-    /// The topic
+    /// Topic of the replica
     #[arg(long, short)]
     topic: String,
-    /// The partition
+    /// Partition of the replica
     #[arg(long, short)]
     partition: i32,
-    /// The broker whose replica is wrong
+    /// Broker whose replica is discarded and resynchronized
     #[arg(long, value_name = "ID")]
     broker: i32,
     #[command(flatten)]
@@ -35,11 +39,13 @@ pub async fn run(client: &mut Client, args: &RecopyArgs, out: &mut impl Write) -
     let server = admin.connect_to(client, *broker).await?;
     let path = format!("/v1/replicas/{topic}/{partition}/recopy");
     let mut state: Result<RecopyResponse> = Ok(server.call(Method::POST, &path, Vec::new()).await?);
-    writeln!(out, "Broker {broker} copies {topic}-{partition} anew.")?;
+    writeln!(out, "Broker {broker} is resynchronizing {topic}-{partition} from the leader.")?;
     let mut meter = Meter::new();
     loop {
         match state {
-            Ok(RecopyResponse { in_sync: true, .. }) => return Ok(writeln!(out, "It is in sync again.")?),
+            Ok(RecopyResponse { in_sync: true, .. }) => {
+                return Ok(writeln!(out, "The replica is in sync again.")?);
+            }
             Ok(RecopyResponse { log_end_offset, .. }) => {
                 meter.report(1, 0, &format!("broker {broker} is at offset {log_end_offset}"), out)?;
             }

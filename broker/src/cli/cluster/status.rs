@@ -1,4 +1,4 @@
-//! `chronik cluster status`: shows the state of a cluster at one look.
+//! `chronik cluster status`: shows the state of a cluster at a glance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -16,7 +16,7 @@ use crate::cli::Table;
 
 /// The status must not wait for an admin server behind a firewall.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// For this, it asks all other brokers.
+/// Longer than [`ADMIN_TIMEOUT`], because the admin server asks all other brokers for the state of the tier.
 const TIER_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub async fn run(client: &mut Client, admin: &AdminOptions, json: bool, out: &mut impl Write) -> Result<()> {
@@ -38,19 +38,19 @@ pub async fn run(client: &mut Client, admin: &AdminOptions, json: bool, out: &mu
     }
 }
 
-/// Partitions that are named before the others are only counted.
+/// The maximum number of names in a line. Further ones are only counted.
 const NAMED_MAX: usize = 5;
 
 struct Status {
     members: Members,
-    /// An error if there is no active controller, or it cannot be reached: the rest matters all the more then.
+    /// An error if there is no active controller, or it cannot be reached. The rest of the status is still shown then.
     quorum: Result<Quorum, ClientError>,
-    /// What Kafka's protocol does not say, if an admin server can be reached.
+    /// Details that Kafka's protocol does not provide; `None` if no admin server can be reached.
     details: Option<Cluster>,
-    /// By broker.
+    /// Each broker's report on the tier.
     tier: BTreeMap<i32, TierReport>,
     partitions: usize,
-    /// By leader.
+    /// The number of partitions that each broker leads.
     led: BTreeMap<i32, usize>,
     offline: Vec<(String, i32)>,
     under_replicated: Vec<(String, i32)>,
@@ -120,7 +120,7 @@ impl Status {
         self.details.as_ref()?.brokers.iter().find(|broker| broker.id == id)?.impairment.as_deref()
     }
 
-    /// All brokers, and controllers that are no brokers.
+    /// All brokers, and controllers that are not brokers.
     fn nodes(&self) -> Table<7> {
         let quorum = self.quorum.as_ref().map(|quorum| quorum.replicas.as_slice()).unwrap_or_default();
         let brokers = self.members.brokers.iter().map(|(broker, fenced)| {
@@ -146,7 +146,7 @@ impl Status {
         Table::new(["NODE", "ADDRESS", "RACK", "STATE", "LEADS", "QUORUM", "LAG"], rows)
     }
 
-    /// What is wrong with brokers and quorum, and what follows from it.
+    /// The problems of the brokers, the tier and the quorum, with their consequences.
     fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         let is_lost =
@@ -166,25 +166,26 @@ impl Status {
         }
         let Ok(quorum) = &self.quorum else {
             problems.push(
-                "without a controller, no topic can be changed, and no partition gets another leader: more than half of the brokers that vote must run and reach each other".to_owned(),
+                "without a controller, no topic can be changed, and no partition leader can be elected: a majority of the brokers that vote must be running and able to reach each other".to_owned(),
             );
             return problems;
         };
         let voters = quorum.replicas.iter().filter(|replica| replica.votes).count();
         let lost = quorum.replicas.iter().filter(|replica| replica.votes && is_lost(replica.id)).count();
         if lost > 0 && voters - lost <= voters / 2 + 1 {
-            problems.push("if another voter stops, there is no controller".to_owned());
+            problems.push("if another voter stops, the cluster has no active controller".to_owned());
         }
         problems
     }
 
-    /// Only an admin server names those that need all their replicas in sync: asking for each topic's settings would be slow.
+    /// The topics that would not survive the loss of a broker. Those that need all their replicas in sync are known only from an
+    /// admin server, since reading each topic's settings would be slow.
     fn topics_at_risk(&self) -> Vec<String> {
         let named = self.details.iter().flat_map(|cluster| &cluster.topics_at_risk);
         named.chain(&self.unreplicated).cloned().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// What would not survive the loss of one broker, even if all of them run.
+    /// The reasons why the cluster would not survive the loss of one broker, even if all brokers are running now.
     fn risks(&self) -> Vec<String> {
         if self.members.brokers.len() == 1 {
             return vec!["there is only one broker".to_owned()];
@@ -200,13 +201,13 @@ impl Status {
         if self.quorum.as_ref().is_ok_and(|it| it.replicas.iter().filter(|replica| replica.votes).count() < 3)
         {
             risks.push(
-                "fewer than three brokers vote: without one of them, there is no controller".to_owned(),
+                "fewer than three brokers vote in the metadata quorum: if one of them stops, the cluster has no active controller".to_owned(),
             );
         }
         risks
     }
 
-    /// The number of these partitions, and the first of them.
+    /// The number of partitions that wait for the tier's store, and the names of the first few.
     fn waiting_for_tier(&self) -> (usize, Vec<&str>) {
         let names = self.tier.values().flat_map(|tier| &tier.waiting).take(NAMED_MAX).map(String::as_str);
         (self.tier.values().map(|tier| tier.waiting_partitions).sum(), names.collect())
@@ -281,7 +282,7 @@ impl Status {
     }
 }
 
-/// Without the server's message: Kafka's is about any partition, not about the quorum.
+/// Describes an error without the server's message, which in Kafka speaks of a partition instead of the quorum.
 fn short(error: &ClientError) -> String {
     match error {
         ClientError::Refused(refusal) => error_name(refusal.code),
@@ -304,7 +305,7 @@ async fn min_isr(client: &mut Client, topic: &Topic) -> Result<usize, ClientErro
     Ok(found.first().and_then(|found| found.entry.value.as_deref()?.parse().ok()).unwrap_or(1))
 }
 
-/// `a-0, a-1 and 7 more`
+/// Lists the first names, as in `a-0, a-1 and 7 more`.
 fn first_few(names: &[String]) -> String {
     let named = names[..names.len().min(NAMED_MAX)].join(", ");
     match names.len().saturating_sub(NAMED_MAX) {
@@ -376,7 +377,7 @@ Partitions  10
             1 offline: t-1
             9 under-replicated: t-1, t-2, t-3, t-4, t-5 and 4 more
             1 below min.insync.replicas: t-1
-At risk     fewer than three brokers vote: without one of them, there is no controller
+At risk     fewer than three brokers vote in the metadata quorum: if one of them stops, the cluster has no active controller
 Problems    broker 3 has stopped, or cannot be reached
 
 NODE  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
@@ -413,7 +414,10 @@ NODE  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
         let replica =
             |id| QuorumReplica { id, directory: uuid::Uuid::nil(), votes: true, lag: Some(0), address: None };
         status.quorum = Ok(Quorum { leader: 2, committed: 5, replicas: [1, 2, 3].map(replica).into() });
-        assert_eq!(status.problems().last().unwrap(), "if another voter stops, there is no controller");
+        assert_eq!(
+            status.problems().last().unwrap(),
+            "if another voter stops, the cluster has no active controller"
+        );
         status.quorum = Ok(Quorum { leader: 2, committed: 5, replicas: [1, 2, 3, 4, 5].map(replica).into() });
         assert_eq!(status.problems().len(), 1);
     }

@@ -20,7 +20,7 @@ use self::compare::{Cleanup, Difference, Pair};
 use self::reader::Replicas;
 use crate::cli::{count, find_topic};
 
-/// The most that one fetch asks for.
+/// The maximum size of one fetch.
 const FETCH_BYTES: u64 = 1 << 20;
 /// How many keys of a compacted partition are compared in one pass, in about 100 MiB.
 const KEYS_MAX: usize = 900_000;
@@ -37,7 +37,7 @@ pub struct VerifyArgs {
     /// Read at most this many bytes a second, from all brokers together
     #[arg(long, value_name = "BYTES", default_value_t = 50 << 20, value_parser = clap::value_parser!(u64).range(1024..))]
     throttle: u64,
-    /// How long to wait for a replica that does not answer or is behind
+    /// How long to wait for a replica that does not respond or is behind
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     wait: u32,
 }
@@ -69,7 +69,7 @@ impl<W: Write> Replicas for Source<'_, W> {
         self.read_bytes += bytes;
         if began >= self.next_line {
             self.next_line = began + PROGRESS_EVERY;
-            // If the output is closed, the last line fails, too.
+            // A closed output is reported when the summary is printed.
             let _ = writeln!(
                 self.out,
                 "{} of {} done, {} read; {}-{} at offset {offset} of {}",
@@ -128,7 +128,7 @@ pub async fn run(client: &mut Client, args: &VerifyArgs, out: &mut impl Write) -
     findings.conclude(source.read_bytes, source.out)
 }
 
-/// Numbers of partitions.
+/// The number of partitions with each result.
 #[derive(Default)]
 struct Findings {
     equal: usize,
@@ -177,7 +177,10 @@ async fn verify_topic(
                 }
                 Ok(Some(_)) => {
                     is_unverified = true;
-                    writeln!(source.out, "{name}: not verified: the topic was created again meanwhile")?;
+                    writeln!(
+                        source.out,
+                        "{name}: not verified: the topic was deleted and recreated during the comparison"
+                    )?;
                 }
                 Err(error) => {
                     is_unverified = true;
@@ -231,7 +234,7 @@ impl Findings {
         let unverified = format!("{} could not be verified", count(self.unverified, "partition"));
         if self.different > 0 {
             bail!(
-                "the replicas of {} differ{}. Decide which one is right, and copy the others anew: \
+                "the replicas of {} differ{}. Decide which replica is correct, and resynchronize the others: \
                  `chronik cluster recopy --topic TOPIC --partition PARTITION --broker ID`",
                 count(self.different, "partition"),
                 if self.unverified > 0 { format!(", and {unverified}") } else { String::new() }

@@ -1,4 +1,4 @@
-//! `chronik consume --share-group`
+//! `chronik consume --share-group`: prints and accepts records as a member of a share group.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ pub(super) async fn consume(
         result = work(client, &mut member, args, (format, out), &mut shown) => result,
         () = signals.any() => Ok(()),
     };
-    // Otherwise its partitions would get no other member until its session ends.
+    // Without leaving, the member's partitions would get no other member until its session expires.
     let left = member.leave(client).await;
     result?;
     left?;

@@ -12,13 +12,13 @@ use chronik_client::Connection;
 use chronik_server::config::Config;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The file by which a broker is asked to start again. It is removed when that is ready, or gets the reason why it is not.
+/// The file that requests a broker's restart. It is removed when the broker is ready; if the start fails, it gets the reason.
 pub(super) const RESTART: &str = "restart";
 const PID: &str = "pid";
 const LOG: &str = "log";
-/// Lines of a log that a message ends with.
+/// The number of log lines in the message about a failed start.
 const LOG_LINES_SHOWN: usize = 10;
-/// A broker answers as soon as it is ready.
+/// Short, because a broker responds at once when it is ready.
 const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,19 +32,19 @@ enum State {
 
 /// What has happened to a broker.
 pub(super) enum Change {
-    /// It ended before it was ready.
+    /// The broker exited before it was ready.
     Failed(String),
-    /// It ended after it was ready.
+    /// The broker exited after it was ready.
     Ended(String),
-    /// It is to be started.
+    /// The broker is down, and its restart was requested.
     StartRequested,
 }
 
 pub(super) struct Member {
     pub id: u16,
-    /// Its address for clients.
+    /// The address that the broker advertises to clients.
     pub advertised: String,
-    /// Where it accepts clients.
+    /// The address to which its client listener is bound.
     pub bound: String,
     dir: PathBuf,
     program: PathBuf,
@@ -73,7 +73,7 @@ impl Member {
         self.state == State::Ready
     }
 
-    /// Starts its process, in a group of its own: Ctrl-C is for the command that runs all brokers.
+    /// Starts the broker in its own process group, so that Ctrl-C reaches only the command that runs all brokers.
     pub fn start(&mut self, settings: &[String]) -> Result<()> {
         let path = self.dir.join(LOG);
         let log = OpenOptions::new().create(true).append(true).open(&path);
@@ -93,7 +93,7 @@ impl Member {
         Ok(())
     }
 
-    /// Looks what has happened since the last call.
+    /// Returns the change since the last call, if any.
     pub async fn watch(&mut self) -> Result<Option<Change>> {
         let before = self.state;
         if let Some(status) = self.exit_status()? {
@@ -128,7 +128,7 @@ impl Member {
         Ok(None)
     }
 
-    /// The status of its process, once, when that has ended.
+    /// The exit status of the broker's process. It is returned only once.
     fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
         let Some(process) = &mut self.process else { return Ok(None) };
         let status = process.try_wait()?;
@@ -147,7 +147,7 @@ impl Member {
         std::fs::metadata(self.dir.join(RESTART)).is_ok_and(|request| request.len() == 0)
     }
 
-    /// Stops it as a user would, also if it is suspended.
+    /// Sends SIGTERM, and SIGCONT in case the broker is suspended.
     pub fn terminate(&self) {
         for signal in [Signal::TERM, Signal::CONT] {
             if let Some(process) = &self.process {
@@ -163,7 +163,7 @@ impl Member {
         }
     }
 
-    /// The signal that ended it, or what it said at last.
+    /// The signal that ended the broker, or its exit status and last log line.
     fn exit_reason(&self, status: ExitStatus) -> String {
         match status.signal() {
             Some(_) => status.to_string(),
@@ -179,7 +179,7 @@ impl Member {
 }
 
 fn end_of(log: &Path, start: u64, lines: usize) -> std::io::Result<String> {
-    /// More than this is not read.
+    /// The maximum number of bytes that are read.
     const BYTES_MAX: u64 = 64 << 10;
     let mut file = File::open(log)?;
     let from = file.metadata()?.len().saturating_sub(BYTES_MAX).max(start);

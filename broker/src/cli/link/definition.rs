@@ -11,25 +11,25 @@ pub struct Definition {
     /// Brokers of the cluster to copy from; separate several with commas
     #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::with_ports)]
     source: Option<String>,
-    /// Client properties for the source, with security.protocol, ssl.* and sasl.* keys. Every broker reads this path itself
+    /// Client properties file for the source, with security.protocol, ssl.* and sasl.* keys; must exist at this path on every broker
     #[arg(long, value_name = "FILE", value_parser = |path: &str| anyhow::Ok(PathBuf::from(path)))]
     source_config: Option<PathBuf>,
     /// The topics to copy, as a regular expression for the whole name; '.*' for all
     #[arg(long, value_name = "REGEX")]
     topics: Option<String>,
-    /// Except these topics
+    /// Do not copy these topics
     #[arg(long, value_name = "REGEX")]
     exclude_topics: Option<String>,
     /// The groups whose offsets are copied; '' for none [default: all]
     #[arg(long, value_name = "REGEX")]
     groups: Option<String>,
-    /// Except these groups
+    /// Do not copy the offsets of these groups
     #[arg(long, value_name = "REGEX")]
     exclude_groups: Option<String>,
-    /// The settings of topics that are copied [default: all that do not depend on the cluster]
+    /// The topic settings to copy [default: all that do not depend on the cluster]
     #[arg(long, value_name = "REGEX")]
     settings: Option<String>,
-    /// Except these settings. Without retention.ms, only this cluster's retention deletes records
+    /// Do not copy these settings. If retention.ms is not copied, only this cluster's retention deletes records
     #[arg(long, value_name = "REGEX")]
     exclude_settings: Option<String>,
     /// Copy the ACLs of these principals, such as 'User:.*' [default: none]
@@ -41,19 +41,19 @@ pub struct Definition {
     /// Bytes per second that each broker may fetch; 0 for no limit
     #[arg(long, value_name = "BYTES")]
     throttle: Option<u64>,
-    /// Replicas of new topics [default: that of this cluster]
+    /// Replication factor of new linked topics [default: this cluster's default]
     #[arg(long, value_name = "COUNT")]
     replication_factor: Option<i16>,
     /// If the source deletes records before they are copied, continue with a warning instead of stopping
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     skip_deleted: Option<bool>,
-    /// Only show what would be copied, how much it is, and what would be left out
+    /// Only show what would be copied, its size, and what would be left out
     #[arg(long)]
     pub dry_run: bool,
 }
 
 impl Definition {
-    /// `spec` with the options that were given.
+    /// Returns `spec` with the given options applied.
     pub fn apply(&self, mut spec: LinkSpec) -> Result<LinkSpec> {
         for (field, option) in [
             (&mut spec.source, &self.source),

@@ -1,4 +1,4 @@
-//! `chronik link promote`
+//! `chronik link promote`: starts a promotion, shows its progress, and cancels it on Ctrl-C or a timeout.
 
 use std::io::{IsTerminal, Write};
 
@@ -18,15 +18,15 @@ use crate::cli::cluster::progress::duration;
 use crate::cli::count;
 
 const POLL: Duration = Duration::from_millis(100);
-/// Between lines of progress that do not go to a terminal.
+/// The minimum interval between two progress lines.
 const LINE_EVERY: Duration = Duration::from_secs(2);
-/// How long the command continues without an answer of the cluster.
+/// How long the command continues without a response from the cluster.
 const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const BAR_WIDTH: u64 = 20;
 
 #[derive(Debug, Args)]
 pub struct Options {
-    /// For a source that is lost: promote at once, without what was not copied, and abort open transactions
+    /// If the source is lost: promote at once, without the records that were not copied yet, and abort open transactions
     #[arg(long)]
     force: bool,
     /// Cancel the promotion if it is not complete after this time [default: wait]
@@ -74,7 +74,7 @@ pub async fn run(
     }
     progress.end(out)?;
     let topics = selected(&status, &filter);
-    // It may have been completed just before it was to be cancelled.
+    // The promotion may have completed just before the cancellation.
     if topics.iter().any(|topic| topic.state != State::Promoted) {
         if is_over {
             reasons.extend(status.all_problems());
@@ -127,7 +127,7 @@ async fn wait(
         match link.status().await {
             Ok(next) => (*status, answered) = (next, Instant::now()),
             Err(e) if answered.elapsed() > NO_RESPONSE_TIMEOUT => return Err(e),
-            // That broker may have stopped.
+            // The admin server's broker may have stopped, so look for another one.
             Err(_) => connect(&link.target.cluster).await.into_iter().for_each(|admin| link.admin = admin),
         }
     }
@@ -141,7 +141,7 @@ async fn cancel(link: &LinkClient, selection: &Selection) -> Result<LinkStatus> 
     if status.state != State::Promoting && status.topics.iter().all(|topic| topic.state != State::Promoting) {
         return Ok(status);
     }
-    // Below feature level 11, only this cancels. It is refused once the link is promoted.
+    // Below feature level 11, only `/resume` cancels a promotion. It is refused once the link is promoted.
     match link.call(Method::POST, "/resume", selection).await {
         Err(e) => link.status().await.ok().filter(|status| status.state == State::Promoted).ok_or(e),
         resumed => resumed,
@@ -158,9 +158,9 @@ fn report_losses(before: &LinkStatus, filter: &Regex, out: &mut impl Write) -> R
     let time = duration(lag.ms.div_ceil(1000));
     writeln!(
         out,
-        "What the source got in the last {time} may be missing, also parts of transactions. Consumers may read records again. \
+        "Records written to the source in the last {time} may be missing, including parts of transactions. Consumers may read records again. \
          Applications that write results to these topics may have offsets beyond the copied results: \
-         move them back by that time with `chronik groups reset-offsets`."
+         move these offsets back by that time with `chronik groups reset-offsets`."
     )?;
     before.all_problems().try_for_each(|problem| writeln!(out, "Before the promotion: {problem}"))?;
     for (what, of) in [

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::cli::cluster::progress::duration;
 use crate::cli::{Table, count};
 
-/// Records, bytes and time. Nothing is known of a source that has not answered.
+/// The lag in records, bytes and time. Records and bytes are unknown if the source has not reported all partitions.
 fn cells(state: State, lag: &Lag) -> [Value; 3] {
     let time = duration(lag.ms / 1000).into();
     match state {
@@ -88,7 +88,7 @@ pub fn preview(preview: &Preview, out: &mut impl Write) -> Result<()> {
     )?;
     let size = copied().map(|topic| topic.bytes).sum::<Option<u64>>();
     let size = size.map_or(
-        "size unknown: that needs Describe on the cluster, and records outside the source's tier".to_owned(),
+        "size unknown: it requires the Describe permission on the source cluster, and records outside the source's tier".to_owned(),
         |bytes| format!("{} for each replica", readable(bytes)),
     );
     writeln!(

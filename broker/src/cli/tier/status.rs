@@ -1,4 +1,4 @@
-//! `chronik tier status`
+//! `chronik tier status`: the upload lag, the recovery point, and the tiered and deleted topics of a running cluster.
 
 use std::io::Write;
 

@@ -20,7 +20,7 @@ use crate::cli::{Table, note, time};
 /// The settings `chronik.tier.*`, from the same sources as a broker's.
 #[derive(Debug, Args)]
 pub struct StoreOptions {
-    /// The store, as in chronik.tier.url
+    /// URL of the object store, as in chronik.tier.url
     #[arg(long)]
     url: Option<String>,
     /// Configuration file of a broker, from which chronik.tier.url and the other keys of the store are taken
@@ -50,7 +50,7 @@ impl StoreOptions {
 pub struct BackupOptions {
     /// Id of the cluster, as `chronik tier clusters` shows it
     cluster: String,
-    /// Use the backup that chronik.restore.at would, such as 2026-11-23T15:04:05Z or '2h ago', instead of the newest
+    /// Use the backup that chronik.restore.at selects for this time, such as 2026-11-23T15:04:05Z or '2h ago' [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     at: Option<i64>,
     #[command(flatten)]
@@ -96,7 +96,7 @@ pub fn list_topics(backup: &Backup, json: bool, out: &mut impl Write) -> Result<
     }
     Table::new(["TOPIC", "RECOVERY POINT", "PARTITIONS", "OFFSETS", "SIZE"], rows).list(
         json,
-        "It has no topics.",
+        "The backup has no topics.",
         out,
     )
 }

@@ -1,4 +1,4 @@
-//! `chronik tier verify`: reads all that a restore of a cluster could need.
+//! `chronik tier verify`: reads every object that a restore of a cluster could need.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ pub async fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<()> {
 }
 
 impl<W: Write> Verifier<'_, W> {
-    /// Fails only if the store does.
+    /// Reports missing and damaged objects. Other errors of the store end the verification.
     async fn check_partition(&mut self, name: &str, dir: &Directory, state: &TierState) -> Result<()> {
         let Some(head) = &state.head else { return Ok(()) };
         let (reader, is_quick, mut next) = (&self.reader.clone(), self.is_quick, state.start);
@@ -101,7 +101,7 @@ impl<W: Write> Verifier<'_, W> {
                 self.problems += 1;
                 writeln!(
                     self.out,
-                    "{name}, offsets {next} to {}: no object has them",
+                    "{name}, offsets {next} to {}: no object contains these offsets",
                     entry.extent.base - 1
                 )?;
             }

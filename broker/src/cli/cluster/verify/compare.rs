@@ -1,5 +1,5 @@
 //! Compares two replicas of a partition that is in use. They are never read at the same moment, and each compacts and applies
-//! retention by itself, so only what neither time nor cleaning explains is a difference.
+//! retention by itself, so a difference counts only if timing, compaction and retention cannot explain it.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use chronik_storage::clock::now_ms;
 use super::keys::Keys;
 use super::reader::{Bounds, Entry, Kind, Reader, Replicas, Retry, bounds};
 
-/// By how much a broker's clock may be ahead of this one when it applies retention.
+/// By how much a broker's clock may be ahead of this machine's when it applies retention.
 const CLOCK_ERROR_MS: i64 = 60_000;
 /// How much of a key is shown.
 const KEY_BYTES_SHOWN: usize = 64;
 
-/// What a replica may remove by itself.
+/// The topic's compaction and retention, by which each replica removes records independently.
 #[derive(Clone, Copy, Default)]
 pub struct Cleanup {
     pub is_compacted: bool,
@@ -42,7 +42,7 @@ pub struct Pair {
 struct Common {
     start: i64,
     stable: i64,
-    /// Bounds that did not become the same. Their records can be compared nevertheless.
+    /// A log start or last stable offset that still differs after waiting. The records can be compared nevertheless.
     difference: Option<Difference>,
 }
 
@@ -77,7 +77,7 @@ impl Pair {
         Ok([bounds(replicas, first, self.wait).await?, bounds(replicas, second, self.wait).await?])
     }
 
-    /// Waits until each replica has come as far as the other one was at first.
+    /// Waits until each replica has reached the offsets that the other one had at the start.
     async fn common(&self, replicas: &mut impl Replicas) -> Result<Common> {
         let [a, b] = self.bounds(replicas).await?;
         let goal =
@@ -183,7 +183,7 @@ impl Pair {
             .map(|(name, _)| format!("the records have different {name}"))
     }
 
-    /// A replica rightly lacks a value if the key has a newer record. The other replica then has that record, too, or it has
+    /// A replica may lack a value if the key has a newer record. The other replica then has that record, too, or it has
     /// removed both by now. So the value is a difference if the log has nothing newer, and it is still there afterwards.
     async fn last_values(
         &self,

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use super::reader::{Entry, Kind};
 
-/// In place of an offset, for a key without a value.
+/// Stands for the offset of a key that has no value.
 const NONE: i64 = -1;
 
 /// The keys whose hash ends with the lowest `bits` bits of `value`.
@@ -21,7 +21,7 @@ impl Subset {
     }
 }
 
-/// If the keys do not fit, half of them are left to another pass over the partition.
+/// The keys of the current pass over the partition. If they exceed the limit, half of them are left to another pass.
 pub struct Keys {
     hashers: [RandomState; 2],
     /// By the hash of a key, the offset of its last value in each replica.
@@ -43,7 +43,7 @@ impl Keys {
             .filter(|hash| self.subset.contains(hash[0]))
     }
 
-    /// Notes the next entry of the replica 0 or 1.
+    /// Records the next entry of a replica. `side` is 0 or 1.
     pub fn put(&mut self, side: usize, entry: &Entry) {
         let Some(hash) = self.hash(entry) else { return };
         let offset = if entry.record.value.is_some() { entry.record.offset } else { NONE };
@@ -77,7 +77,7 @@ impl Keys {
         values
     }
 
-    /// Turns to the keys of the next pass, if one is needed.
+    /// Selects the keys of the next pass. Returns false if no pass is left.
     pub fn next_pass(&mut self) -> bool {
         self.later.pop().map(|subset| self.subset = subset).is_some()
     }

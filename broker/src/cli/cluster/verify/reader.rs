@@ -1,4 +1,4 @@
-//! Reads the records of one replica in order, while its log start moves and its broker comes and goes.
+//! Reads the records of one replica in order, while its log start moves and its broker may restart.
 
 use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -55,7 +55,7 @@ impl Retry {
         Retry(Instant::now() + wait)
     }
 
-    /// Pauses before the next attempt. Returns false if there is none.
+    /// Pauses before the next attempt. Returns false if the time is up.
     pub async fn pause(&self, replicas: &mut impl Replicas) -> bool {
         if Instant::now() >= self.0 {
             return false;
@@ -97,7 +97,7 @@ pub struct Reader {
     /// The next offset to decode, and the one at which reading stops.
     position: i64,
     pub end: i64,
-    /// The highest log start that it has met: records below may have been deleted before they were read.
+    /// The highest log start seen so far: records below may have been deleted before they were read.
     pub start: i64,
     batches: VecDeque<Batch>,
     entries: VecDeque<Entry>,
@@ -128,7 +128,7 @@ impl Reader {
         self.entries.pop_front_if(|entry| entry.record.offset == offset)
     }
 
-    /// Tells aborted records from others in the way of Kafka's consumers.
+    /// Decodes a batch, and recognises aborted records as Kafka's consumers do.
     fn decode(&mut self, batch: &Batch) -> Result<()> {
         let begun = self.aborted.extract_if(.., |(_, first)| *first < batch.next_offset);
         self.aborting.extend(begun.map(|(producer, _)| producer));
@@ -150,7 +150,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Gets more batches, or moves the position past what does not exist.
+    /// Gets more batches, or moves the position past offsets that no longer exist.
     async fn fetch(&mut self, replicas: &mut impl Replicas) -> Result<()> {
         let (retry, broker, position) = (Retry::new(self.wait), self.broker, self.position);
         loop {
