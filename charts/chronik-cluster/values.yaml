@@ -12,7 +12,7 @@ image:
   tag: dev
   # -- Image digest (`sha256:…`). Takes precedence over the tag.
   digest: ""
-  # -- Image pull policy: Always, IfNotPresent or Never. Default: that of Kubernetes.
+  # -- Image pull policy: Always, IfNotPresent or Never. Default: Kubernetes' default.
   pullPolicy: ""
 # -- Image pull secrets, in the release namespace, as `- name: SECRET`.
 imagePullSecrets: []
@@ -22,10 +22,10 @@ pool:
   name: main
   # -- Broker id of the first broker in the pool. Immutable.
   firstBrokerId: 0
-  # -- Number of brokers. New ones get their share of the partitions. With a smaller number, those with the highest ids
-  # hand theirs over, and their volumes are deleted.
+  # -- Number of brokers. New brokers get their share of the partitions. With a smaller number, the brokers with the highest ids
+  # are decommissioned, and their volumes are deleted.
   replicas: 1
-  # -- `broker` (they hold partitions), `controller` (they may vote in the metadata quorum). Default: both. Immutable.
+  # -- Roles of the pool's brokers: `broker` (hold partitions), `controller` (may vote in the metadata quorum). Default: both. Immutable.
   roles: []
   # -- Resource requests and limits of a broker.
   resources:
@@ -59,8 +59,8 @@ pool:
 storage:
   # -- StorageClass of the volumes. Default: the default StorageClass. Immutable once the volumes exist.
   storageClassName: ""
-  # -- Size of a broker's volume. Can be increased if the StorageClass allows volume expansion. Can be lowered only if the
-  # volumes have not reached it.
+  # -- Size of a broker's volume. Can be increased if the StorageClass allows volume expansion. Can be lowered only while the
+  # volumes have not been expanded to this size.
   size: 10Gi
   # -- `labels` and `annotations` of the PersistentVolumeClaims.
   claimMetadata: {}
@@ -71,7 +71,7 @@ storage:
     storageClassName: ""
     # -- Size of the WAL volume.
     size: 2Gi
-    # -- `labels` and `annotations` of its PersistentVolumeClaims.
+    # -- `labels` and `annotations` of the WAL volume's PersistentVolumeClaims.
     claimMetadata: {}
 
 # -- More pools, by name. Fields are those of the ChronikCluster's `spec.pools`; `firstBrokerId` and `storage.size` are
@@ -80,7 +80,7 @@ extraPools: {}
 
 # -- The node label whose value is a broker's rack. Default: `topology.kubernetes.io/zone`.
 rackLabel: ""
-# -- Log level of the brokers, optionally followed by those of modules (`warn,MODULE=debug`). Default: `info`.
+# -- Log level of the brokers, optionally followed by levels for single modules (`warn,MODULE=debug`). Default: `info`.
 logLevel: ""
 # -- Annotations for the brokers' ServiceAccount.
 serviceAccountAnnotations: {}
@@ -110,19 +110,19 @@ listeners:
   - name: internal
     port: 9092
     type: internal
-# -- Switches ACLs on unless it is empty: `{type: acl, superUsers: ["User:admin"]}`.
+# -- Enables ACLs if not empty: `{type: acl, superUsers: ["User:admin"]}`.
 authorization: {}
-# -- The certificates that the operator issues: `validityDays`, `keyOverlapSeconds`.
+# -- Settings of the certificates that the operator issues: `validityDays`, `keyOverlapSeconds`.
 certificates: {}
 
-# -- An object store for older records and backups, unless it is empty: `{url: "s3://bucket/prefix", secretName: keys, allTopics: true}`.
-# Also `identity`, `endpoint`, `region`, `pathStyle`, `azureAccount`, `caSecretName`.
+# -- Enables the tier, an object store for older records and backups, if not empty: `{url: "s3://bucket/prefix", secretName: keys, allTopics: true}`.
+# Further fields: `identity`, `endpoint`, `region`, `pathStyle`, `azureAccount`, `caSecretName`.
 tier: {}
 # -- The id of a cluster in the tier, from which this one is restored when it is installed.
 restoreFrom: ""
 # -- Restores the newest backup at or before this time, such as `2026-11-23T15:04:05Z`.
 restoreAt: ""
-# -- If this release was already restored from that id: restore its `Newest` successor, or the `Exact` id.
+# -- If this release was already restored from `restoreFrom`: whether to restore the `Newest` successor of that cluster, or the `Exact` id.
 restoreChoice: ""
 
 # -- Broker settings, Kafka's and Chronik's own. Live settings are applied without a restart, all others
@@ -135,8 +135,8 @@ rollout:
   # -- When running brokers may be restarted for a change, in UTC: `- {days: [Sat, Sun], start: "22:00", end: "04:00"}`.
   # Default: at any time.
   maintenanceWindows: []
-# -- What happens to a broker whose volumes were on a lost node: `replace` them (default: true), `after` this time (`10m`),
-# and also those of a cluster's only broker (`allowUnreplicatedLoss`: false).
+# -- What happens to a broker whose volumes were on a lost node: whether to `replace` the volumes (default: true), `after` what time (`10m`),
+# and whether also for a cluster's only broker (`allowUnreplicatedLoss`: false).
 onNodeLost: {}
 disruptionBudget:
   # -- Create a PodDisruptionBudget. Without it, node drains evict brokers even if that makes partitions unavailable.
@@ -169,7 +169,7 @@ test:
   # -- Image of the test pods. Default: `image` of this chart or, if not set, `localhost/chronik-broker:dev`.
   image: ""
   # -- A Secret with a `client.properties` for the first internal listener, such as a ChronikUser's. Its user must be allowed
-  # everything on topics. Without it, there is no test if that listener is secured or ACLs are on.
+  # all operations on topics. Without this Secret, there is no test if that listener is secured or ACLs are on.
   userSecret: ""
   # -- Seconds during which the test writes records.
   seconds: 3

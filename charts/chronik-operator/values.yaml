@@ -27,8 +27,8 @@ brokerImage:
 
 # -- Namespaces that the operator watches. Empty: all namespaces. If set, the operator gets Roles in those namespaces
 # (which must exist). Its cluster-wide permissions are then limited to reading nodes, storage classes, namespaces, its
-# own CRDs and ChronikClusters, and to updating ChronikTopics, ChronikUsers and ChronikLinks, so that it can remove their finalizers when a namespace
-# is deleted, and the status of ChronikClusters.
+# own CRDs and ChronikClusters, to updating the status of ChronikClusters, and to updating ChronikTopics, ChronikUsers and
+# ChronikLinks, so that it can remove their finalizers when a namespace is deleted.
 watchNamespaces: []
 # -- DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local

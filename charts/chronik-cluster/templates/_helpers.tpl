@@ -73,7 +73,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- printf "%s-bootstrap:%s" (include "chronik-cluster.name" .) (include "chronik-cluster.port" .) }}
 {{- end }}
 
-{{/* Not empty if `helm test` is enabled and can get in. */}}
+{{/* Not empty if `helm test` is enabled, and needs no credentials or has them. */}}
 {{- define "chronik-cluster.hasTest" -}}
 {{- range .Values.listeners }}
 {{- if and $.Values.test.enabled (eq (int .port) (int (include "chronik-cluster.port" $))) }}

@@ -78,7 +78,7 @@ spec:
             severity: warning
           annotations:
             summary: The Chronik operator replaced more than three failing pods within an hour.
-            description: The Events of the ChronikClusters name the pods.
+            description: The Events of the ChronikClusters name the replaced pods. See `kubectl describe chronikclusters -A`.
     - name: chronik-broker
       rules:
         # Every broker reports the partitions of the whole cluster, hence `max`.
@@ -89,7 +89,7 @@ spec:
             severity: critical
           annotations:
             summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.broker_cluster }}" }} have no leader."
-            description: They can be neither read nor written. `kubectl chronik status` shows which brokers are down, and why.
+            description: These offline partitions can be neither read nor written. `kubectl chronik status` shows which brokers are down, and why.
         - alert: ChronikPartitionsUnderMinIsr
           expr: max by (namespace, broker_cluster) (chronik_partitions_under_min_isr) > 0
           for: 2m
@@ -97,15 +97,15 @@ spec:
             severity: critical
           annotations:
             summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.broker_cluster }}" }} have fewer in-sync replicas than min.insync.replicas."
-            description: Producers with acks=all are refused. `kubectl chronik status` shows which brokers are down, and why.
+            description: Produce requests with acks=all are rejected. `kubectl chronik status` shows which brokers are down, and why.
         - alert: ChronikPartitionsUnderReplicated
           expr: max by (namespace, broker_cluster) (chronik_partitions_under_replicated) > 0
           for: 15m
           labels:
             severity: warning
           annotations:
-            summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.broker_cluster }}" }} have replicas that are not in sync."
-            description: A broker is down, too slow, or still copying its replicas. See `kubectl chronik status`.
+            summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.broker_cluster }}" }} are under-replicated."
+            description: Some replicas are not in sync, because a broker is down, too slow, or still catching up. See `kubectl chronik status`.
         - alert: ChronikPartitionsAtRisk
           expr: max by (namespace, broker_cluster) (chronik_partitions_at_risk) > 0
           for: 30m
@@ -113,7 +113,7 @@ spec:
             severity: warning
           annotations:
             summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} would not survive the loss of one broker."
-            description: They have one replica, or no more than min.insync.replicas. `chronik cluster status` names the topics, and `chronik cluster replicate` adds replicas.
+            description: These partitions have only one replica, or no more replicas than min.insync.replicas. `chronik cluster status` names the topics, and `chronik cluster replicate` adds replicas.
         - alert: ChronikWithoutController
           expr: max by (namespace, broker_cluster) (chronik_active_controller) == 0
           for: 2m
@@ -121,7 +121,7 @@ spec:
             severity: critical
           annotations:
             summary: "{{ "{{ $labels.broker_cluster }}" }} has no active controller."
-            description: A majority of the voters is down or cut off, so no leaders can be elected. `kubectl chronik status` shows the brokers.
+            description: A majority of the voters is down or unreachable, so no leaders can be elected. `kubectl chronik status` shows the brokers.
         - alert: ChronikConsumerLag
           expr: max by (namespace, broker_cluster, consumergroup, topic) (chronik_consumer_group_lag_seconds) > {{ .Values.metrics.prometheusRule.lagSeconds }}
           for: 5m
@@ -129,16 +129,16 @@ spec:
             severity: warning
           annotations:
             summary: "Group {{ "{{ $labels.consumergroup }}" }} of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} is {{ "{{ $value | humanizeDuration }}" }} behind in topic {{ "{{ $labels.topic }}" }}."
-            description: Its consumers have stopped or are too slow. `chronik groups describe` shows members and partitions; `chronik groups delete` removes a group that is no longer used.
+            description: The group's consumers have stopped or are too slow. `chronik groups describe` shows members and partitions; `chronik groups delete` removes a group that is no longer used.
         - alert: ChronikConsumerLagUnknown
           expr: max by (namespace, broker_cluster) (chronik_consumer_groups_omitted) > 0
           for: 15m
           labels:
             severity: info
           annotations:
-            summary: "Some groups of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} have no metrics of their lag."
-            description: Raise chronik.metrics.lag.series.max, or delete groups that are no longer used.
-        # The write-ahead log has a fixed size, so only the disk of the data grows.
+            summary: "Some groups of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} have no consumer lag metrics."
+            description: The limit of lag series is reached. Raise chronik.metrics.lag.series.max, or delete groups that are no longer used.
+        # The write-ahead log has a fixed size, so only the usage of the data disk grows.
         - alert: ChronikDiskAlmostFull
           expr: chronik_disk_free_bytes{dir="data"} / chronik_disk_size_bytes * 100 < {{ .Values.metrics.prometheusRule.diskFreePercent }}
           for: 5m
@@ -146,7 +146,7 @@ spec:
             severity: critical
           annotations:
             summary: "The disk of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} has {{ "{{ $value | humanize }}" }} % free."
-            description: Producers are refused when it is full. Enlarge the volume, shorten the retention, or add brokers.
+            description: Produce requests are rejected when the disk is full. Enlarge the volume, shorten the retention, or add brokers.
         - alert: ChronikDiskFillingUp
           expr: predict_linear(chronik_disk_free_bytes{dir="data"}[6h], 24 * 3600) < 0 and chronik_disk_free_bytes / chronik_disk_size_bytes < 0.4
           for: 1h
@@ -154,7 +154,7 @@ spec:
             severity: warning
           annotations:
             summary: "The disk of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} will be full within a day."
-            description: It has been growing for hours. The dashboard shows the size of each topic.
+            description: Disk usage has been growing for hours. The dashboard shows the size of each topic. Enlarge the volume, shorten the retention, or add brokers.
         - alert: ChronikCertificateExpiring
           expr: (min by (namespace, broker_cluster, listener) (chronik_tls_certificate_expiry_timestamp_seconds > 0) - time()) / 86400 < {{ .Values.metrics.prometheusRule.certificateDays }}
           for: 15m
@@ -162,14 +162,14 @@ spec:
             severity: warning
           annotations:
             summary: "A certificate of listener {{ "{{ $labels.listener }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} expires in less than {{ .Values.metrics.prometheusRule.certificateDays }} days, or has expired."
-            description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
+            description: If you provide the certificate in your own Secret, renew it. Otherwise see the operator's log. If a broker cannot use a new certificate, its log says why.
         - alert: ChronikTierFailing
           expr: max by (namespace, broker_cluster, pod) (chronik_tier_failing) > 0
           for: 10m
           labels:
             severity: warning
           annotations:
-            summary: "{{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} has errors with the tier."
+            summary: "{{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} has errors with the tier (object storage)."
             description: "`chronik tier status` and the broker's log name the cause. Records that are not uploaded stay on the disks."
         - alert: ChronikTierUploadsBehind
           expr: max by (namespace, broker_cluster, pod) (chronik_tier_upload_lag_seconds - 2 * chronik_tier_upload_interval_seconds) > 60
@@ -178,7 +178,7 @@ spec:
             severity: warning
           annotations:
             summary: "The uploads of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} to the tier are behind."
-            description: The recovery point gets older, and the disks fill. The store fails or is slow, uploads are throttled, or a transaction stays open.
+            description: The recovery point gets older, and the disks fill. The object store fails or is slow, uploads are throttled, or a transaction stays open. See `chronik tier status`.
         - alert: ChronikRecoveryPointOld
           expr: max by (namespace, broker_cluster) (chronik_tier_recovery_point_age_seconds - 3 * chronik_tier_upload_interval_seconds) > 120
           for: 10m
@@ -194,7 +194,7 @@ spec:
             severity: critical
           annotations:
             summary: "Partitions of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} wait for the tier's store."
-            description: "They refuse clients until their leaders have read from it. `chronik tier status` names them, and the cause."
+            description: "These partitions are unavailable to clients until their leaders have read from the object store. `chronik tier status` names the partitions and the cause."
         - alert: ChronikLinkBehind
           expr: max by (namespace, broker_cluster, link) (chronik_link_lag_seconds) > 300
           for: 5m
@@ -202,14 +202,14 @@ spec:
             severity: warning
           annotations:
             summary: "The link {{ "{{ $labels.link }}" }} of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} is more than 5 minutes behind its source."
-            description: A failover would lose that much. `chronik link status` says whether it is paused, throttled or failing.
+            description: A failover would lose the records that are not copied yet. `chronik link status` says whether the link is paused, throttled or failing.
         - alert: ChronikLinkFailing
           expr: max by (namespace, broker_cluster, link) (chronik_link_problems + chronik_link_warnings) > 0
           for: 5m
           labels:
             severity: warning
           annotations:
-            summary: "The link {{ "{{ $labels.link }}" }} of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} does not copy everything."
+            summary: "The link {{ "{{ $labels.link }}" }} of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} has problems or warnings, so its copy may be incomplete."
             description: "`chronik link status` names the cause and the next step."
         - alert: ChronikDeadLettersWaiting
           expr: sum by (namespace, broker_cluster, pod) (increase(chronik_share_dead_letter_failures_total[3m])) > 0
@@ -217,22 +217,22 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: "{{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.pod }}" }} cannot write the dead letters of a share group."
-            description: Its log names the group and the cause.
+            summary: "{{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.pod }}" }} cannot write to a share group's dead-letter topic."
+            description: The broker's log names the share group and the cause.
         - alert: ChronikAuditLinesLost
           expr: sum by (namespace, broker_cluster, pod) (increase(chronik_audit_lost_lines_total[15m])) > 0
           labels:
             severity: warning
           annotations:
             summary: "The audit log of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} is incomplete."
-            description: Lines came faster than they could be written. If a write has failed, the broker's log says why.
+            description: Audit lines were dropped because they came faster than they could be written. If a write has failed, the broker's log says why.
         - alert: ChronikPartitionsFenced
           expr: chronik_partitions_fenced > 0
           labels:
             severity: critical
           annotations:
             summary: "{{ "{{ $value }}" }} partition(s) of {{ "{{ $labels.pod }}" }} are not served because acknowledged records are damaged."
-            description: The broker logs them when it starts. `chronik wal fenced` lists them and can accept the loss.
+            description: The broker logs these fenced partitions when it starts. While it is stopped, `chronik wal fenced` lists them and can accept the loss.
         - alert: ChronikSegmentsDamaged
           expr: chronik_scrub_damaged_segments > 0
           labels:
