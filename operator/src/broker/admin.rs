@@ -37,11 +37,11 @@ const ERROR_BYTES_MAX: usize = 1024;
 /// Why a call failed.
 #[derive(Debug, Error)]
 pub enum AdminError {
-    #[error("cannot connect to {0}: {1}")]
+    #[error("cannot connect to the admin API at {0}: {1}")]
     Connect(SocketAddr, String),
-    #[error("{} did not respond within {} s", .0, .1.as_secs())]
+    #[error("the admin API at {} did not respond within {} s", .0, .1.as_secs())]
     Timeout(SocketAddr, Duration),
-    #[error("the call to {0} failed: {1}")]
+    #[error("the request to the admin API at {0} failed: {1}")]
     Http(SocketAddr, String),
     #[error("{path} returned status {status}: {text}")]
     Refused { path: String, status: StatusCode, text: String },

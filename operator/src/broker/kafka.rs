@@ -289,7 +289,9 @@ async fn call<T>(
 ) -> Result<T, KafkaError> {
     let result = match tokio::time::timeout(limit, work).await {
         Ok(result) => result.map_err(KafkaError::from),
-        Err(_) => Err(KafkaError::Unreachable(format!("no response within {} s", limit.as_secs()))),
+        Err(_) => {
+            Err(KafkaError::Unreachable(format!("no response from the brokers within {} s", limit.as_secs())))
+        }
     };
     metrics.broker_call(name, result.as_ref().map_or_else(KafkaError::label, |_| "ok"));
     result

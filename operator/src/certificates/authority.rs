@@ -138,7 +138,7 @@ fn parameters(
     now: Timestamp,
 ) -> Result<CertificateParams> {
     let mut random = [0; 10];
-    getrandom::fill(&mut random).map_err(|e| anyhow!("no random numbers: {e}"))?;
+    getrandom::fill(&mut random).map_err(|e| anyhow!("cannot generate random numbers: {e}"))?;
     let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now.as_second().try_into()?);
     let mut parameters = CertificateParams::new(hosts)?;
     parameters.distinguished_name.push(DnType::CommonName, name);

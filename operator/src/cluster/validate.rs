@@ -31,7 +31,7 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
         }
     }
     if ids.len() > 1 && !names::has_peer_port(cluster) {
-        problems.push(format!("several brokers need the listener name peer and port {PEER_PORT} for themselves: change that listener first"));
+        problems.push(format!("the listener name peer and port {PEER_PORT} are reserved in a cluster with several brokers: change that listener first"));
     }
     if !spec.listeners.iter().any(|l| l.kind == ListenerType::Internal) {
         problems.push("at least one listener must be of type internal: the operator uses it".to_string());
@@ -97,7 +97,7 @@ fn invalid_amounts(pool: &Pool) -> Vec<String> {
         amounts.extend(limit.or(request).map(|size| (format!("the size of volume {}", volume.name), size)));
     }
     let invalid = amounts.into_iter().filter(|(_, amount)| !is_quantity(&amount.0));
-    let hint = "write sizes as 512Mi or 2Gi, and processors as 2 or 500m";
+    let hint = "write sizes as 512Mi or 2Gi, and CPUs as 2 or 500m";
     invalid.map(|(field, is)| format!("{field} of pool {} cannot be {}: {hint}", pool.name, is.0)).collect()
 }
 

@@ -148,7 +148,7 @@ fn key(cluster: &ChronikCluster) -> String {
 
 fn on_error(cluster: Arc<ChronikCluster>, error: &ReconcileError, state: Arc<State>) -> Action {
     let key = key(&cluster);
-    tracing::warn!(cluster = key, "{error}");
+    tracing::warn!(cluster = key, "cannot reconcile a ChronikCluster: {error}");
     let mut failures = state.failures.lock().unwrap_or_else(PoisonError::into_inner);
     let count = failures.entry(key).or_insert(0);
     *count = count.saturating_add(1);

@@ -64,11 +64,11 @@ pub use tier::{RestoreChoice, Tier, TierIdentity};
 #[x_kube(validation = Rule::new("!has(self.defaultWalProfile) || self.defaultWalProfile in ['low', 'medium', 'high', 'ultra'] || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)")
     .message("defaultWalProfile must be low, medium, high, ultra or one of walProfiles"))]
 #[x_kube(validation = Rule::new("!(has(self.authorization) || self.listeners.exists(l, dyn(l).?tls.orValue(false) != false || has(l.authentication))) || self.listeners.all(l, !(l.name in ['peer', 'operator']) && !(l.port in [9645, 9646]))")
-    .message("a secured cluster needs the listener names peer and operator and the ports 9645 and 9646 for itself"))]
+    .message("the listener names peer and operator and the ports 9645 and 9646 are reserved in a secured cluster"))]
 #[x_kube(validation = Rule::new("!has(self.replicas) || self.pools.size() == 1")
     .message("this cluster has several pools: set replicas of one of them, or use `kubectl chronik scale --pool`"))]
 #[x_kube(validation = Rule::new("!has(self.replicas) || oldSelf.hasValue()").optional_old_self(true)
-    .message("replicas belongs into a pool: spec.replicas is only for `kubectl scale`"))]
+    .message("set replicas in a pool: spec.replicas is only for `kubectl scale`"))]
 #[x_kube(validation = Rule::new(settings::lacks(&settings::DERIVED)).field_path(".config")
     .message("a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config"))]
 #[x_kube(validation = Rule::new(format!("({}) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')", settings::lacks(&["chronik.peer.tls"]))).field_path(".config")

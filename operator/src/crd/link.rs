@@ -92,7 +92,7 @@ pub struct ChronikLinkSpec {
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.bootstrapServers) != has(self.clusterRef)").message("set either bootstrapServers or clusterRef"))]
 #[x_kube(validation = Rule::new("!has(self.listener) || has(self.clusterRef)").message("listener needs clusterRef"))]
-#[x_kube(validation = Rule::new("!has(self.tls) || !has(self.clusterRef)").message("with clusterRef, TLS follows from the listener"))]
+#[x_kube(validation = Rule::new("!has(self.tls) || !has(self.clusterRef)").message("tls cannot be set with clusterRef: the listener determines it"))]
 pub struct LinkSource {
     /// Brokers of the source, as `host:port`, separated by commas.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -68,7 +68,10 @@ impl<'a> Access<'a> {
         for pod in pods {
             annotate(&api, &pod.name_any(), &pod.uid().unwrap_or_default(), mark.clone()).await?;
         }
-        Ok(Verdict::new(Reason::Applying, "the brokers' pods are getting the source's Secret"))
+        Ok(Verdict::new(
+            Reason::Applying,
+            "waiting until the source's Secret is mounted in the brokers' pods",
+        ))
     }
 
     fn api<K: Resource<Scope = kube::core::NamespaceResourceScope, DynamicType = ()>>(&self) -> Api<K> {

@@ -53,7 +53,9 @@ impl Disk<'_> {
             // One each, since a ConfigMap holds only 1 MiB.
             for (name, report) in &others {
                 let map = json!({"metadata": self.metadata(name), "data": {name: report}});
-                self.create::<ConfigMap>(map).await.context("cannot pass on the report of another disk")?;
+                self.create::<ConfigMap>(map)
+                    .await
+                    .context("cannot create the ConfigMap with the report of another broker's disk")?;
             }
             self.create::<Pod>(self.manifest(command, &files, options)?).await?;
             self.output().await

@@ -39,9 +39,9 @@ pub enum Command {
     Lease(Target),
     /// Restart brokers, one at a time
     Restart(restart::Args),
-    /// Show what another number of brokers would mean, and apply it with --execute
+    /// Show the plan for changing the number of brokers, and apply it with --execute
     Scale(scale::Args),
-    /// Continue after most voters are lost permanently: stop the brokers, show what is lost, and ask
+    /// Recover the metadata quorum after most voters are lost permanently: stop the brokers, show the data loss, and ask for confirmation
     Recover(recover::Args),
 }
 

@@ -38,7 +38,7 @@ pub struct Args {
     /// Brokers whose nodes run, but whose disks are empty or unreadable; separate several with commas
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     lost: Vec<i32>,
-    /// Accept the loss without being asked
+    /// Accept the data loss without asking for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -112,8 +112,9 @@ async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) 
             continue;
         }
         let mut pools = found.cluster.spec.pools.iter().zip(&sets);
-        let (pool, set) =
-            pools.find(|(pool, _)| names.broker_of(pool, pod).is_some()).context("a pool is gone")?;
+        let (pool, set) = pools
+            .find(|(pool, _)| names.broker_of(pool, pod).is_some())
+            .context("a broker's pool is no longer in the spec")?;
         let disk = Disk { found, broker: *id, pod: pod.clone(), pool, set };
         print(&format!("Reading the disk of broker {id}.\n"))?;
         match (disk.run("inspect", &BTreeMap::new(), &["--json"]).await?, args.lost.contains(id)) {
@@ -121,7 +122,7 @@ async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) 
             // It has never started. Its volume might have been restored from a backup.
             (Err(why), false) if disk_uuid.is_none() && UNUSED.iter().any(|words| why.contains(words)) => (),
             (Err(why), false) => {
-                bail!("cannot read the disk of broker {id}: {why}\nTo give it up, add --lost {id}")
+                bail!("cannot read the disk of broker {id}: {why}\nTo discard that disk, add --lost {id}")
             }
             (Err(_), true) => (),
             (Ok(printed), false) => {
@@ -142,7 +143,10 @@ async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) 
         return print("The surviving disks are a majority of the voters. No recovery is needed.\n");
     };
     print(&format!("\n{plan}"))?;
-    ensure!(args.yes || is_accepted(&found.cluster.name_any()).await?, "nothing was written");
+    ensure!(
+        args.yes || is_accepted(&found.cluster.name_any()).await?,
+        "the recovery was not confirmed; nothing was written"
+    );
     let now = found.read_again().await.map_err(explain)?;
     ensure!(
         on_lost_nodes(&now) == on_lost_nodes(&found.cluster),

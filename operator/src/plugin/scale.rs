@@ -48,7 +48,7 @@ pub async fn run(args: &Args) -> Result<()> {
     print("\nThe API server accepts the change in a dry run.\n")?;
     ensure!(
         !plan.blocked,
-        "too few brokers would be left, and nothing was changed: first lower what needs more"
+        "too few brokers would be left, and nothing was changed: first lower the replica counts and settings that are listed above"
     );
     if !args.execute {
         return print("Nothing was changed. To carry the plan out, add --execute.\n");
@@ -110,7 +110,7 @@ pub fn plan(
         }
     }
     if shrinks {
-        text += "Each broker hands its partitions and its vote over before its claims are deleted.\n";
+        text += "The replicas and the vote of each leaving broker move to other brokers before its claims are deleted.\n";
     } else if pool.anti_affinity != Some(AntiAffinity::Preferred) {
         text += "Each new broker needs a node without a broker of this cluster.\n";
     }

@@ -201,7 +201,7 @@ Brokers that will share the partitions: 2
   too few for ChronikTopic b, which needs 3
 Brokers that will be able to vote: 2 (voters now: 10, 11, 12)
   with fewer than 3, the metadata quorum stops when one voter fails
-Each broker hands its partitions and its vote over before its claims are deleted.
+The replicas and the vote of each leaving broker move to other brokers before its claims are deleted.
 ";
     assert_eq!((plan.text.as_str(), plan.blocked), (expected, true));
 }

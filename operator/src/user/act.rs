@@ -140,7 +140,7 @@ fn content(cause: Cause) -> &'static str {
         Cause::Requested => "new credentials, as requested",
         Cause::PasswordChanged => "the new password of passwordFrom",
         Cause::CertificateDue => {
-            "a new certificate, because the last one was old or its authority has changed"
+            "a new certificate, because the previous one was due for renewal or its certificate authority has changed"
         }
         Cause::Outdated => "the same credentials, with the current settings of the listener",
     }

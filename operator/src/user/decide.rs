@@ -83,7 +83,7 @@ fn check_name(object: &ChronikUser, facts: &Facts) -> Result<(), Verdict> {
     let name = object.managed_name();
     if name.starts_with(RESERVED) {
         let why = format!(
-            "names that begin with {RESERVED} are the operator's own. Create this object with another userName"
+            "names that begin with {RESERVED} are reserved for the operator. Create this object with another userName"
         );
         return Err(Verdict::new(Reason::ReservedName, why));
     }
@@ -123,7 +123,7 @@ fn credentials(object: &ChronikUser, facts: &Facts, account: &Account) -> Result
     let found = found.as_ref().map_err(Verdict::clone)?;
     if found.stored.as_ref().is_some_and(|stored| !secret::is_own(object, stored)) {
         let why = format!(
-            "the Secret {} belongs to somebody else. Delete it, or create this object under another name with userName: {}",
+            "the Secret {} already exists, and does not belong to this ChronikUser. Delete it, or create this object under another name with userName: {}",
             object.name_any(),
             wanted::name(object)
         );

@@ -73,7 +73,7 @@ async fn secret_facts(
         let name = Purpose::Clients.secret(&cluster.name_any());
         match clients_authority(client, cluster).await? {
             Some(authority) => Ok(Source::Authority { authority, validity_days }),
-            None => Err(of_cluster(format!("the Secret {name} has no authority yet"))),
+            None => Err(of_cluster(format!("the Secret {name} has no certificate authority yet"))),
         }
     } else if let Some(SecretKeyRef { name, key }) = &by.password_from {
         match read(client, cluster, name).await?.as_ref().map(|secret| text(secret, key)) {

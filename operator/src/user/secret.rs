@@ -92,7 +92,7 @@ pub fn salt(secret: &Secret) -> Vec<u8> {
 
 fn random_text() -> Result<String> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|e| anyhow!("no random numbers: {e}"))?;
+    getrandom::fill(&mut bytes).map_err(|e| anyhow!("cannot generate random numbers: {e}"))?;
     Ok(base36(bytes))
 }
 

@@ -91,7 +91,9 @@ impl<'a> Actor<'a> {
             Action::AcquireLease => self.acquire_lease().await?,
             Action::Begin(what) | Action::Undo(what) => {
                 let Lease::Ours(lease) = self.lease else {
-                    bail!("the feature level is too low; it is raised when all brokers are ready")
+                    bail!(
+                        "the feature level is too low for a drain or decommission; it is raised when all brokers are ready"
+                    )
                 };
                 self.admin()?.maintain(broker, *what, matches!(action, Action::Begin(_)), lease).await?;
             }
@@ -157,7 +159,12 @@ impl<'a> Actor<'a> {
     async fn acquire_lease(&mut self) -> Result<()> {
         let cluster_uid = self.observed.cluster.uid().unwrap_or_default();
         let holder = LeaseHolder { cluster_uid, operation_id: REPORTER.to_string(), ttl: LEASE_SECONDS };
-        let number = self.admin()?.acquire_lease(&holder).await?.number.context("the lease has no number")?;
+        let number = self
+            .admin()?
+            .acquire_lease(&holder)
+            .await?
+            .number
+            .context("the broker's response lacks the number of the disruption lease")?;
         // A renewal that changed the status every time would make a failing step trigger its own repetition.
         if self.is_renewal_due() {
             self.renewed_at = Some(Time(Timestamp::now()));

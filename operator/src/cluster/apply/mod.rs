@@ -259,7 +259,8 @@ impl Apply<'_> {
                 if owner.kind == ChronikCluster::kind(&()) && owner.name == self.cluster.name_any() =>
             {
                 Err(Failure::Waiting(
-                    "waiting for the object of a deleted cluster with this name to go".to_string(),
+                    "it belongs to a deleted cluster with this name, and has not been garbage-collected yet"
+                        .to_string(),
                 ))
             }
             Some(owner) => {
@@ -326,7 +327,7 @@ impl Apply<'_> {
             Err(Error::Api(status)) if status.code == 403 => {
                 tracing::warn!(
                     cluster = self.names.cluster,
-                    "if {} {name} exists, delete it: {}",
+                    "no permission to look for the obsolete {} {name}; if it exists, delete it: {}",
                     K::kind(&()),
                     status.message
                 );

@@ -146,7 +146,8 @@ impl Secrets<'_> {
             files.iter().filter(|(file, text)| before.get(*file) != Some(text)).map(|(file, _)| &**file),
         );
         if !changed.is_empty() {
-            self.event("CertificatesUpdated", format!("new in Secret {name}: {}", changed.join(", "))).await;
+            self.event("CertificatesUpdated", format!("updated in Secret {name}: {}", changed.join(", ")))
+                .await;
         }
         Ok(written)
     }
@@ -180,7 +181,7 @@ impl Secrets<'_> {
         let step = keys.advance(StepInput { is_loaded, ..self.step_input() })?;
         self.write(&purpose.secret(&self.names.cluster), secret.as_ref(), &keys.files(), true).await?;
         if let Some((reason, note)) = step {
-            self.event(reason, format!("the {} authority {note}", purpose.name())).await;
+            self.event(reason, format!("the {} certificate authority {note}", purpose.name())).await;
         }
         Ok(step.map(|(reason, _)| reason))
     }
@@ -287,7 +288,7 @@ impl Secrets<'_> {
             && secret.owner_references().iter().all(|owner| owner.kind == ChronikCluster::kind(&()));
         ensure!(
             is_ours,
-            "Secret {} already exists, and does not belong to this cluster: give one of them another name",
+            "Secret {} already exists, and does not belong to this cluster: rename the Secret or the cluster",
             secret.name_any()
         );
         Ok(())

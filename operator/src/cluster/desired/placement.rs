@@ -180,7 +180,7 @@ fn bootstrap(
         (false, _) => Ok(format!("join {}", seeds.join(","))),
         (true, true) => Ok("allowed".to_string()),
         (true, false) if is_restored(pool, broker) => Ok("forbidden".to_string()),
-        (true, false) => Err(format!("broker {founder} has to found the cluster first")),
+        (true, false) => Err(format!("broker {founder} has to start first, to bootstrap the cluster")),
     }
 }
 

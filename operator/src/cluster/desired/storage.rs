@@ -188,7 +188,7 @@ pub fn growing(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<St
         let said: String =
             conditions.filter(|said| !said.is_empty()).map(|said| format!(": {said}")).collect();
         Some(format!(
-            "PersistentVolumeClaim {name} has {} of the {} that it asks for{said}",
+            "PersistentVolumeClaim {name} is being expanded, and has {} of the {} that it requests{said}",
             has.0, requested.0
         ))
     });
@@ -519,7 +519,7 @@ mod tests {
             assert!(
                 found
                     .iter()
-                    .all(|why| why.ends_with("has 9Gi of the 10Gi that it asks for: waits for a pod"))
+                    .all(|why| why.ends_with("has 9Gi of the 10Gi that it requests: waits for a pod"))
             );
         }
     }

@@ -120,11 +120,11 @@ pub fn why_no_other_node(names: &Names, facts: &Facts, pool: &Pool, broker: i32)
     let nodes: Vec<&Node> =
         facts.nodes.values().filter(|node| is_free(node) && accepts(node, pool)).collect();
     if nodes.is_empty() {
-        return Some(format!("no other node can run a broker of pool {}: add one", pool.name));
+        return Some(format!("no other node can run a broker of pool {}: add a node", pool.name));
     }
     let claims: Vec<&PersistentVolumeClaim> =
         names.claims(pool, broker).iter().filter_map(|name| facts.claims.get(name)).collect();
-    let why = "no node that can run the broker has a free PersistentVolume of its class and size: add one";
+    let why = "no node that can run the broker has a free PersistentVolume of the required StorageClass and size: add such a volume";
     (!nodes.iter().any(|node| has_volumes(facts, node, &claims))).then(|| why.to_string())
 }
 

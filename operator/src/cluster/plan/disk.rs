@@ -52,7 +52,7 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
     if is_alone && !policy.allow_unreplicated_loss {
         return wait(
             Step::Blocked,
-            "no other broker has its records: bring it back, or give them up with onNodeLost.allowUnreplicatedLoss",
+            "no other broker has its records: bring the node back, or accept their loss with onNodeLost.allowUnreplicatedLoss",
         );
     }
     // A survivor that has restarted without a majority cannot say who votes.
@@ -68,7 +68,12 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
     match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
         Ok(due) if due <= input.now || is_unregistered => (),
         Ok(due) => {
-            return wait(Step::Pending, &format!("it has until {due:.0} to come back (onNodeLost.after)"));
+            return wait(
+                Step::Pending,
+                &format!(
+                    "it has until {due:.0} to come back, before the broker's volumes are replaced (onNodeLost.after)"
+                ),
+            );
         }
         Err(e) => return wait(Step::Blocked, &format!("onNodeLost.after is invalid: {e}")),
     }
@@ -99,7 +104,7 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
             Some(reasons) => wait(
                 Step::Blocked,
                 &format!(
-                    "its disk is needed ({}): bring it back, start the other brokers, or see what is lost with `chronik cluster give-up --broker {}`",
+                    "the broker's disk cannot be replaced safely ({}): bring the node back, start the other brokers, or see which records would be lost with `chronik cluster give-up --broker {}`",
                     reasons.join("; "),
                     broker.id
                 ),

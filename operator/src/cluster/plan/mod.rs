@@ -63,15 +63,16 @@ impl Action {
         match self {
             Action::AcquireLease => ("LeaseAcquired", "taking the disruption lease".to_string()),
             Action::Begin(Maintenance::Drain) => {
-                ("Draining", format!("moving leaders away from broker {id}"))
+                ("Draining", format!("transferring leadership away from broker {id}"))
             }
             Action::Undo(Maintenance::Drain) => ("DrainEnded", format!("ending the drain of broker {id}")),
             Action::Begin(Maintenance::Decommission) => {
                 ("Decommissioning", format!("moving replicas away from broker {id}"))
             }
-            Action::Undo(Maintenance::Decommission) => {
-                ("DecommissionCancelled", format!("keeping broker {id}, which is in the spec"))
-            }
+            Action::Undo(Maintenance::Decommission) => (
+                "DecommissionCancelled",
+                format!("cancelling the decommission of broker {id}, which is in the spec"),
+            ),
             Action::Retire(_) => ("Retired", format!("stopping broker {id}, which has no replicas")),
             Action::Unregister => ("Unregistered", format!("removing broker {id} from the cluster")),
             Action::DeleteClaims(claims) => {
@@ -82,16 +83,21 @@ impl Action {
             }
             Action::RaiseFeatureLevel(level) => (
                 "FeatureLevelRaised",
-                format!("raising the feature level to {level}, which moving replicas needs"),
+                format!("raising the feature level to {level}, which is needed to reassign replicas"),
             ),
-            Action::Rebalance(moves) => {
-                ("Rebalancing", format!("moving replicas or leaders of {} partitions", moves.len()))
-            }
+            Action::Rebalance(moves) => (
+                "Rebalancing",
+                format!("reassigning replicas or preferred leaders of {} partitions", moves.len()),
+            ),
             Action::FinishJoining(_) => {
                 ("Balanced", "the partitions are spread over all brokers".to_string())
             }
-            Action::SetVoter(true) => ("VoterAdded", format!("making broker {id} a voter")),
-            Action::SetVoter(false) => ("VoterRemoved", format!("taking the vote of broker {id}")),
+            Action::SetVoter(true) => {
+                ("VoterAdded", format!("making broker {id} a voter of the metadata quorum"))
+            }
+            Action::SetVoter(false) => {
+                ("VoterRemoved", format!("removing broker {id} from the voters of the metadata quorum"))
+            }
         }
     }
 }

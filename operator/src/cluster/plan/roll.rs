@@ -81,7 +81,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     }
     if let Some(pending) = input.brokers.iter().find(|b| b.waits_for_node() && !next.broker.will_share_node) {
         let why = format!(
-            "pod {} has no node yet, and could take that of broker {id}: add a node, or lower replicas until the restart is done",
+            "pod {} has no node yet, and could take the node of broker {id}: add a node, or lower replicas until the restart is done",
             pending.pod_name
         );
         return input.wait(kind, id, Step::PreRestart, vec![why]);
@@ -140,7 +140,7 @@ fn candidate<'a>(input: &Input<'_>, broker: &'a Broker) -> Option<Candidate<'a>>
         None if !pod.ready
             && broker.waits_for.iter().any(|why| why.contains("a valid advertised-listeners")) =>
         {
-            Some("its addresses do not fit the new listeners".to_string())
+            Some("its advertised addresses do not match the new listeners".to_string())
         }
         None if broker.joining && !pod.ready => Some("it has not joined the cluster".to_string()),
         None => None,

@@ -87,7 +87,7 @@ pub fn down(input: &Input<'_>) -> Decision {
     let leaving = || input.brokers.iter().rev().filter(|b| b.leaving);
     let Some(last) = leaving().next() else { return Decision::Nothing };
     if input.brokers.iter().all(|b| b.joining) {
-        let why = "it has to found the cluster first. If it cannot start, delete the cluster and its claims, and apply it again";
+        let why = "the cluster has not been bootstrapped yet: its first broker has to start. If it cannot start, delete the cluster and its claims, and apply it again";
         return input.wait(OperationKind::ScaleDown, last.id, Step::Blocked, vec![why.to_string()]);
     }
     if input.feature_level.is_none() {
@@ -120,7 +120,7 @@ pub fn down(input: &Input<'_>) -> Decision {
             OperationKind::ScaleDown,
             last.id,
             Step::Pending,
-            vec![format!("pod {} has no claim yet", last.pod_name)],
+            vec![format!("pod {} has no PersistentVolumeClaim yet", last.pod_name)],
         ),
     }
 }
@@ -130,7 +130,7 @@ fn stopped_broker_advice(input: &Input<'_>, broker: &Broker) -> String {
     let running = input.brokers.iter().find(|b| b.is_ready() && !b.is_fenced());
     let (id, pod) = (broker.id, running.map_or("POD", |b| &b.pod_name));
     format!(
-        "broker {id} does not run: if no other has its records, start it, or see what is lost with \
+        "broker {id} is not running: if no other broker has its records, start it, or see which records would be lost with \
          `kubectl exec {pod} -- chronik cluster give-up --broker {id}`"
     )
 }
@@ -195,7 +195,7 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
             let is_dead = |b: &&Broker| !b.leaving && b.is_fenced() && !input.is_displaced(b);
             why.extend(input.brokers.iter().find(is_dead).map(|dead| {
                 format!(
-                    "fewer replicas remove the highest ids, not broker {}: it has to run first, on another node if its own is lost",
+                    "scaling down removes the highest ids, not broker {}, which is down: it has to run first, on another node if its own is lost",
                     dead.id
                 )
             }));
@@ -217,7 +217,7 @@ fn remove(input: &Input<'_>, broker: &Broker) -> Decision {
     let wait = |step: Step, why: String| input.wait(OperationKind::ScaleDown, broker.id, step, vec![why]);
     if let Some(pod) = &broker.pod {
         let node = pod.node.as_ref().map(|node| format!(" on node {node}")).unwrap_or_default();
-        let mut why = vec![format!("pod {}{node} has not ended yet", pod.name)];
+        let mut why = vec![format!("pod {}{node} has not terminated yet", pod.name)];
         why.extend(pod.node.as_deref().filter(|_| broker.is_node_down).map(unready_node_advice));
         return input.wait(OperationKind::ScaleDown, broker.id, Step::Stopping, why);
     }
@@ -227,7 +227,10 @@ fn remove(input: &Input<'_>, broker: &Broker) -> Decision {
         Some(member) if member.fenced => {
             input.act(OperationKind::ScaleDown, broker.id, Step::Removing, Action::Unregister)
         }
-        Some(_) => wait(Step::Stopping, format!("the session of broker {} has not ended yet", broker.id)),
+        Some(_) => wait(
+            Step::Stopping,
+            format!("the controller has not fenced the stopped broker {} yet", broker.id),
+        ),
         None if claims.is_empty() => {
             wait(Step::Removing, format!("the claims of pod {} are being deleted", broker.pod_name))
         }

@@ -39,7 +39,7 @@ pub fn describe_remaining(partitions: u64, bytes: u64) -> String {
     let noun = if partitions == 1 { "partition" } else { "partitions" };
     match bytes {
         0 => format!("{partitions} {noun} left"),
-        _ => format!("{partitions} {noun} left, {} to copy", readable(bytes)),
+        _ => format!("{partitions} {noun} left, {} to replicate", readable(bytes)),
     }
 }
 

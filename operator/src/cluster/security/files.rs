@@ -102,7 +102,7 @@ impl Input<'_> {
         let issued = signer
             .as_ref()
             .or(next.as_ref())
-            .context("the authority has no key")?
+            .context("the certificate authority has no key")?
             .issue(name, usage, days, self.now)?;
         Ok(issued.certificate + &issued.key)
     }

@@ -85,7 +85,7 @@ impl Keys {
             self.signer.as_mut().filter(|signer| at.renewal_requested || signer.needs_renewal(at.now))
         {
             *signer = signer.renewed(at.now)?;
-            (RENEWED, "was renewed with the same key; all its certificates follow")
+            (RENEWED, "was renewed with the same key; the certificates that it has signed are reissued")
         } else if at.is_paused {
             self.loaded_at = None;
             return Ok(None);

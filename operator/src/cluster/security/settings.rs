@@ -112,7 +112,7 @@ pub fn problems(spec: &ChronikClusterSpec) -> Vec<String> {
     let owned = spec.config.keys().filter(is_owned);
     let mut problems = Vec::from_iter(owned.map(|key| {
         format!(
-            "remove {key} from spec.config: in a secured cluster, it follows from listeners and authorization"
+            "remove {key} from spec.config: in a secured cluster, the operator derives it from spec.listeners and spec.authorization"
         )
     }));
     for listener in &spec.listeners {
@@ -121,14 +121,16 @@ pub fn problems(spec: &ChronikClusterSpec) -> Vec<String> {
             || [PEER_PORT, OPERATOR_PORT].contains(&listener.port)
         {
             problems.push(format!(
-                "a secured cluster needs the name or port of listener {name} for itself: change it"
+                "the name or port of listener {name} is reserved in a secured cluster: change it"
             ));
         }
         // It would let everybody in.
         if listener.tls.is_none()
             && listener.authentication.as_ref().is_some_and(|by| by.kind == AuthenticationType::Tls)
         {
-            problems.push(format!("listener {name} asks for certificates: add `tls: {{}}` to it"));
+            problems.push(format!(
+                "listener {name} requires client certificates, but has no TLS: add `tls: {{}}` to it"
+            ));
         }
     }
     problems

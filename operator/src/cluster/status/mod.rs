@@ -239,12 +239,12 @@ fn redundant(input: &Input<'_>) -> Option<(bool, Why)> {
         let topics = topics.join(", ");
         (
             "TopicsAtRisk",
-            format!("these topics have one replica, or no more than min.insync.replicas: {topics}"),
+            format!("these topics have one replica, or no more replicas than min.insync.replicas: {topics}"),
         )
     } else if cluster.brokers.iter().filter(|broker| broker.voter).count() < 3 {
         (
             "QuorumAtRisk",
-            "fewer than three brokers vote: without one of them, there is no controller".to_string(),
+            "the metadata quorum has fewer than three voters: if one of them fails, there is no active controller".to_string(),
         )
     } else {
         return Some((

@@ -120,7 +120,9 @@ fn record_losses(input: &Input<'_>) -> Vec<Problem> {
         if let Some(disk) = recorded_disk(input.names, input.facts, pool, id)
             && now.is_some_and(|now| now != disk)
         {
-            let why = format!("broker {id} runs on another disk than the recorded one, {disk}");
+            let why = format!(
+                "broker {id} runs on another disk than the recorded one, {disk}: its volume was replaced or wiped"
+            );
             problems.push(Problem::latent("DiskReplaced", why));
         }
         let fenced = answers.cluster.as_ref().map_or(0, |cluster| cluster.partitions.fenced);
@@ -239,7 +241,9 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
             };
             let next_step = match taken_by(input, id) {
                 Some(other) => {
-                    format!(" Broker {other} has taken its node: lower replicas until that one is removed")
+                    format!(
+                        " Broker {other} has taken its node: lower replicas until broker {other} is removed"
+                    )
                 }
                 _ if why.contains("anti-affinity") => {
                     " Add a node, or let brokers share nodes with antiAffinity: Preferred".to_string()

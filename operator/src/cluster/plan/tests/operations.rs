@@ -194,7 +194,7 @@ fn an_old_pod_that_advertises_a_removed_listener_is_replaced() {
     let waits_for = vec!["waiting for a valid advertised-listeners in /p: there is no listener OLD".into()];
     let mut stuck = Broker { waits_for, pre_restart: None, ..outdated_broker(0) };
     stuck.pod.as_mut().unwrap().ready = false;
-    assert!(deleted(&decide(&with_lease(&[stuck]))).why.contains("do not fit the new listeners"));
+    assert!(deleted(&decide(&with_lease(&[stuck]))).why.contains("do not match the new listeners"));
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn removing_a_dead_broker_names_the_next_step() {
     };
     let mut brokers = [broker(0), broker(1), broker(2), Broker { leaving: true, ..broker(3) }];
     brokers[1].member.as_mut().unwrap().fenced = true;
-    says(&brokers, "remove the highest ids, not broker 1");
+    says(&brokers, "removes the highest ids, not broker 1");
     brokers[1] = broker(1);
     brokers[3].member =
         Some(ClusterBroker { fenced: true, decommissioning: true, ..ClusterBroker::default() });
@@ -233,7 +233,10 @@ fn removing_a_dead_broker_names_the_next_step() {
 fn a_restart_waits_for_pods_without_a_node_unless_it_makes_room_for_them() {
     let mut brokers = [outdated_broker(0), Broker { pod: None, joining: true, member: None, ..broker(1) }];
     assert!(
-        waited(&decide(&with_lease(&brokers))).blocked_by.concat().contains("could take that of broker 0")
+        waited(&decide(&with_lease(&brokers)))
+            .blocked_by
+            .concat()
+            .contains("could take the node of broker 0")
     );
     brokers[0].will_share_node = true;
     let recreated = Operation {
