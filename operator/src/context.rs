@@ -34,7 +34,7 @@ pub struct Options {
     pub operator_namespace: String,
 }
 
-/// Shared by all reconciles.
+/// Shared by all reconciliations.
 pub struct Context {
     pub client: Client,
     pub options: Options,

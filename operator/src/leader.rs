@@ -1,7 +1,7 @@
 //! Leader election with a Lease of `coordination.k8s.io`, like that of Kubernetes' own components.
 //!
-//! Clocks of different machines are never compared. A lease counts as expired when this process has seen it unchanged
-//! for its whole duration. The leader gives up earlier than that, so that there are never two.
+//! Clocks of different machines are never compared. A lease counts as expired when this process has seen it unchanged for
+//! its whole duration. The leader steps down earlier than that, so that there are never two.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use thiserror::Error;
 
 /// The duration of the lease: others may take it if it has not been renewed for this long.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// The leader gives up if it could not renew the lease for this long.
+/// The leader steps down if it could not renew the lease for this long.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of one request, so that a hanging request does not outlast the lease.

@@ -80,7 +80,7 @@ impl Metrics {
         self.leader.set(i64::from(is_leader));
     }
 
-    /// Counts a reconcile. `kind` is `cluster`, `topic` or `user`; `result` is `ok`, `waiting` or `error`.
+    /// Counts a reconcile. `kind` is `cluster`, `topic`, `user` or `link`; `result` is `ok`, `waiting` or `error`.
     pub fn reconciled(&self, kind: &'static str, result: &'static str, took: Duration) {
         self.reconciles.get_or_create(&vec![("kind", kind), ("result", result)]).inc();
         self.reconcile_seconds.get_or_create(&vec![("kind", kind)]).observe(took.as_secs_f64());
@@ -88,14 +88,14 @@ impl Metrics {
 
     /// Publishes the state of these clusters, and forgets all others.
     pub fn clusters(&self, clusters: impl Iterator<Item = Arc<ChronikCluster>>) {
-        // A scrape in between would miss a series, and its alert would begin to wait anew.
+        // A scrape in between would miss a series, and its alert's `for` period would start again.
         let _registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
         self.cluster_conditions.clear();
         let (mut ready, mut not_ready) = (0, 0);
         for cluster in clusters {
             let all = cluster.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
             for condition in ["Ready", "Degraded"] {
-                // Prometheus gives the label `namespace` the operator's.
+                // Prometheus sets the label `namespace` to the operator's namespace, so the cluster's needs another label.
                 let labels = [
                     ("cluster_namespace", cluster.namespace().unwrap_or_default()),
                     ("broker_cluster", cluster.name_any()),
@@ -135,7 +135,7 @@ impl Metrics {
         self.broker_calls.get_or_create(&vec![("call", call), ("result", result)]).inc();
     }
 
-    /// Counts a deleted pod. `reason` is `config`, `image`, `requested` or `broken`.
+    /// Counts a deleted pod. `reason` is `config`, `image`, `requested`, `broken` or `evicted`.
     pub fn pod_deleted(&self, reason: &'static str) {
         self.pods_deleted.get_or_create(&vec![("reason", reason)]).inc();
     }

@@ -9,7 +9,7 @@ pub enum Cause {
     Image,
     Requested,
     Broken,
-    /// A broker that leaves is on the node of one that stays.
+    /// A leaving broker occupies the node that a remaining broker needs.
     Evicted,
 }
 

@@ -1,4 +1,4 @@
-//! Tells users that nobody takes care of their object, because it is in a namespace that the operator does not watch.
+//! Tells users that their object is not reconciled, because it is in a namespace that the operator does not watch.
 //!
 //! Another operator may watch that namespace. So this one waits for a while, writes only where there is no status at all,
 //! and never again.

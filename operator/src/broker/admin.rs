@@ -114,7 +114,7 @@ impl Admin {
         self.get(of.name(), &format!("/v1/brokers/{broker}/{}", of.name())).await
     }
 
-    /// Begins a drain or decommission, or takes it back.
+    /// Begins a drain or decommission, or cancels it.
     pub async fn maintain(
         &self,
         broker: i32,

@@ -139,8 +139,8 @@ impl Topic {
     }
 }
 
-/// The address by which the operator connects to a cluster: the bootstrap Service, with the port of its own or the first
-/// internal listener.
+/// The address by which the operator connects to a cluster: the bootstrap Service, with the port of the operator's listener
+/// or of the first internal listener.
 pub fn bootstrap(cluster: &ChronikCluster, cluster_domain: &str) -> Option<String> {
     let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
     let (name, namespace) = (cluster.name_any(), cluster.namespace()?);

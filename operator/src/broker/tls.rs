@@ -10,7 +10,8 @@ use crate::certificates::{self, OPERATOR_FILE, Purpose, text};
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 
-/// No certificate has the addresses of pods. The authority signs only this cluster's brokers, so a name that all have will do.
+/// No certificate has the addresses of pods. The authority signs only this cluster's brokers, so a name that all their
+/// certificates have is enough.
 pub const SERVER_NAME: &str = "localhost";
 
 #[derive(Debug)]
@@ -26,7 +27,7 @@ impl OperatorTls {
         }
     }
 
-    /// From the Secret that the brokers mount.
+    /// Takes the operator's certificate and the certificate authority from the Secret that the brokers mount.
     pub fn new(secret: &Secret) -> Result<OperatorTls, String> {
         let unusable = |why: String| format!("Secret {} cannot be used: {why}", secret.name_any());
         let setting = |key: &str, file: &str| match text(secret, file) {

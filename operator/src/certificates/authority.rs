@@ -19,7 +19,8 @@ use x509_cert::ext::pkix::name::GeneralName;
 
 use crate::context::fnv;
 
-/// Its last third is longer than any certificate that it signs.
+/// The validity of a certificate authority. It is renewed after two thirds, and the last third outlasts any certificate that
+/// it signs.
 const AUTHORITY_DAYS: i32 = 3650;
 /// Certificates begin this much earlier, for machines whose clocks are behind.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
@@ -48,7 +49,7 @@ impl<'a> Usage<'a> {
     }
 }
 
-/// A self-signed authority.
+/// A self-signed certificate authority.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Authority(Issued);
 
@@ -69,7 +70,8 @@ impl Authority {
         Ok(Authority(Issued { certificate: certificate.to_string(), key: key.to_string() }))
     }
 
-    /// With the same key and name, so that whoever trusts one of the two accepts the certificates of both.
+    /// A new certificate with the same key and name, so that whoever trusts the old or the new one accepts certificates
+    /// signed by either.
     pub fn renewed(&self, now: Timestamp) -> Result<Authority> {
         Authority::with_key(&KeyPair::from_pem(&self.0.key)?, now)
     }
@@ -118,7 +120,7 @@ impl Authority {
     }
 }
 
-/// Some clients try only the first trusted authority of a name, so each key has its own.
+/// Some clients try only the first trusted authority of a name, so each key gets a name of its own.
 fn name_of(key: &KeyPair) -> String {
     format!("Chronik authority {:016x}", fnv(key.public_key_raw()))
 }
@@ -168,7 +170,7 @@ pub fn expiry(certificate: &str) -> Option<Timestamp> {
     Timestamp::from_second(validity(certificate)?.end).ok()
 }
 
-/// Whether this time is outside the first two thirds of its validity.
+/// Whether `now` is outside the first two thirds of the certificate's validity.
 fn is_old(certificate: &str, now: Timestamp) -> bool {
     validity(certificate)
         .is_none_or(|Range { start, end }| !(start..end - (end - start) / 3).contains(&now.as_second()))

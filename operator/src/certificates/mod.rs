@@ -11,7 +11,7 @@ pub use authority::{Authority, Issued, Usage, covers, der, expiry};
 
 /// The operator's user. The subject of a certificate cannot look like this.
 pub const OPERATOR_USER: &str = "chronik:operator";
-/// Its certificate and key, in the brokers' Secret.
+/// The operator's certificate and key, in the brokers' Secret.
 pub const OPERATOR_FILE: &str = "operator.pem";
 pub const CA_CERTIFICATE: &str = "ca.crt";
 pub const CA_KEY: &str = "ca.key";
@@ -31,18 +31,18 @@ impl Purpose {
         }
     }
 
-    /// The file with its certificates, in the brokers' Secret.
+    /// The file with the authority's certificates, in the brokers' Secret.
     pub fn file(self) -> String {
         format!("{}-ca.crt", self.name())
     }
 
-    /// The Secret with its key.
+    /// The Secret with the authority's key.
     pub fn secret(self, cluster: &str) -> String {
         format!("{cluster}-{}-ca", self.name())
     }
 }
 
-/// The Secret with what clients trust. It has no keys.
+/// The Secret with the certificates that clients trust. It has no keys.
 pub fn trust_secret(cluster: &str) -> String {
     format!("{cluster}-trust")
 }
@@ -52,7 +52,8 @@ pub fn brokers_secret(cluster: &str) -> String {
     format!("{cluster}-certificates")
 }
 
-/// The file there with the `ca.crt` of a listener's own Secret. It goes with the certificate that the brokers have accepted.
+/// The file in the brokers' Secret with the `ca.crt` that the user has provided for a listener. It matches the certificate
+/// that the brokers have accepted.
 pub fn provided_trust_file(listener: &Listener) -> String {
     format!("listener-{}.crt", listener.name)
 }
@@ -66,8 +67,8 @@ pub async fn clients_authority(
     Ok(secret.and_then(|secret| Authority::load(text(&secret, CA_CERTIFICATE)?, text(&secret, CA_KEY)?).ok()))
 }
 
-/// The authorities that the clients of a listener trust, as PEM. Empty if it has no TLS, or a certificate for which the system's
-/// authorities have to do. `None` while it has no certificate.
+/// The authorities that the clients of a listener trust, as PEM. Empty if it has no TLS, or if its clients must rely on the
+/// system's authorities. `None` while it has no certificate.
 pub async fn listener_trust(
     client: &Client,
     cluster: &ChronikCluster,

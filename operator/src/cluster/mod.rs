@@ -2,6 +2,19 @@
 //!
 //! Each reconciliation reads the whole state again, decides with pure functions, and then writes. It may be interrupted
 //! at any point: the next one continues from the state it finds.
+//!
+//! | module | job |
+//! |---|---|
+//! | `watch`, `probe` | trigger reconciliations |
+//! | `reconcile` | runs the steps of one reconciliation |
+//! | `observed` | reads the state of Kubernetes and of the brokers |
+//! | `validate` | checks the spec |
+//! | `desired`, `security` | derive settings, addresses, volume sizes and certificates |
+//! | `build` | builds the Kubernetes objects |
+//! | `observe`, `plan` | collect the planner's input, and decide on the next step of an operation |
+//! | `apply` | writes to Kubernetes and to the brokers |
+//! | `status` | computes the status and its conditions |
+//! | `names`, `quantity`, `blocker` | names, labels and small types that the others share |
 
 mod apply;
 mod blocker;

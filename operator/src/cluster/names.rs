@@ -21,7 +21,7 @@ pub const CLUSTER_ID: &str = "chronik.io/cluster-id";
 pub const DISK_UUID: &str = "chronik.io/disk-uuid";
 /// On the claim of a data volume: its broker has joined, and waits for its share of the partitions.
 pub const NEEDS_SHARE: &str = "chronik.io/needs-share";
-/// On the claim of a data volume: its broker has handed over its replicas, and is being removed.
+/// On the claim of a data volume: its broker has no replicas left, and is being removed.
 pub const RETIRED: &str = "chronik.io/retired";
 /// On the claims of a lost node, before the first one is deleted: the UIDs of all of them.
 pub const LOST_WITH: &str = "chronik.io/lost-with";
@@ -37,13 +37,13 @@ pub const EXPECTED_BROKERS: &str = "chronik.io/expected-brokers";
 pub const PEER_TLS: &str = "chronik.io/peer-tls";
 /// On pods: changed so that the kubelet updates their certificates.
 pub const RELOAD: &str = "chronik.io/reload";
-/// On the ChronikCluster: requests, which the operator removes when it has taken them up.
+/// On the ChronikCluster: requests, which the operator removes when it has handled them.
 pub const RENEW: &str = "chronik.io/renew-certificates";
 pub const REPLACE_KEYS: &str = "chronik.io/replace-keys";
-/// On the ChronikCluster: pauses it while `kubectl chronik recover` has stopped the brokers. Unlike `spec.paused`, no GitOps tool takes
-/// it back.
+/// On the ChronikCluster: pauses it while `kubectl chronik recover` has stopped the brokers. Unlike `spec.paused`, no GitOps
+/// tool reverts it.
 pub const RECOVERING: &str = "chronik.io/recovering";
-/// On Services: the kind of the object with the same name that leads to it, Ingress or Route. So those need not be listed.
+/// On Services: whether an Ingress or a Route with the same name exposes it. This way, the operator need not list those kinds.
 pub const EXPOSED_BY: &str = "chronik.io/exposed-by";
 /// On claims and Secrets: the keys that come from the spec, so that they can be removed again.
 pub const ADDED_LABELS: &str = "chronik.io/added-labels";
@@ -56,9 +56,9 @@ pub const RETRIED: &str = "chronik.io/retried-at";
 
 /// The name of the broker's container.
 pub const CONTAINER: &str = "broker";
-/// The name of its admin port, which the operator uses and which serves metrics.
+/// The name of the container's admin port, which the operator uses and which serves metrics.
 pub const ADMIN_PORT_NAME: &str = "admin";
-/// The port on which brokers accept each other.
+/// The port on which brokers accept connections from their peers.
 pub const PEER_PORT: i32 = 9645;
 /// The file in the ConfigMap, and its directory in the container.
 pub const CONFIG_FILE: &str = "broker.yaml";
@@ -154,7 +154,7 @@ impl Names {
         format!("{}-{listener}-bootstrap", self.cluster)
     }
 
-    /// The Service of one broker for such a listener.
+    /// The Service of one broker for a listener that is not internal.
     pub fn listener_broker(&self, listener: &str, broker: i32) -> String {
         format!("{}-{listener}-{broker}", self.cluster)
     }
@@ -206,7 +206,7 @@ impl Names {
     }
 }
 
-/// A broker's error about its configuration in the words of a user, who has not written that file but `spec.config`.
+/// Replaces the configuration file in a broker's error by `spec.config`, which is what the user has written.
 pub fn without_config_file(error: &str) -> String {
     let mut text = error.to_string();
     for file in [format!("{CONFIG_DIR}/{CONFIG_FILE}"), CONFIG_FILE.to_string()] {
@@ -233,13 +233,13 @@ pub fn brokers(cluster: &ChronikCluster) -> BTreeMap<i32, &Pool> {
     pools.flat_map(|pool| broker_ids(pool).map(move |id| (id, pool))).collect()
 }
 
-/// The broker that founds or has founded the cluster.
+/// The broker that bootstraps or has bootstrapped the cluster.
 pub fn first_broker(cluster: &ChronikCluster) -> i32 {
     let recorded = cluster.status.as_ref().and_then(|status| status.first_broker_id);
     recorded.or_else(|| brokers(cluster).into_keys().next()).unwrap_or_default()
 }
 
-/// Whether the brokers can listen for each other. A single broker may have a listener with that name or port.
+/// Whether the brokers can have the peer listener. The spec of a single broker may use its name or port for another listener.
 pub fn has_peer_port(cluster: &ChronikCluster) -> bool {
     cluster.spec.listeners.iter().all(|listener| listener.name != "peer" && listener.port != PEER_PORT)
 }

@@ -56,7 +56,7 @@ impl Observed<'_> {
         Kafka::connect(self.metrics, &address, id, tls).await
     }
 
-    /// All brokers that run, or of which something is left, in the order of their ids.
+    /// All brokers that run, or that still have claims or a registration, in the order of their ids.
     pub async fn brokers(
         &self,
         image: &str,
@@ -64,7 +64,7 @@ impl Observed<'_> {
         refused: &BTreeMap<i32, String>,
     ) -> Vec<Broker> {
         let mut all = BTreeMap::new();
-        // A stopped broker without claims only has to hand over its replicas and be unregistered.
+        // A stopped broker without claims only has to be decommissioned and unregistered.
         for member in self.facts.view().iter().flat_map(|view| &view.brokers).filter(|member| member.fenced) {
             let (id, member) = (member.id, Some(member.clone()));
             all.insert(id, Broker { id, member, leaving: true, retired: true, ..Broker::default() });
@@ -171,13 +171,13 @@ impl Observed<'_> {
         }
     }
 
-    /// Only asked before a decommission.
+    /// The topic with the highest replication factor. Only queried before a decommission.
     pub async fn widest_topic(&self, brokers: &[Broker]) -> Answer<Option<(String, usize)>> {
         brokers.iter().find(|b| b.leaving && b.member.is_some() && !b.is_decommissioning())?;
         Some(async { self.kafka().await?.widest_topic().await }.await.map_err(|e| e.to_string()))
     }
 
-    /// Only asked if new brokers can get their share now.
+    /// The reassignments that give new brokers their share. Only queried if they can begin now.
     pub async fn spread(&self, brokers: &[Broker]) -> Answer<Spread> {
         let are_in_service = brokers.iter().all(|b| b.is_ready() && b.member.is_some() && !b.leaving);
         brokers.iter().find(|b| b.needs_share && are_in_service)?;

@@ -1,5 +1,5 @@
-//! Watches the brokers of a settled cluster between two reconciliations. They notice a dead node within seconds. Kubernetes takes most
-//! of a minute, and would let a second broker be evicted meanwhile.
+//! Watches the brokers of a settled cluster between two reconciliations. The brokers notice a dead node within seconds.
+//! Kubernetes takes most of a minute, and would let a second broker be evicted meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -179,7 +179,7 @@ impl Reconciler<'_> {
     /// Updates the placement of the pods. This continues while a cluster is paused.
     async fn update_placement(&mut self) -> Result<(), ReconcileError> {
         let (mut changes, mut unplaced) = placement::changes(&self.cluster, &self.names, &self.facts);
-        // Clients give up on a broker whose certificate lacks the address that it advertises.
+        // Clients reject a broker whose certificate lacks the address that it advertises.
         for (id, pool) in names::brokers(&self.cluster) {
             let pod = self.names.pod(&pool.name, id);
             let gets_address = changes
@@ -285,7 +285,7 @@ impl Reconciler<'_> {
     /// Records the cluster id in the status before a broker can start with it. The resourceVersion prevents a second id
     /// from being recorded concurrently.
     async fn record_id(&mut self, id: &str, adopted: bool) -> Result<(), ReconcileError> {
-        // The nodes of adopted volumes may have no room for requests that their brokers never made.
+        // The nodes of adopted volumes may lack the capacity for resource requests that their brokers did not have before.
         let resources = (!adopted).then(build::default_resources);
         let patch = json!({
             "metadata": {
@@ -351,7 +351,8 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Node drains go on while the spec is not applied, and a budget of the past would let them stop a broker that is needed.
+    /// Updates only the PodDisruptionBudget. Node drains continue while the spec is not applied, and an outdated budget
+    /// would let them stop a broker that is needed.
     async fn update_budget(&mut self) {
         if self.facts.stateful_sets.is_empty() {
             return;
@@ -446,7 +447,8 @@ impl Reconciler<'_> {
         let image = self.image();
         let mut verdict = ConfigVerdict::NotNeeded;
         for (pod, found) in &pods {
-            // One that is still starting cannot answer, and must not keep a correction from the others.
+            // A broker that is still starting cannot answer, and must not prevent a corrected configuration from reaching
+            // the others.
             let is_behind = !found.ready && self.has_ready_broker();
             if found.image.as_ref() != Some(&image) || found.terminating || is_behind {
                 continue;

@@ -81,7 +81,7 @@ fn reserved_names(pool: &Pool) -> Vec<String> {
     variables.chain(volumes).map(|why| format!("podTemplate of pool {}: {why}", pool.name)).collect()
 }
 
-/// Kubernetes would refuse these with a regular expression, and without the name of the field.
+/// Finds invalid quantities. Kubernetes' own error would quote a regular expression, and lack the name of the field.
 fn invalid_amounts(pool: &Pool) -> Vec<String> {
     let mut amounts = Vec::new();
     if let Some(resources) = &pool.resources {

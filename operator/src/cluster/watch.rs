@@ -37,7 +37,7 @@ struct State {
     failures: Mutex<BTreeMap<String, u32>>,
     /// The tasks that watch the brokers of settled clusters. They end when they are dropped.
     probes: Mutex<BTreeMap<String, JoinSet<()>>>,
-    /// Where they report a change.
+    /// Where the probes report a change.
     changed: UnboundedSender<ObjectRef<ChronikCluster>>,
 }
 

@@ -141,14 +141,15 @@ pub struct ChronikClusterSpec {
     #[x_kube(validation = Rule::new("self.all(l, self.exists_one(m, m.port == l.port))")
         .message("two listeners share a port"))]
     pub listeners: Vec<Listener>,
-    /// Checks what clients may do. Default: everything.
+    /// Enables authorization. Default: all clients may do everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorization: Option<Authorization>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<Certificates>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tier: Option<Tier>,
-    /// The id of a cluster in the tier, whose topics, records, users and offsets this one gets. It has an effect only on a new cluster.
+    /// The id of a cluster in the tier to restore from: its topics, records, users and offsets. It has an effect only on a
+    /// new cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), regex(pattern = "^[-A-Za-z0-9_.]+$"))]
     pub restore_from: Option<String>,
@@ -156,11 +157,12 @@ pub struct ChronikClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub restore_at: Option<String>,
-    /// Needed if a ChronikCluster of this name was already restored from `restoreFrom`: restore the `Newest` of these, or the `Exact` id.
+    /// Needed if a ChronikCluster of this name was already restored from `restoreFrom`: `Newest` restores the latest of
+    /// those restored clusters, `Exact` the cluster with exactly that id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_choice: Option<RestoreChoice>,
-    /// Broker settings, Kafka's and Chronik's own: texts, numbers, booleans or lists. Live settings are applied without a restart,
-    /// all others restart the brokers.
+    /// Broker settings, Kafka's and Chronik's own: strings, numbers, booleans or lists. Live settings are applied without a
+    /// restart, all others restart the brokers.
     #[serde(default, deserialize_with = "settings::read", skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "settings::Schema", extend("maxProperties" = 128))]
     pub config: BTreeMap<String, String>,
@@ -186,7 +188,7 @@ pub struct ChronikClusterSpec {
 }
 
 impl ChronikClusterSpec {
-    /// Whether it asks for any encryption, authentication or authorization.
+    /// Whether the spec enables any encryption, authentication or authorization.
     pub fn is_secured(&self) -> bool {
         self.authorization.is_some() || !self.listeners.iter().all(Listener::is_plaintext)
     }

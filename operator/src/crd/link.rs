@@ -36,7 +36,7 @@ use super::topic::{ClusterRef, TopicDeletionPolicy};
 #[x_kube(validation = Rule::new("!has(self.source.clusterRef) || self.source.clusterRef.name != self.clusterRef.name")
     .message("the source must be another cluster"))]
 pub struct ChronikLinkSpec {
-    /// The ChronikCluster that gets the copies, in the same namespace. Immutable.
+    /// The ChronikCluster that the topics are copied to, in the same namespace. Immutable.
     pub cluster_ref: ClusterRef,
     pub source: LinkSource,
     /// The topics to copy, also those that are created later. `.*` for all.
@@ -77,8 +77,8 @@ pub struct ChronikLinkSpec {
     /// Stops copying. A promotion waits, unless it is forced.
     #[serde(default)]
     pub paused: bool,
-    /// Ends the copy, and makes the topics writable. `{}` promotes all of them once the source's producers have stopped. Removing
-    /// the field cancels a promotion that is still waiting; one that is done cannot be undone.
+    /// Stops copying for good, and makes the topics writable. `{}` promotes all of them once the source's producers have
+    /// stopped. Removing the field cancels a promotion that is still waiting; one that is done cannot be undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
     /// What happens to topics that are not promoted when this object is deleted. Retain keeps them read-only, with the link
@@ -109,7 +109,7 @@ pub struct LinkSource {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
     pub secret_name: Option<String>,
-    /// Connects with TLS. `{}` trusts the system's authorities. Not needed if `client.properties` has the TLS settings.
+    /// Connects with TLS. `{}` trusts the system's certificate authorities. Not needed if `client.properties` has the TLS settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<SourceTls>,
 }
@@ -117,7 +117,7 @@ pub struct LinkSource {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceTls {
-    /// A Secret with the authorities to trust in `ca.crt`, such as Strimzi's `NAME-cluster-ca-cert`.
+    /// A Secret with the certificate authorities to trust in `ca.crt`, such as Strimzi's `NAME-cluster-ca-cert`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
     pub ca_secret_name: Option<String>,
@@ -165,10 +165,10 @@ pub struct ChronikLinkStatus {
 /// How far a copy is behind its source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LinkLag {
-    /// The offsets that were missing when the source last answered. Not set if that is unknown.
+    /// The number of offsets that were not copied yet when the source last answered. Not set if that is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records: Option<i64>,
-    /// Their estimated size.
+    /// The estimated size of the records that were not copied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<i64>,
     /// The copy has everything that the source had this long ago.
@@ -181,10 +181,10 @@ pub struct LinkTopicStatus {
     /// Mirroring, Paused, Failed, Promoting or Promoted.
     pub state: String,
     pub lag: LinkLag,
-    /// Why it is not copied at the moment.
+    /// Why the topic is not copied at the moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// How it may differ from the source.
+    /// How the topic may differ from the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

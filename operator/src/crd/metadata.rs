@@ -39,7 +39,8 @@ fn annotations(_: &mut SchemaGenerator) -> Schema {
     map_of(&json_schema!({"type": "string", "maxLength": 4096}))
 }
 
-/// What Kubernetes would refuse on a Secret has to be refused here: it would stop the renewal of certificates.
+/// What Kubernetes would refuse on a Secret has to be refused here: a Secret that cannot be written would stop the renewal
+/// of certificates.
 fn map_of(values: &Schema) -> Schema {
     const DNS_LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
     let key = format!(r"^({DNS_LABEL}(\.{DNS_LABEL})*/)?[A-Za-z0-9]([-\w.]{{0,61}}[A-Za-z0-9])?$");

@@ -7,7 +7,7 @@ use schemars::{JsonSchema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-/// The broker settings that follow from other fields of a cluster.
+/// The broker settings that the operator derives from other fields of a cluster.
 pub const DERIVED: [&str; 20] = [
     "broker.id",
     "node.id",
@@ -39,7 +39,7 @@ pub fn lacks(names: &[&str]) -> String {
     format!("!has(dyn(self).config) || ['{}'].all(k, !dyn(self).config[?k].hasValue())", names.join("', '"))
 }
 
-/// The schema of a map of settings. Its values have no type, since Kubernetes has none for a text, number or boolean.
+/// The schema of a map of settings. Its values have no type, since Kubernetes has none for a string, number or boolean.
 pub enum Schema {}
 
 impl JsonSchema for Schema {
@@ -75,7 +75,7 @@ pub fn text(value: &Value) -> String {
     }
 }
 
-/// Reads a text that may be written as a number.
+/// Reads a string that may be written as a number.
 pub fn read_text<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     Ok(Option::<Value>::deserialize(from)?.as_ref().map(text))
 }

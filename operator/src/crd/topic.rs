@@ -80,8 +80,9 @@ pub struct ChronikTopicSpec {
     /// `config` say what stays on the brokers. If not set, `config` decides, and then the cluster's `tier.allTopics`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiered: Option<bool>,
-    /// Kafka topic settings: texts, numbers, booleans or lists. The list is complete: settings of the topic that are not listed
-    /// here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does not manage the topic's settings.
+    /// Kafka topic settings: strings, numbers, booleans or lists. The list is complete: settings of the topic that are not
+    /// listed here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does
+    /// not manage the topic's settings.
     #[serde(default, deserialize_with = "settings::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<settings::Schema>", extend("maxProperties" = 64))]
     pub config: Option<BTreeMap<String, String>>,
@@ -89,8 +90,8 @@ pub struct ChronikTopicSpec {
     /// records.
     #[serde(default)]
     pub deletion_policy: TopicDeletionPolicy,
-    /// If true, the brokers refuse to delete the topic, whoever asks; with `deletionPolicy: Delete`, the deletion of this object
-    /// then waits. Only false ends the protection: if the field is not set, the operator leaves it as it is.
+    /// If true, the brokers refuse to delete the topic, for any client; with `deletionPolicy: Delete`, the deletion of this
+    /// object then waits. Only false ends the protection: if the field is not set, the operator leaves it as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_protection: Option<bool>,
     /// What to do if the Kafka topic already exists. Never: leave it alone. IfEqual: manage it if it matches this spec.
@@ -150,7 +151,7 @@ pub struct ChronikTopicStatus {
     /// Actual number of replicas, without those that are being added. The smallest, if partitions differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i32>,
-    /// The moves of replicas that are in progress, whoever began them.
+    /// The partition reassignments in progress, whoever began them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reassignment: Option<ReassignmentStatus>,
     /// Effective WAL profile.
@@ -166,9 +167,9 @@ pub struct ChronikTopicStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReassignmentStatus {
-    /// Number of partitions that are still being moved.
+    /// Number of partitions that are still being reassigned.
     pub partitions_left: i32,
-    /// Bytes that their new replicas still have to copy.
+    /// Bytes that the new replicas still have to replicate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_left: Option<i64>,
 }

@@ -52,18 +52,18 @@ pub struct ChronikUserSpec {
     #[schemars(length(min = 1, max = 512))]
     #[x_kube(validation = Rule::new("self != '*' && !self.startsWith('User:')").message("userName must be the name of one user, without User:"))]
     pub user_name: Option<String>,
-    /// The credentials that the operator puts into a Secret with the name of this object. Leave it out for a user with a token,
-    /// or with a certificate of another authority.
+    /// The credentials that the operator puts into a Secret with the name of this object. Leave it out for a user with a
+    /// token, or with a certificate from another certificate authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authentication: Option<UserAuthentication>,
-    /// Labels and annotations of that Secret.
+    /// Labels and annotations of the Secret with the credentials.
     #[serde(default, skip_serializing_if = "ExtraMetadata::is_empty")]
     pub secret_metadata: ExtraMetadata,
     /// What the user may do. The list is complete: other rules for this user are removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     pub acls: Vec<AccessRule>,
-    /// Limits for all clients of the user together. Those that are not set here are removed.
+    /// Quotas for all clients of the user together. Quotas that are not set here are removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quotas: Option<Quotas>,
 }
@@ -187,19 +187,19 @@ pub enum RuleOperation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Quotas {
-    /// Bytes per second that it may write to each broker.
+    /// Bytes per second that the user may write to each broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub producer_byte_rate: Option<i64>,
-    /// Bytes per second that it may read from each broker.
+    /// Bytes per second that the user may read from each broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub consumer_byte_rate: Option<i64>,
-    /// Percent of the time of one thread that its requests may take on each broker.
+    /// Percent of the time of one thread that the user's requests may take on each broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0.001))]
     pub request_percentage: Option<f64>,
-    /// Partitions per second that it may create or delete.
+    /// Partitions per second that the user may create or delete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0.001))]
     pub controller_mutation_rate: Option<f64>,
@@ -213,16 +213,16 @@ pub struct ChronikUserStatus {
     /// The `metadata.generation` that this status refers to; -1 until an operator has seen the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The user as access rules and `superUsers` name it.
+    /// The user's principal, as it appears in ACLs and in `superUsers`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub principal: Option<String>,
-    /// The Secret with its credentials, once that exists.
+    /// The Secret with the user's credentials, once it exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
-    /// UID and `resourceVersion` of that Secret when the brokers were given its password.
+    /// UID and `resourceVersion` of the user's Secret when the brokers were given its password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_revision: Option<String>,
-    /// When the certificate in that Secret expires.
+    /// When the certificate in the user's Secret expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires_at: Option<Time>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

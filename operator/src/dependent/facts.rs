@@ -109,9 +109,9 @@ pub fn declare_same<K: Dependent>(one: &K, other: &K) -> bool {
         && one.managed_name() == other.managed_name()
 }
 
-/// The name of the object that manages the topic or user instead of this one. Of several objects for the same, the oldest
-/// one manages it; if they were created in the same second, the first one by name. An object that is being deleted
-/// still counts, because its deletion may delete what it manages.
+/// The name of the object that manages the topic or user instead of this one. Of several objects for the same topic or user,
+/// the oldest one manages it; if they were created in the same second, the first one by name. An object that is being
+/// deleted still counts, because its deletion may delete what it manages.
 pub fn conflicting_object<'a, K: Dependent>(
     object: &K,
     others: impl IntoIterator<Item = &'a K>,

@@ -24,7 +24,7 @@ pub use self::scope::Scope;
 pub use self::verdict::{Reason, Verdict, plural};
 use crate::metrics::Metrics;
 
-/// Each new value of this annotation asks for new credentials. The Secret has the last one that was served.
+/// Each new value of this annotation asks for new credentials. The Secret records the last value that was handled.
 pub const RENEW: &str = "chronik.io/renew";
 
 /// A kind of object that depends on a ChronikCluster.
@@ -38,16 +38,16 @@ pub trait Dependent:
     + Sync
     + 'static
 {
-    /// What it declares, for logs and metrics.
+    /// What the object declares, such as `topic`, for logs and metrics.
     const NOUN: &'static str;
     const FINALIZER: &'static str;
-    /// Whether it has a Secret of the same name, which is made from the Secrets of its cluster.
+    /// Whether the object has a Secret of the same name, which is made from the Secrets of its cluster.
     const HAS_SECRET: bool = false;
 
-    /// The name of its ChronikCluster.
+    /// The name of the object's ChronikCluster.
     fn cluster(&self) -> &str;
 
-    /// The name of what it declares, as the brokers know it.
+    /// The name of the topic, user or link, as the brokers know it.
     fn managed_name(&self) -> String;
 
     fn conditions(&self) -> &[Condition];

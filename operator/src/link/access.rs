@@ -1,4 +1,4 @@
-//! What the brokers need to reach a source: a file with its client properties, and a way through its NetworkPolicy.
+//! What the brokers need to reach a source: a file with its client properties, and a rule that admits them past its NetworkPolicy.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -86,7 +86,8 @@ impl<'a> Access<'a> {
         format!("{LINKS_DIR}/{}", self.key())
     }
 
-    /// Returns whether it has changed. The other keys belong to other links.
+    /// Sets or removes this link's file in the shared Secret, and returns whether it has changed. The other keys belong to
+    /// other links.
     async fn set_file(&self, content: Option<ByteString>) -> Result<bool, Failure> {
         let (api, name, key) = (self.api::<Secret>(), self.names.link_sources(), self.key());
         let stored = api.get_opt(&name).await?;
@@ -124,7 +125,7 @@ impl<'a> Access<'a> {
         format!("{}-link", self.link)
     }
 
-    /// `None` if no policy of the operator keeps these brokers out.
+    /// The NetworkPolicy that lets this cluster's brokers reach the source. `None` if no policy of the operator blocks them.
     async fn policy(&self, source: &Source) -> Result<Option<Value>, kube::Error> {
         let closed =
             source.cluster.as_ref().filter(|(_, listener)| !listener.network_policy_peers.is_empty());
@@ -135,7 +136,7 @@ impl<'a> Access<'a> {
         };
         Ok(Some(json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-            // Alone, it would close all other ports. So it must not outlive the source's own policy.
+            // Alone, this policy would close all other ports. So it must not outlive the source's own policy.
             "metadata": {"name": self.policy_name(), "annotations": {LINK: self.link}, "ownerReferences": [own.owner_ref(&())]},
             "spec": {
                 "podSelector": {"matchLabels": source.selector()},

@@ -84,7 +84,7 @@ pub fn changes(object: &ChronikLink, link: &LinkStatus) -> Vec<Change> {
             _ => false,
         }),
     };
-    // Before the source was read, the link lacks topics.
+    // Until the brokers have read the source, the link's list of topics is incomplete.
     let promote = promotion.filter(|_| link.is_current).and_then(|promotion| promote(promotion, link));
     resume.into_iter().chain(promote).collect()
 }

@@ -111,7 +111,7 @@ impl Dependent for ChronikLink {
 struct Contact {
     links: Links,
     link: Option<LinkStatus>,
-    /// Of all running brokers.
+    /// The pods of all running brokers.
     pods: Vec<Pod>,
 }
 

@@ -10,16 +10,16 @@ use crate::crd::{ChronikCluster, ChronikLink};
 use crate::dependent::{Reason, Verdict};
 use crate::properties;
 
-/// Strimzi's names, and those of Kubernetes.
+/// The keys of a certificate and its private key in a Secret: Strimzi's, and those of Kubernetes.
 const CERTIFICATE_KEYS: [[&str; 2]; 2] = [["user.crt", "user.key"], ["tls.crt", "tls.key"]];
-/// The only one that Strimzi has.
+/// The only SCRAM mechanism that Strimzi supports.
 const DEFAULT_MECHANISM: &str = "SCRAM-SHA-512";
 
 pub struct Source {
     pub address: String,
     /// `None`: plaintext, without a login.
     pub properties: Option<Vec<u8>>,
-    /// If it is a ChronikCluster.
+    /// The source and its listener, if the source is a ChronikCluster.
     pub cluster: Option<(ChronikCluster, Listener)>,
 }
 

@@ -8,12 +8,12 @@ use crate::crd::link::{ChronikLinkStatus, LinkLag, LinkTopicStatus};
 use crate::crd::{ChronikLink, conditions};
 use crate::dependent::{Reason, Verdict, plural};
 
-/// These keep the object far below the size that Kubernetes can store.
+/// These limits keep the object far below the size that Kubernetes can store.
 const TOPICS_MAX: usize = 500;
 const NOTES_MAX: usize = 50;
 const TEXT_BYTES_MAX: usize = 800;
 
-/// Of a link that matches its spec.
+/// Reason and message of the condition Ready, for a link that matches its spec.
 pub fn verdict(link: &LinkStatus) -> Verdict {
     let count = |state: State| link.topics.iter().filter(|topic| topic.state == state).count();
     let topics = |count: usize| plural(count.try_into().unwrap_or(i32::MAX), "topic");

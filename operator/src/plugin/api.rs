@@ -52,7 +52,7 @@ impl Connection {
             config.default_namespace.clone_from(namespace);
         }
         (config.connect_timeout, config.read_timeout) = (Some(TIMEOUT), Some(TIMEOUT));
-        // The client's retries would keep a person waiting for minutes without a word.
+        // The client's retries would keep the user waiting for minutes without any output.
         config.default_retry = false;
         Ok(config)
     }
@@ -128,7 +128,7 @@ pub fn explain(error: kube::Error) -> anyhow::Error {
         403 if message.contains(" cannot ") => anyhow!(
             "{message}; reading needs the role `view` in the namespace, restart, scale and recover need `edit`"
         ),
-        // The answer for a missing object names it.
+        // The response for a missing object has its name. Without a name, the CRD is missing.
         404 if status.details.as_ref().is_none_or(|details| details.name.is_empty()) => {
             anyhow!(
                 "this Kubernetes does not have Chronik's CRDs: install the chart chronik-operator, or choose another --context"

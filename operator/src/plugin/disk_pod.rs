@@ -34,7 +34,7 @@ pub struct Disk<'a> {
     pub set: &'a StatefulSet,
 }
 
-/// What the command has printed, by whether it has succeeded.
+/// The command's output: `Ok` if it has succeeded, otherwise `Err`.
 pub type Printed = Result<String, String>;
 
 impl Disk<'_> {
@@ -50,7 +50,7 @@ impl Disk<'_> {
             others.map(|(id, report)| (format!("{}-{id}", self.name()), report)).collect();
         let files: Vec<&str> = others.iter().map(|(name, _)| name.as_str()).collect();
         let run = async {
-            // One each, since a ConfigMap holds only 1 MiB.
+            // One ConfigMap for each report, since a ConfigMap holds only 1 MiB.
             for (name, report) in &others {
                 let map = json!({"metadata": self.metadata(name), "data": {name: report}});
                 self.create::<ConfigMap>(map)
@@ -79,12 +79,12 @@ impl Disk<'_> {
         format!("{}-recovery", self.pod)
     }
 
-    /// Without the cluster's labels, by which Services and the operator would take it for a broker.
+    /// The metadata lacks the cluster's labels: with them, Services and the operator would mistake the pod for a broker.
     fn metadata(&self, name: &str) -> Value {
         json!({"name": name, "ownerReferences": Vec::from_iter(self.found.cluster.owner_ref(&()))})
     }
 
-    /// Runs as the broker does, so that it may use the same nodes and files.
+    /// The pod has the broker's scheduling and security settings, so that it may use the same nodes and files.
     fn manifest(&self, command: &str, reports: &[&str], options: &[&str]) -> Result<Value> {
         let template = self.set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
         let template = template.context("the StatefulSet has no pod template")?;
@@ -157,7 +157,7 @@ impl Disk<'_> {
         }
     }
 
-    /// Replaces what an interrupted run has left.
+    /// Creates an object, replacing one that an interrupted run has left behind.
     async fn create<K: Namespaced>(&self, manifest: Value) -> Result<()> {
         let object: K = serde_json::from_value(manifest)?;
         self.remove::<K>(&object.name_any()).await?;

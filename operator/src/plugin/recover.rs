@@ -22,7 +22,7 @@ use crate::cluster::names::{DATA, DISK_UUID, Names, RECOVERING};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::BrokerStatus;
 
-/// Longer than brokers take to stop by default.
+/// Time limit for stopping the brokers. It is longer than their default grace period.
 const STOP_LIMIT: Duration = Duration::from_secs(300);
 /// How `chronik quorum recover` ends a plan. Without it, there is nothing to recover.
 const END_OF_PLAN: &str = "Nothing was written.";
@@ -46,7 +46,7 @@ pub struct Args {
 /// What is needed of `chronik quorum inspect --json`.
 #[derive(Deserialize)]
 struct Report {
-    /// All that are registered, also those that have left the spec.
+    /// All registered brokers, also those that have left the spec.
     brokers: Vec<i32>,
 }
 
@@ -119,7 +119,7 @@ async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) 
         print(&format!("Reading the disk of broker {id}.\n"))?;
         match (disk.run("inspect", &BTreeMap::new(), &["--json"]).await?, args.lost.contains(id)) {
             (Ok(_), true) => bail!("the disk of broker {id} can be read: leave it out of --lost"),
-            // It has never started. Its volume might have been restored from a backup.
+            // The broker has never started. Its volume might have been restored from a backup.
             (Err(why), false) if disk_uuid.is_none() && UNUSED.iter().any(|words| why.contains(words)) => (),
             (Err(why), false) => {
                 bail!("cannot read the disk of broker {id}: {why}\nTo discard that disk, add --lost {id}")
@@ -172,7 +172,7 @@ fn on_lost_nodes(cluster: &ChronikCluster) -> Vec<i32> {
     brokers.filter(|broker| broker.node_lost_at.is_some()).map(|broker| broker.id).collect()
 }
 
-/// Only the disk with the newest metadata can be recovered, and the others say so.
+/// Only the disk with the newest metadata can be recovered, and the command refuses on all others.
 async fn plan<'a>(
     survivors: &'a [Disk<'a>],
     reports: &BTreeMap<i32, String>,

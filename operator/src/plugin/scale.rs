@@ -1,4 +1,4 @@
-//! `scale`: what another number of brokers in a pool would mean.
+//! `scale`: shows the plan for changing the number of brokers in a pool, and applies it.
 
 use std::collections::BTreeSet;
 
@@ -76,7 +76,7 @@ pub fn plan(
         return Ok(None);
     }
     let shrinks = replicas < pool.replicas;
-    // How many will have a role, if that changes.
+    // How many brokers will have a role. `None` if this pool lacks the role.
     let after = |role| {
         let before: i32 = pools.iter().filter(|each| each.has_role(role)).map(|each| each.replicas).sum();
         pool.has_role(role).then_some(before + replicas - pool.replicas)

@@ -34,7 +34,7 @@ pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
     let Some(status) = reported(cluster) else { return NO_STATUS.to_string() };
     let mut text =
         format!("Cluster {}: {} brokers ready", cluster.name_any(), or_dash(status.ready.as_ref()));
-    // Each broker counts those of the whole cluster.
+    // Each broker counts the under-replicated partitions of the whole cluster.
     text += &match status.brokers.iter().filter_map(|broker| broker.under_replicated).max() {
         Some(count) => format!(", {count} partitions under-replicated"),
         None => ", state of the partitions unknown".to_string(),
@@ -86,7 +86,7 @@ pub fn why(cluster: &ChronikCluster, now: Timestamp) -> String {
     if text.is_empty() { "The cluster is ready, and waits for nothing.\n".to_string() } else { text }
 }
 
-/// With `now`, also its age.
+/// Describes an operation and what it waits for; with `now`, also its age.
 pub fn operation(operation: &Operation, now: Option<Timestamp>) -> String {
     let Operation { kind, broker_id, step, .. } = operation;
     let since =

@@ -130,7 +130,7 @@ fn decide_update(object: &ChronikTopic, facts: &Facts) -> Decision {
     }
 }
 
-/// Decides if there is no topic with this name.
+/// Decides for the case that there is no topic with this name.
 fn create_topic(object: &ChronikTopic, cluster: &ClusterView) -> Decision {
     let name = topic_name(object);
     let vanished = owned_id(object).cloned();
@@ -156,7 +156,7 @@ fn create_topic(object: &ChronikTopic, cluster: &ClusterView) -> Decision {
     Decision { actions: vec![create], verdict, observed: Some(observed) }
 }
 
-/// Decides if there is a topic with this name that this object does not manage yet.
+/// Decides for the case that there is a topic with this name that this object does not manage yet.
 fn adopt_topic(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> Decision {
     let name = topic_name(object);
     let exists = |why: String| {
@@ -222,7 +222,7 @@ fn update_topic(
         let (minimum, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|d| d.setting == MIN_IN_SYNC);
         let (protection, others): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|d| d.setting == DELETION_PROTECTION);
-        // Replicas go only once a lower minimum is in effect.
+        // Replicas are only removed once a lower `min.insync.replicas` is in effect.
         let factor = replicas::next_factor(object, topic).filter(|_| minimum.is_empty());
         // In separate requests, so that a rejected setting blocks none of these fields. An unknown profile is not sent.
         let profile = if unknown_profile.is_some() { Vec::new() } else { profile };

@@ -13,7 +13,7 @@ use crate::dependent::{ClusterFacts, ParentDeletion};
 /// The topic setting that selects the WAL profile.
 pub const PROFILE_SETTING: &str = "chronik.wal.profile";
 
-/// `kafka-reassign-partitions` and Cruise Control set these for the time of a move, and remove them afterwards.
+/// `kafka-reassign-partitions` and Cruise Control set these for the duration of a reassignment, and remove them afterwards.
 const THROTTLES: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 
@@ -102,7 +102,7 @@ pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
     let names: BTreeSet<&String> = own.keys().chain(wanted.keys()).collect();
     let managed = |name: &str| match name {
         PROFILE_SETTING => true,
-        // A `config` that is silent about the protection must not end it.
+        // A `config` that does not mention the protection must not remove it.
         DELETION_PROTECTION => {
             object.spec.deletion_protection.is_some_and(|wanted| wanted != is_protected(topic))
         }

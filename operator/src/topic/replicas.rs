@@ -1,4 +1,4 @@
-//! Decides about the replicas of a topic, and when `min.insync.replicas` may follow. No I/O here.
+//! Decides about the replicas of a topic, and when `min.insync.replicas` may be raised. No I/O here.
 
 use chronik_client::readable;
 use chronik_core::metadata::config::MIN_IN_SYNC;
@@ -22,7 +22,8 @@ pub fn difference(object: &ChronikTopic, topic: &Topic) -> Option<String> {
     })
 }
 
-/// The number of replicas to move to now. Moves that keep the number belong to a rebalance or a decommission, and end first.
+/// The replication factor to change to now. Moves that keep the factor belong to a rebalance or a decommission, and must
+/// finish first.
 pub fn next_factor(object: &ChronikTopic, topic: &Topic) -> Option<i32> {
     unmet(object, topic)
         .filter(|_| topic.replicas.moving.as_ref().is_none_or(|moving| moving.resizing == moving.partitions))
@@ -35,7 +36,7 @@ pub fn is_premature(object: &ChronikTopic, topic: &Topic, change: &Difference) -
         return false;
     };
     let Replicas { current, in_sync, .. } = topic.replicas;
-    // The brokers never ask for more than a partition has.
+    // The brokers never require more in-sync replicas than a partition has replicas.
     let needed = wanted.min(object.spec.replicas.unwrap_or(current).max(current));
     wanted > number(topic.setting(MIN_IN_SYNC)).unwrap_or(1) && needed > in_sync.min(current)
 }

@@ -20,7 +20,7 @@ use crate::dependent::{Dependent, Reason, ReconcileError, Verdict};
 
 /// Why an action, and all after it, were not carried out.
 pub enum Failure {
-    /// For the conditions.
+    /// Reported in the conditions.
     Reported(Verdict),
     Retried(ReconcileError),
 }

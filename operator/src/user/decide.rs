@@ -23,7 +23,7 @@ const RESERVED: &str = "chronik:";
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     AddFinalizer,
-    /// `kept`: why the brokers keep what they have about the user.
+    /// `kept`: why the user is not removed from the brokers.
     AllowDeletion {
         kept: Option<String>,
     },
@@ -60,8 +60,8 @@ fn update(object: &ChronikUser, facts: &Facts) -> Result<Decision, Verdict> {
     let cluster = facts.cluster.ready(object.cluster())?;
     let account = facts.account.as_ref().map_err(Verdict::clone)?;
 
-    // The limits are in place before a new user can log in. A problem of one part does not hold up the others: rights can be
-    // taken away although a Secret is missing.
+    // ACLs and quotas are in place before a new user can log in. A problem of one part does not hold up the others: rights
+    // can be taken away although a Secret is missing.
     let quotas = Ok(Vec::from_iter(quotas(&wanted::quotas(object), account)));
     let parts = [acls(object, account), quotas, credentials(object, facts, account)];
     let problem = parts.iter().rev().find_map(|part| part.clone().err());
@@ -69,7 +69,7 @@ fn update(object: &ChronikUser, facts: &Facts) -> Result<Decision, Verdict> {
     if cluster.paused && !actions.is_empty() {
         return Err(paused(object));
     }
-    // Not earlier, so that an object which never reached the brokers can be deleted without them.
+    // The finalizer is only added here, so that an object which never reached the brokers can be deleted without them.
     if !has_finalizer(object) {
         actions.insert(0, Action::AddFinalizer);
     }
@@ -78,7 +78,7 @@ fn update(object: &ChronikUser, facts: &Facts) -> Result<Decision, Verdict> {
     Ok(Decision { actions, verdict: problem.unwrap_or_else(synced) })
 }
 
-/// Fails if the user is not this object's to change.
+/// Fails if this object must not change the user: the name is reserved, or another object manages it.
 fn check_name(object: &ChronikUser, facts: &Facts) -> Result<(), Verdict> {
     let name = object.managed_name();
     if name.starts_with(RESERVED) {

@@ -15,21 +15,21 @@ pub struct Facts {
     pub conflicting_object: Option<String>,
     /// If the object is being deleted: whether its namespace or CRD is, too. The finalizer must not block that.
     pub parent_deletion: Option<ParentDeletion>,
-    /// `Err`: why the brokers have not told.
+    /// `Err`: why the account could not be read from the brokers.
     pub account: Result<Account, Verdict>,
-    /// `None`: the user has no authentication, or nothing was read. `Err`: what its Secret cannot be made without.
+    /// `None`: the user has no authentication, or nothing was read. `Err`: what is missing to create its Secret.
     pub secret: Option<Result<SecretFacts, Verdict>>,
 }
 
 /// The Secret of a user, and what it is made from.
 pub struct SecretFacts {
-    /// The one with the name of the object, whoever owns it.
+    /// The Secret with the name of the object, whoever owns it.
     pub stored: Option<Secret>,
     pub source: Source,
     /// The listener's `security.protocol`.
     pub protocol: &'static str,
     pub bootstrap: Option<String>,
-    /// The authorities that its clients trust, if they need others than those of their system.
+    /// The certificate authorities that the user's clients must trust, if those of their system are not enough.
     pub trust: Option<String>,
 }
 

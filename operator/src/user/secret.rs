@@ -35,7 +35,7 @@ pub enum Cause {
     Requested,
     PasswordChanged,
     CertificateDue,
-    /// The credential stays.
+    /// Something other than the credential has changed.
     Outdated,
 }
 
@@ -51,7 +51,7 @@ fn mark(object: &ChronikUser) -> String {
     format!("{}/{}", object.cluster(), object.managed_name())
 }
 
-/// Changes with the password. Unlike a hash, it does not help those who can read the status to guess that.
+/// Changes whenever the password does. Unlike a hash, it does not help readers of the status to guess the password.
 pub fn revision(secret: &Secret) -> String {
     format!("{}/{}", secret.uid().unwrap_or_default(), secret.resource_version().unwrap_or_default())
 }
@@ -82,8 +82,8 @@ pub fn next(object: &ChronikUser, facts: &SecretFacts, now: Timestamp) -> Result
     Ok(with_credential(object, facts, &credential))
 }
 
-/// It stays the same, so that setting a password again fails no login that is under way. In base 36, it looks like the salts that
-/// the brokers invent for unknown users.
+/// The SCRAM salt. It is stable, so that setting the same password again does not fail a login in progress. In base 36, it
+/// looks like the salts that the brokers invent for unknown users.
 pub fn salt(secret: &Secret) -> Vec<u8> {
     let hash =
         aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, secret.uid().unwrap_or_default().as_bytes());
@@ -104,7 +104,7 @@ fn base36(bytes: [u8; 16]) -> String {
     digits.iter().rev().collect()
 }
 
-/// The stored credential, or why it cannot stay.
+/// The stored credential, or why it has to be replaced.
 fn reusable_credential(
     object: &ChronikUser,
     facts: &SecretFacts,
@@ -128,8 +128,8 @@ fn reusable_credential(
     }
 }
 
-/// The stored list stays while it has all current addresses. A broker without a node has none, and a changed Secret may restart
-/// the clients.
+/// The stored bootstrap list is kept while it has all current addresses. A broker without a node has none, and a changed
+/// Secret may restart the clients.
 fn bootstrap(facts: &SecretFacts) -> Option<&str> {
     let current = facts.bootstrap.as_deref();
     let stored = facts.stored.as_ref().and_then(|secret| text(secret, BOOTSTRAP));
@@ -142,7 +142,8 @@ fn bootstrap(facts: &SecretFacts) -> Option<&str> {
     stored.filter(has_all).or(current)
 }
 
-/// Keeps the labels and annotations of others, and the `resourceVersion`: a write fails if the Secret has changed since.
+/// The Secret with this credential. It keeps the labels and annotations of others, and the `resourceVersion`: a write fails
+/// if the Secret has changed since.
 fn with_credential(object: &ChronikUser, facts: &SecretFacts, credential: &Credential) -> Secret {
     let mut secret = facts.stored.clone().unwrap_or_default();
     secret.metadata.name = Some(object.name_any());

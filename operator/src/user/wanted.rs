@@ -49,7 +49,7 @@ pub fn listener<'a>(by: &UserAuthentication, cluster: &'a ChronikCluster) -> Res
     })
 }
 
-/// All rules or none: without one that denies, the others would allow too much.
+/// Converts all rules or none: without an invalid rule that denies, the others would allow too much.
 pub fn acls(object: &ChronikUser) -> Result<BTreeSet<Acl>, Verdict> {
     let mut acls = BTreeSet::new();
     for (index, rule) in object.spec.acls.iter().enumerate() {

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{Admin, AdminError};
 
-/// The broker asks the others, and they ask the source.
+/// Longer than for other calls: the broker queries its peers, and they query the source.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// A status lists all topics of its link.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;

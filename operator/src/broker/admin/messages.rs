@@ -1,4 +1,4 @@
-//! The requests and responses of the admin API, as far as the operator needs them. Members that older brokers lack are optional.
+//! The requests and responses of the admin API, as far as the operator needs them. Fields that older brokers lack are optional.
 
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +70,7 @@ pub struct ClusterBroker {
     #[serde(default)]
     pub voter: bool,
     pub rack: Option<String>,
-    /// The number of partitions with a replica on it. Older versions report neither this nor `voter`.
+    /// The number of partitions with a replica on this broker. Older versions report neither this nor `voter`.
     pub replicas: Option<i64>,
 }
 
@@ -81,12 +81,12 @@ pub struct PartitionCounts {
     pub under_replicated: i64,
     pub under_min_isr: i64,
     pub offline: i64,
-    /// Not served, because records are lost.
+    /// Partitions that are not served, because records are lost.
     #[serde(default)]
     pub fenced: i64,
 }
 
-/// `GET /v1/brokers/{id}/pre-restart` and `/disk-loss-safe`: whether it is safe to stop a broker now, or to give up its disk.
+/// `GET /v1/brokers/{id}/pre-restart` and `/disk-loss-safe`: whether it is safe to stop a broker now, or to discard its disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SafetyCheck {
@@ -154,7 +154,7 @@ pub struct Progress {
     pub bytes_left: u64,
 }
 
-/// `/v1/disruption-lease`. Both members are missing while nobody holds it.
+/// `/v1/disruption-lease`. Both fields are missing while nobody holds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct DisruptionLease {
     pub number: Option<u64>,
@@ -167,7 +167,7 @@ pub struct LeaseHolder {
     #[serde(rename = "clusterUID")]
     pub cluster_uid: String,
     pub operation_id: String,
-    /// In seconds.
+    /// The duration of the lease, in seconds.
     pub ttl: u32,
 }
 

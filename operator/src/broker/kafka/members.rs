@@ -14,7 +14,7 @@ impl Kafka {
         }
     }
 
-    /// Gives a broker a vote in the metadata quorum, or takes it away.
+    /// Adds a broker to the voters of the metadata quorum, or removes it.
     pub async fn set_voter(&mut self, id: i32, votes: bool) -> Result<(), KafkaError> {
         let quorum = call(&self.metrics, "quorum", READ_TIMEOUT, self.client.quorum()).await?;
         match quorum.replicas.iter().find(|member| member.id == id) {

@@ -1,4 +1,4 @@
-//! Plans, begins and watches moves of replicas.
+//! Plans, begins and watches partition reassignments, here called moves.
 
 use std::ops::RangeInclusive;
 
@@ -9,11 +9,11 @@ use super::{CHANGE_TIMEOUT, Kafka, KafkaError, READ_TIMEOUT, SURVEY_TIMEOUT, cal
 /// How many replicas the partitions of a topic have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replicas {
-    /// The fewest of a partition, without those that are being added.
+    /// The lowest number of replicas of any partition, without those that are being added.
     pub current: i32,
-    /// The fewest in-sync replicas of a partition.
+    /// The smallest ISR of any partition.
     pub in_sync: i32,
-    /// The fewest and the most once the moves in progress are complete.
+    /// The lowest and the highest number of replicas once the moves in progress are complete.
     pub target: RangeInclusive<i32>,
     pub moving: Option<Moving>,
 }
@@ -22,9 +22,9 @@ pub struct Replicas {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moving {
     pub partitions: i32,
-    /// Those of them that get another number of replicas.
+    /// How many of the moving partitions change their replication factor.
     pub resizing: i32,
-    /// What is left to copy; `None` if a broker did not answer in time.
+    /// The bytes that are left to replicate; `None` if a broker did not answer in time.
     pub bytes: Option<u64>,
 }
 
@@ -47,7 +47,7 @@ impl Kafka {
         call(&self.metrics, "reassign", CHANGE_TIMEOUT, self.client.reassign(moves)).await
     }
 
-    /// How many partitions are being moved, and the bytes that are left to copy.
+    /// How many partitions are being moved, and the bytes that are left to replicate.
     pub async fn moving(&mut self) -> Result<(usize, u64), KafkaError> {
         self.moving_of(None).await
     }
@@ -65,7 +65,8 @@ impl Kafka {
         Ok(widest.map(|(factor, _, topic)| (topic, factor)))
     }
 
-    /// Begins the moves that give a topic `factor` replicas, and returns how many. Moves that keep the number are left alone.
+    /// Begins the moves that give a topic `factor` replicas, and returns how many. Moves that keep the replication factor
+    /// are left alone.
     pub async fn resize(&mut self, topic: &str, factor: i32) -> Result<i32, KafkaError> {
         let moves = resizing(&self.placement().await?, topic, factor.unsigned_abs() as usize)?;
         match self.reassign(&moves).await {

@@ -11,10 +11,10 @@ use chronik_core::security::users::{self, ScramMechanism};
 
 use super::{CHANGE_TIMEOUT, Kafka, KafkaError, READ_TIMEOUT, call};
 
-/// The default of Kafka's and Chronik's tools.
+/// The SCRAM iterations: the default of Kafka's and Chronik's tools.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(*users::ITERATIONS.start()).unwrap();
 
-/// What the brokers have about a user.
+/// The passwords, ACLs and quotas that the brokers store for a user.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Account {
     pub passwords: BTreeSet<ScramMechanism>,
@@ -23,13 +23,13 @@ pub struct Account {
     pub quotas: BTreeMap<Kind, f64>,
 }
 
-/// A user as access rules name it.
+/// The principal of a user, as it appears in ACLs.
 pub fn principal(user: &str) -> String {
     format!("User:{user}")
 }
 
 impl Kafka {
-    /// Without the rules for `User:*`, and the quotas for single client ids.
+    /// Reads a user's account. It excludes the ACLs for `User:*`, and the quotas for single client ids.
     pub async fn account(&mut self, user: &str) -> Result<Account, KafkaError> {
         let Kafka { client, metrics, .. } = self;
         let filter = Filter { principal: Some(principal(user)), ..Filter::default() };
@@ -64,7 +64,7 @@ impl Kafka {
         call(&self.metrics, "alter_users", CHANGE_TIMEOUT, self.client.set_password(user, password)).await
     }
 
-    /// Succeeds if there is none.
+    /// Deletes a password. Succeeds if there is none.
     pub async fn delete_password(&mut self, user: &str, mechanism: ScramMechanism) -> Result<(), KafkaError> {
         let work = self.client.delete_password(user, mechanism);
         match call(&self.metrics, "alter_users", CHANGE_TIMEOUT, work).await {

@@ -23,7 +23,7 @@ use crate::crd::cluster::{LeaseStatus, Operation, Step};
 const FACTS_AGE_MAX: Duration = Duration::from_secs(15);
 /// Long enough for another replica of the operator to take over.
 const LEASE_SECONDS: u32 = 90;
-/// Each renewal is a record in the metadata log, so an operation that waits does not renew every time.
+/// Each renewal is a record in the metadata log, so a waiting operation renews the lease only at this interval.
 const RENEW_AFTER: SignedDuration = SignedDuration::from_secs(20);
 
 pub struct Actor<'a> {
@@ -50,7 +50,7 @@ impl<'a> Actor<'a> {
         }
     }
 
-    /// Returns what has happened: a step that fails is a reason to wait, and is decided on again.
+    /// Returns the decision for the status. If a step fails, that is a wait with the error; the next reconciliation decides again.
     pub async fn carry_out(&mut self, mut decision: Decision, read_at: Instant) -> Decision {
         if let Some(operation) = decision.operation().filter(|_| decision.is_step()) {
             let Err(e) = self.step(&decision, read_at).await else { return decision };
@@ -165,7 +165,7 @@ impl<'a> Actor<'a> {
             .await?
             .number
             .context("the broker's response lacks the number of the disruption lease")?;
-        // A renewal that changed the status every time would make a failing step trigger its own repetition.
+        // A renewal that changed the status every time would make a failing step trigger its own retry.
         if self.is_renewal_due() {
             self.renewed_at = Some(Time(Timestamp::now()));
         }

@@ -21,7 +21,7 @@ use crate::crd::cluster::ListenerType;
 /// The changes of one request to the brokers, which applies all of them or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Whether it only removes settings.
+    /// Whether the step only removes settings.
     pub removes: bool,
     pub changes: Vec<(String, Option<String>)>,
 }
@@ -90,7 +90,7 @@ pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> V
     for name in plain.filter(|key| !wanted.keeps(key)) {
         match *name {
             MIN_IN_SYNC if has_safe_defaults => step(true, vec![(name.to_string(), None)]),
-            // An older cluster always has this one, as in Kafka. It goes back to its default instead.
+            // An older cluster always has `min.insync.replicas` set, as in Kafka, so it is reset to its default instead of removed.
             MIN_IN_SYNC if differs(name, "1") => step(false, vec![(name.to_string(), Some("1".to_string()))]),
             MIN_IN_SYNC => (),
             _ => step(true, vec![(name.to_string(), None)]),

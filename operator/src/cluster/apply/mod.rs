@@ -1,4 +1,8 @@
-//! Writes objects with server-side apply. If Kubernetes rejects one, only the objects that depend on it are skipped.
+//! Changes Kubernetes and the brokers: the planner's step (`act`), live settings (`live`), the Secrets with certificates
+//! (`secrets`) and requests of `kubectl scale` (`scale_request`). `identity` determines the cluster id that must be recorded first.
+//!
+//! This file writes the built objects with server-side apply. If Kubernetes rejects one, only the objects that depend on it are
+//! skipped.
 
 pub(crate) mod act;
 pub(crate) mod identity;
@@ -95,7 +99,7 @@ impl Apply<'_> {
             {
                 self.apply_object(&mut outcome, service).await;
             }
-            // A kept Service has no mark, by which they would be deleted again.
+            // Ingresses and Routes are found for deletion by an annotation of their Service, which a kept Service does not get.
             let is_due = |name: String| !objects.kept_services.contains(&name);
             for ingress in objects.ingresses.iter().filter(|one| is_due(one.name_any())) {
                 self.apply_object(&mut outcome, ingress).await;
@@ -299,7 +303,8 @@ impl Apply<'_> {
         }
     }
 
-    /// Deletes the Ingresses and Routes that are no longer wanted. Returns whether their Services, by which they are found, may change.
+    /// Deletes the Ingresses and Routes that are no longer wanted. They are found by their Services, so this returns whether
+    /// those Services may change.
     async fn delete_stale_passthrough(&self, outcome: &mut Outcome, objects: &Objects) -> bool {
         let refused = outcome.refused.len();
         for (name, live) in
@@ -318,7 +323,8 @@ impl Apply<'_> {
         outcome.refused.len() == refused
     }
 
-    /// Without the permission, the operator has not created it either. Taking the listener back must then unblock the cluster.
+    /// Without the permission to read the object, the operator cannot have created it. Removing the listener must then
+    /// unblock the cluster.
     async fn delete_passthrough<K>(&self, outcome: &mut Outcome, name: &str)
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
@@ -518,7 +524,7 @@ pub async fn annotate<K: Resource + Clone + Debug + DeserializeOwned>(
     unless_replaced(api.patch_metadata(name, &merge_params(), &Patch::Merge(&patch)).await).map(drop)
 }
 
-/// The next reconciliation handles the new object.
+/// `false` if the object is gone or has changed since it was read. The next reconciliation handles the new object.
 fn unless_replaced<T>(result: Result<T, Error>) -> Result<bool, Error> {
     match result {
         Ok(_) => Ok(true),

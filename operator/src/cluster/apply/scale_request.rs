@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::context::merge_params;
 use crate::crd::ChronikCluster;
 
-/// The JSON patch that carries a request out, if there is one.
+/// The JSON patch that moves `spec.replicas` into the pool. `None` if it is not set.
 pub fn patch(cluster: &ChronikCluster) -> Option<Value> {
     let replicas = cluster.spec.replicas?;
     Some(json!([

@@ -1,4 +1,4 @@
-//! Reads and writes the Secrets of a secured cluster, and sees to it that the brokers load them.
+//! Reads and writes the Secrets of a secured cluster, and makes sure that the brokers load them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ pub struct Outcome {
     pub behind: BTreeSet<String>,
 }
 
-/// Brings the Secrets up to date, and sets `facts.tls`. This goes on while a cluster is paused or its spec is invalid, since
-/// certificates expire then, too.
+/// Brings the Secrets up to date, and sets `facts.tls`. This continues while a cluster is paused or its spec is invalid,
+/// since certificates expire then, too.
 pub async fn maintain(
     ctx: &Context,
     cluster: &ChronikCluster,
@@ -67,7 +67,7 @@ pub async fn maintain(
     let mut mounted = secrets.api.get_opt(&brokers_secret(&names.cluster)).await?;
     match secrets.update(facts, mounted.as_ref(), is_in_use).await {
         Ok(written) => mounted = Some(written),
-        // Also if Kubernetes refuses a Secret: new pods still need their addresses.
+        // The reconciliation continues even if Kubernetes refuses a Secret: new pods still need their addresses.
         Err(e) => secrets.problems.push(format!("{e:#}")),
     }
     let files = content(mounted.as_ref());
@@ -104,7 +104,7 @@ struct Secrets<'a> {
     problems: Vec<String>,
 }
 
-/// An authority, and the Secret that it was read from.
+/// A certificate authority, and the Secret that it was read from.
 struct Stored {
     purpose: Purpose,
     secret: Option<Secret>,
@@ -116,13 +116,14 @@ impl Secrets<'_> {
     async fn update(&mut self, facts: &Facts, mounted: Option<&Secret>, is_in_use: bool) -> Result<Secret> {
         let Secrets { cluster, names, now, .. } = *self;
         let before = &content(mounted);
-        // Neither changes unless both can: a request would be served again and again.
+        // Read both authorities before either changes. Otherwise, if one is unusable, a request would be applied to the
+        // other again and again.
         let mut of_cluster = self.authority(Purpose::Cluster, before, is_in_use).await?;
         let mut of_clients = self.authority(Purpose::Clients, before, is_in_use).await?;
         let steps =
             [self.advance(&mut of_cluster, before).await?, self.advance(&mut of_clients, before).await?];
         let (cluster_keys, clients_keys) = (&of_cluster.keys, &of_clients.keys);
-        // A request stays until it is its turn.
+        // A request's annotation is only removed once its step has been taken.
         let requests = [(RENEW, RENEWED), (REPLACE_KEYS, KEY_TRUSTED)].into_iter();
         let served = Vec::from_iter(
             requests.filter(|(request, step)| self.is_requested(request) && steps.contains(&Some(*step))),
@@ -173,7 +174,7 @@ impl Secrets<'_> {
         Ok(Stored { purpose, secret: found, keys })
     }
 
-    /// Takes and stores the step of an authority that is due, and returns its reason.
+    /// Takes the step of a certificate authority that is due, stores its keys, and returns the reason of the Event.
     async fn advance(&self, authority: &mut Stored, mounted: &Files) -> Result<Option<&'static str>> {
         let Stored { purpose, secret, keys } = authority;
         let is_loaded = mounted.get(&purpose.file()) == Some(&keys.trust())
@@ -186,7 +187,8 @@ impl Secrets<'_> {
         Ok(step.map(|(reason, _)| reason))
     }
 
-    /// The files from the user's Secrets. They are copied, so that a bad or deleted one keeps no broker from starting.
+    /// The files from the user's Secrets. They are copied, so that an invalid or deleted Secret cannot prevent a broker from
+    /// starting.
     async fn provided_files(&mut self, before: &Files) -> Files {
         let mut files = Files::new();
         for listener in &self.cluster.spec.listeners {
@@ -215,7 +217,8 @@ impl Secrets<'_> {
         files
     }
 
-    /// Returns the pods that have other files. A change of such a pod makes its kubelet update them now, not in a minute.
+    /// Returns the pods that have not loaded these files, and annotates them: that makes the kubelet update the files now,
+    /// not in a minute.
     async fn deliver(&self, facts: &Facts, files: &Files) -> Result<BTreeSet<String>, kube::Error> {
         let wanted = files.get(ADMIN).and_then(|text| certificates::der(text));
         let has_files = |pod: PodFacts| pod.peer_tls.is_on() && pod.node.is_some() && !pod.terminating;
@@ -230,7 +233,7 @@ impl Secrets<'_> {
             if served == wanted {
                 continue;
             }
-            // A container that does not run may stay so for long.
+            // A container may be down for a long time, so its pod is annotated only once per revision.
             let period = if PodFacts::of(pod).not_running.is_some() {
                 0
             } else {
@@ -265,7 +268,7 @@ impl Secrets<'_> {
         let mut secret =
             found.cloned().unwrap_or_else(|| Secret { metadata: metadata.clone(), ..Secret::default() });
         self.check_owner(&secret)?;
-        // An authority stays with the volumes, so that clients also trust the cluster that adopts them.
+        // A certificate authority is kept as long as the volumes, so that clients also trust the cluster that adopts them.
         let is_owned = !is_authority || self.cluster.spec.deletion_policy == DeletionPolicy::Delete;
         secret.metadata.owner_references = metadata.owner_references.filter(|_| is_owned);
         metadata::add(&mut secret.metadata, &self.cluster.spec.secret_metadata);
@@ -322,7 +325,7 @@ fn content(secret: Option<&Secret>) -> Files {
     data.map(|(file, bytes)| (file.clone(), String::from_utf8_lossy(&bytes.0).into_owned())).collect()
 }
 
-/// A server's certificate and key, or a client's authorities, if a broker can load them.
+/// The PEM text of a Secret, if a broker can load it: certificate and key for a server, certificate authorities for a client.
 pub(crate) fn checked(secret: Option<&Secret>, role: Role) -> Result<String> {
     let secret = secret.context("it does not exist")?;
     let parts: &[_] = match role {

@@ -1,4 +1,5 @@
-//! Builds the Kubernetes objects of a cluster from its spec: one file per kind, pure functions.
+//! Builds the Kubernetes objects of a cluster from its spec, roughly one file per kind. `old_listeners` then adjusts them for
+//! brokers that have not restarted yet. Pure functions.
 
 mod access;
 mod config_map;
@@ -58,7 +59,7 @@ pub struct Objects {
     pub routes: Vec<Route>,
     pub network_policy: Option<NetworkPolicy>,
     pub disruption_budget: Option<PodDisruptionBudget>,
-    /// One for each pool, in the same order.
+    /// One for each pool, in the order of `spec.pools`.
     pub stateful_sets: Vec<StatefulSet>,
 }
 

@@ -14,7 +14,7 @@ use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::OPERATOR_PORT;
 use crate::cluster::names::PEER_PORT;
 
-/// `None` if it is disabled.
+/// `None` if `networkPolicy.enabled` is false.
 pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
     let spec = &input.cluster.spec;
     if !spec.network_policy.enabled {
@@ -40,7 +40,7 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
         }
         rules.push(rule(listener.port, from));
     }
-    // Tools in a broker's pod use it, too.
+    // Tools in a broker's pod use the operator's listener, too.
     rules
         .extend(input.peer_tls.is_on().then(|| rule(OPERATOR_PORT, vec![operator.clone(), brokers.clone()])));
     rules.push(rule(i32::from(ADMIN_PORT), vec![operator, metrics, brokers.clone()]));

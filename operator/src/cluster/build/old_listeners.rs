@@ -9,7 +9,7 @@ use crate::cluster::desired::placement::listeners_match;
 use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikCluster;
 
-/// Leaves the Services as they are that lead only to such brokers, and keeps their ports open.
+/// Keeps the Services that select only brokers with old listeners unchanged, and the old ports open in the NetworkPolicy.
 pub fn keep_reachable(objects: &mut Objects, cluster: &ChronikCluster, facts: &Facts) {
     let serving = facts
         .pods
@@ -24,7 +24,7 @@ pub fn keep_reachable(objects: &mut Objects, cluster: &ChronikCluster, facts: &F
             pods.iter().any(|(labels, _)| selector().all(|(key, value)| labels.get(key) == Some(value)))
         });
         let is_kept = match objects.services.iter().find(|wanted| wanted.name_any() == *name) {
-            // With another type, the restart waits for the new address.
+            // If the type changes, the Service must be updated, because the restart waits for the new address.
             Some(wanted) => {
                 !leads_to_new
                     && kind(wanted) == kind(live)

@@ -1,4 +1,4 @@
-//! The Ingresses and OpenShift Routes of listeners, one for each Service. They pass TLS through, and choose by its host name.
+//! The Ingresses and OpenShift Routes of listeners, one for each Service. They pass TLS through, and route by the SNI host name.
 
 use k8s_openapi::api::networking::v1::{
     HTTPIngressPath, HTTPIngressRuleValue, Ingress, IngressBackend, IngressRule, IngressServiceBackend,
@@ -27,7 +27,7 @@ pub struct RouteSpec {
 
 pub fn ingresses(input: &Input<'_>) -> Vec<Ingress> {
     let ingress = |(listener, mut metadata, host): (&Listener, ObjectMeta, String)| {
-        // Kubernetes has no field for this. Other controllers get theirs from the listener's annotations.
+        // Kubernetes has no field for this. For other Ingress controllers, users set annotations on the listener.
         metadata
             .annotations
             .get_or_insert_default()

@@ -118,7 +118,7 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
     let mut ports: Vec<ContainerPort> = spec.listeners.iter().map(|l| port(&l.name, l.port)).collect();
     ports.extend(input.peer_tls.is_on().then(|| port(OPERATOR_LISTENER, OPERATOR_PORT)));
     ports.push(port(ADMIN_PORT_NAME, i32::from(ADMIN_PORT)));
-    // It has no name, since the named ports are those of the listeners.
+    // The peer port has no name, since the named ports are those of the listeners.
     ports.extend(has_peer_port(input.cluster).then(|| ContainerPort { name: None, ..port("", PEER_PORT) }));
     let mount = |name: &str, path: &str, read_only: bool| VolumeMount {
         name: name.to_string(),
@@ -172,7 +172,7 @@ fn container_security(custom: &PodTemplate) -> SecurityContext {
     context
 }
 
-/// Settings that differ between brokers, or that older brokers lack: those ignore unknown variables, but not unknown keys.
+/// Settings that differ between brokers, or that older brokers lack: brokers ignore unknown variables, but not unknown keys.
 fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
     let mut variables = vec![
         variable("CHRONIK_BROKER_ID", "metadata.labels['apps.kubernetes.io/pod-index']"),
@@ -184,7 +184,7 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
     };
     set("CHRONIK_WAL_DIR", settings::wal_dir(pool));
     if input.cluster.spec.restore_from.is_some() {
-        // Older brokers would refuse it in their file.
+        // Older brokers would refuse this setting in `broker.yaml`.
         set("CHRONIK_RESTORE_NAME", format!("{}/{}", input.names.namespace, input.names.cluster));
     }
     if has_peer_port(input.cluster) {
@@ -201,7 +201,7 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
         set("CHRONIK_CORDONED_LOG_DIRS", "*".to_string());
     }
     if let Some(level) = &input.cluster.spec.log_level {
-        // As in the broker's default: that library logs each attempt to reach a stopped broker as an error.
+        // As in the broker's default: openraft logs each attempt to reach a stopped broker as an error.
         set("CHRONIK_LOG", format!("openraft=off,{level}"));
     }
     variables

@@ -44,7 +44,7 @@ fn headless(input: &Input<'_>) -> Service {
 
 fn bootstrap(input: &Input<'_>) -> Service {
     let inside = input.cluster.spec.listeners.iter().filter(|l| l.kind == ListenerType::Internal);
-    // By its name, it leads only to the pods that have it already.
+    // The target port is a name, so that the Service selects only the pods that already have this listener.
     let target_port = Some(IntOrString::String(OPERATOR_LISTENER.to_string()));
     let operator = input
         .peer_tls
@@ -64,7 +64,7 @@ fn bootstrap(input: &Input<'_>) -> Service {
     )
 }
 
-/// Leads to any broker that is ready.
+/// The bootstrap Service of an external listener. It selects all brokers that are ready.
 fn outside_bootstrap(input: &Input<'_>, listener: &Listener) -> Service {
     let name = input.names.listener_bootstrap(&listener.name);
     service(
@@ -76,7 +76,7 @@ fn outside_bootstrap(input: &Input<'_>, listener: &Listener) -> Service {
     )
 }
 
-/// Leads to this broker. `Local` avoids a hop and keeps the client's address.
+/// The Service of an external listener for one broker. `Local` avoids a hop and keeps the client's address.
 fn outside_broker(input: &Input<'_>, listener: &Listener, broker: i32, pod: &str) -> Service {
     let mut selector = input.names.selector();
     selector.insert("statefulset.kubernetes.io/pod-name".to_string(), pod.to_string());

@@ -1,4 +1,4 @@
-//! The addresses at which clients reach a listener: those that the brokers advertise, and the one to begin with.
+//! The addresses at which clients reach a listener: those that the brokers advertise, and the bootstrap address.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +81,7 @@ pub fn bootstrap(
     Some(Vec::from_iter(addresses).join(",")).filter(|addresses| !addresses.is_empty())
 }
 
-/// The node port that the spec gives a broker. It follows the id, so that it stays when other pools change.
+/// The node port that the spec gives a broker. It depends on the broker's id, so that it stays the same when other pools change.
 pub fn fixed_node_port(cluster: &ChronikCluster, listener: &Listener, broker: i32) -> Option<i32> {
     listener.first_node_port.map(|first| first.saturating_add(broker - names::first_broker(cluster)))
 }

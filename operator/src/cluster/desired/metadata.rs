@@ -23,7 +23,7 @@ const PROTECTION: [(&str, &str); 2] = [
 
 type Entries = Option<BTreeMap<String, String>>;
 
-/// Sets what the spec has, and removes what an earlier spec had. What others have set stays.
+/// Sets the labels and annotations of the spec, and removes those of an earlier spec. Those that others have set are kept.
 pub fn add(metadata: &mut ObjectMeta, wanted: &ExtraMetadata) {
     let mut listed = |list| metadata.annotations.as_mut().and_then(|all| all.remove(list));
     let (old_labels, old_annotations) = (listed(ADDED_LABELS), listed(ADDED_ANNOTATIONS));
@@ -36,7 +36,7 @@ pub fn add(metadata: &mut ObjectMeta, wanted: &ExtraMetadata) {
     }
 }
 
-/// Returns the new keys. These and the old ones are separated by commas.
+/// Replaces the entries with the old keys by the wanted ones, and returns the new keys. Both lists of keys are separated by commas.
 fn replace(entries: &mut Entries, old_keys: Option<&str>, wanted: &BTreeMap<String, String>) -> String {
     let mut all = entries.take().unwrap_or_default();
     all.retain(|key, _| old_keys.is_none_or(|old| old.split(',').all(|old| old != key)));
@@ -87,7 +87,7 @@ pub fn token_patch(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Op
     patch(found, &wanted)
 }
 
-/// It has only the keys that differ, so it undoes no change that was made since the object was read.
+/// A merge patch with only the keys that differ, so that it undoes no change that was made since the object was read.
 fn patch(found: &ObjectMeta, wanted: &ObjectMeta) -> Option<Value> {
     let changes = |found: &Entries, wanted: &Entries| -> Map<String, Value> {
         let get = |entries: &Entries, key: &String| json!(entries.as_ref().and_then(|all| all.get(key)));

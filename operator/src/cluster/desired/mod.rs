@@ -1,4 +1,5 @@
-//! What follows from the spec and the observed state: settings, addresses, volumes and metadata. Pure functions.
+//! Derives from the spec and the observed state what the cluster should have: broker settings, advertised addresses, the
+//! placement of pods, volume sizes, extra labels and annotations, and which pods may keep an older template. Pure functions.
 
 pub(crate) mod address;
 pub mod metadata;

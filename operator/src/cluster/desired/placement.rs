@@ -20,7 +20,7 @@ use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, Pool};
 
-/// How many brokers a new one may ask to join. One that runs is enough.
+/// Maximum number of seed brokers that a new broker contacts to join the cluster. One running seed is enough.
 const SEEDS_MAX: usize = 7;
 
 /// A disk whose id has not been recorded on its PersistentVolumeClaim yet.
@@ -29,7 +29,7 @@ pub struct NewDisk {
     pub claim: String,
     pub claim_uid: String,
     pub uuid: String,
-    /// Whether its broker is new in a cluster of several. One that has lost its disk gets its old replicas back instead.
+    /// Whether its broker is new in a cluster of several. A broker that has lost its disk gets its old replicas back instead.
     pub needs_share: bool,
 }
 
@@ -78,7 +78,8 @@ pub fn changes(
         let Some(pod) = facts.pods.get(&names.pod(&pool.name, broker)) else { continue };
         let found = PodFacts::of(pod);
         let Some(node) = found.node.as_ref().filter(|_| !found.terminating) else { continue };
-        // It may lack a new listener for long, for example while the Secret of that is missing.
+        // Only a listener that the spec lacks counts here. A pod may lack a new listener for long, for example while its
+        // Secret is missing.
         if own_listeners(cluster, &found).count() < found.listeners.len() {
             if !found.placed {
                 blocked.insert(broker, "its listeners no longer match those of the cluster".to_string());
@@ -142,15 +143,16 @@ fn annotations(
     let label = cluster.spec.rack_label.as_deref().unwrap_or("topology.kubernetes.io/zone");
     let rack = node.labels().get(label).cloned().unwrap_or_default();
     let bootstrap = bootstrap(cluster, names, facts, pool, broker)?;
-    // Only the founder needs it: topics that are created before the others have joined get their replicas afterwards.
+    // Only the broker that bootstraps the cluster needs this number: topics that are created before the others have joined
+    // get their replicas afterwards.
     let brokers = names::brokers(cluster).len();
     let expected = (bootstrap == "allowed" && brokers > 1).then(|| (EXPECTED_BROKERS, brokers.to_string()));
     let always = [(ADVERTISED, addresses.join(",")), (RACK, rack), (BOOTSTRAP, bootstrap)];
     Ok(always.into_iter().chain(expected).collect())
 }
 
-/// What a broker does with an empty disk. One may found the cluster. The others wait until its disk is recorded, so that it
-/// never gets this permission again once they have joined.
+/// What a broker does with an empty disk. One broker may bootstrap the cluster. The others wait until its disk is recorded,
+/// so that it never gets this permission again once they have joined.
 fn bootstrap(
     cluster: &ChronikCluster,
     names: &Names,

@@ -111,7 +111,7 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     };
     let mut settings: BTreeMap<String, String> =
         spec.config.iter().filter(|(name, _)| !is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();
-    // Half of the grace period is for moving the write-ahead log into segments, the rest for everything else.
+    // Half of the grace period is for writing the write-ahead log to segments, the rest for everything else.
     let grace = spec.pools.iter().map(|p| p.termination_grace_period_seconds).min().unwrap_or(120);
     settings.entry(SHUTDOWN.into()).or_insert_with(|| grace.saturating_mul(500).to_string());
     let mut derive = |name: &str, value: String| settings.insert(name.to_string(), value);
@@ -160,13 +160,14 @@ pub struct Live {
 }
 
 impl Live {
-    /// Whether a setting that the brokers have stays. Without the old cluster's retention, restored records could be deleted.
+    /// Whether a setting that the brokers have must be kept. Without the old cluster's retention, restored records could be
+    /// deleted.
     pub fn keeps(&self, name: &str) -> bool {
         self.settings.contains_key(name) || self.is_restored && decides_retention(name)
     }
 }
 
-/// For brokers with this feature level, if it is known.
+/// The live settings of a spec, for brokers with this feature level, if it is known.
 pub fn live(spec: &ChronikClusterSpec, feature_level: Option<u16>) -> Live {
     let mut settings: BTreeMap<String, String> =
         spec.config.iter().filter(|(name, _)| is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();

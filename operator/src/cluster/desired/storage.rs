@@ -1,4 +1,4 @@
-//! Plans how volumes grow, and how a size that they have not reached is taken back.
+//! Plans how volumes grow, and how a size that they have not reached is reverted.
 //!
 //! A PersistentVolumeClaim can be resized directly. The volumeClaimTemplates of a StatefulSet are immutable, so it is
 //! deleted without its pods and claims, and recreated with the new size.
@@ -90,7 +90,7 @@ pub fn plan(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Plan {
             let step = if can_grow { recreate(facts, set) } else { Recreate::Keep };
             plan.recreate.insert(set_name, step);
         } else if facts.stateful_sets.contains_key(&set_name) {
-            // Only now would they come back with the new size.
+            // Only once the templates have the new size would deleted claims be recreated with it.
             plan.replace.append(&mut replace);
         }
     }
@@ -112,7 +112,7 @@ fn is_unused(names: &Names, facts: &Facts, pool: &Pool, broker: i32, claim: &Per
         && data.is_none_or(|data| !data.annotations().contains_key(DISK_UUID))
 }
 
-/// How far the sizes of each pool can be lowered: to its smallest volume. Larger ones stay as they are.
+/// How far the sizes of each pool can be lowered: to its smallest volume. Larger volumes stay as they are.
 pub fn minimum_sizes(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<MinimumSize> {
     let smallest = |pool: &Pool, template: &str| {
         let sizes = names::broker_ids(pool).map(|id| {
@@ -195,9 +195,9 @@ pub fn growing(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<St
     growing.collect()
 }
 
-/// Claims of brokers that the cluster does not have: somebody has scaled the StatefulSet, or has taken back
-/// brokers that could not start. Such a broker never had an address, so it has never written anything. Claims that are older than the StatefulSet may be those of an earlier
-/// cluster, and are left alone.
+/// Claims of brokers that the cluster does not have: somebody has scaled the StatefulSet, or has removed new brokers that
+/// could not start. Such a broker never had an address, so it has never written anything. Claims that are older than the
+/// StatefulSet may be those of an earlier cluster, and are left alone.
 pub fn surplus<'a>(
     cluster: &ChronikCluster,
     names: &Names,

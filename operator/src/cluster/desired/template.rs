@@ -1,5 +1,5 @@
-//! Tells the user's changes of a pod template from those of a newer operator. The latter restart no broker: they take effect with
-//! its next pod.
+//! Distinguishes the user's changes of a pod template from those of a newer operator. The latter restart no broker: they
+//! take effect when its pod is next replaced.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,7 @@ pub fn missing_hashes(
             .stateful_sets
             .get(&wanted.name_any())
             .filter(|live| annotation(live, SPEC_HASH).is_none())?;
-        // Those operators ran one broker.
+        // Operators that wrote no hash supported only one broker.
         let pod = facts
             .pods
             .get(&names.pod(&pool.name, pool.first_broker_id))

@@ -1,4 +1,4 @@
-//! What follows from `spec.tier`: settings, the Secrets to mount, and a condition.
+//! What is derived from `spec.tier`: settings, the Secrets to mount, and a condition.
 
 use crate::cluster::observed::facts::Facts;
 use crate::crd::ChronikClusterSpec;
@@ -22,7 +22,7 @@ pub fn mounts(spec: &ChronikClusterSpec) -> impl Iterator<Item = Mount<'_>> {
     secrets.filter_map(|(volume, dir, secret)| Some(Mount { volume, dir, secret: secret.as_deref()? }))
 }
 
-/// Those that need a restart.
+/// The settings for the tier and for a restore that need a restart.
 pub fn static_settings(spec: &ChronikClusterSpec) -> Vec<(&'static str, String)> {
     let Some(tier) = &spec.tier else { return Vec::new() };
     let credentials = match tier.identity {

@@ -36,9 +36,9 @@ pub struct Facts {
     pub storage_classes: Option<BTreeMap<String, StorageClass>>,
     /// The admin token.
     pub token: Option<String>,
-    /// The metadata of its Secret.
+    /// The metadata of the admin token's Secret.
     pub token_metadata: Option<kube::api::ObjectMeta>,
-    /// For the brokers of a secured cluster.
+    /// The operator's TLS settings, if the cluster is secured.
     pub tls: Option<Arc<OperatorTls>>,
     /// The responses of the brokers' admin API, by broker id. Brokers without an address are missing.
     pub answers: BTreeMap<i32, Answers>,
@@ -58,7 +58,7 @@ pub struct Answers {
 pub type Answer<T> = Option<Result<T, String>>;
 
 impl Facts {
-    /// The broker with the newest metadata, and what it says about the cluster. One that is cut off knows less.
+    /// The broker with the newest metadata, and what it says about the cluster. A broker that is cut off has older metadata.
     pub fn newest_view(&self) -> Option<(i32, &Cluster)> {
         let views = self.answers.iter().filter_map(|(id, answers)| Some((*id, answers.cluster.as_ref()?)));
         views.max_by_key(|(id, view)| (view.metadata_offset, view.controller_id == Some(*id)))
@@ -72,7 +72,7 @@ impl Facts {
         self.answers.get(&id).is_some_and(|answers| answers.identity.is_some())
     }
 
-    /// Whether most voters respond. Without them nobody can be fenced, so the metadata does not show what is down.
+    /// Whether a majority of the voters responds. Without it no broker can be fenced, so the metadata does not show what is down.
     pub fn has_quorum(&self) -> bool {
         self.view().is_some_and(|view| {
             let voters = || view.brokers.iter().filter(|broker| broker.voter);

@@ -40,7 +40,7 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         async { api::<Secret>(client, names).get_opt(&names.token()).await },
         all::<StorageClass>(client),
     )?;
-    // Pods of others may carry this cluster's labels.
+    // Unrelated pods may carry this cluster's labels.
     let is_broker = |pod: &str| cluster.spec.pools.iter().any(|pool| names.broker_of(pool, pod).is_some());
     let mut facts = Facts {
         stateful_sets,
@@ -199,7 +199,7 @@ pub async fn running_brokers(ctx: &Context, cluster: &ChronikCluster) -> Result<
     Ok(brokers)
 }
 
-/// A starting broker also lists the steps that it has not reached. They would hide the one that it is waiting in.
+/// A starting broker also lists the steps that it has not reached. They would hide the step in which it is waiting.
 fn without_later_steps(mut readiness: Readiness) -> Readiness {
     let has_cause = |reason: &String| !reason.ends_with(": not yet");
     if readiness.reasons.iter().any(has_cause) {

@@ -1,5 +1,5 @@
-//! Which brokers run now. While a pool shrinks, they are more than the spec asks for: a broker keeps its pod and its Services until
-//! it has handed over its replicas.
+//! Which brokers run now. While a pool shrinks, they are more than the spec asks for: a broker keeps its pod and its
+//! Services until its replicas have moved to other brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

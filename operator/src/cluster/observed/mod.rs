@@ -1,4 +1,6 @@
-//! The state that a reconciliation finds: Kubernetes objects, nodes, and what the brokers report.
+//! The state that a reconciliation finds. `fetch` reads Kubernetes objects and the brokers' reports into `facts`, and `replacement`
+//! checks by dry runs whether pods can be created. The other modules interpret the facts: which brokers run (`members`), which
+//! nodes are lost (`nodes`), and the stage of TLS between brokers (`peer_tls`). Nothing here changes the cluster.
 
 pub(crate) mod facts;
 pub(crate) mod fetch;

@@ -17,10 +17,10 @@ use crate::cluster::quantity::millis;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{AntiAffinity, Pool};
 
-/// With this taint, a person says that a node is shut down permanently.
+/// With this taint, an administrator declares that a node is shut down permanently.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// The next step for a node that is not ready.
+/// What a user can do about a node that is not ready.
 pub fn unready_node_advice(node: &str) -> String {
     format!(
         "start the node again or, if it is shut down permanently, delete its Node object or run: kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute"
@@ -50,7 +50,7 @@ pub fn lost_since(cluster: &ChronikCluster, broker: i32) -> Option<Time> {
     cluster.status.as_ref()?.brokers.iter().find(|known| known.id == broker)?.node_lost_at.clone()
 }
 
-/// The node that the volume of a claim is part of. A volume that is tied to a zone survives all nodes there, and has none.
+/// The node that the local volume of a claim is tied to. A volume that is tied to a zone survives all nodes there, and has none.
 fn pinned<'a>(facts: &'a Facts, claim: &str) -> Option<(&'a NodeSelector, &'a String)> {
     let selector = affinity(facts.volumes.get(volume_name(facts.claims.get(claim)?)?)?)?;
     let [term] = &selector.node_selector_terms[..] else { return None };
@@ -69,7 +69,8 @@ fn affinity(volume: &PersistentVolume) -> Option<&NodeSelector> {
     volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()
 }
 
-/// If the pod of a broker cannot be scheduled because other brokers are on all nodes that have its volumes and fit its pool: those.
+/// The brokers that prevent the pod of this broker from being scheduled, by occupying all nodes that have its volumes and
+/// fit its pool.
 pub fn displaced_by(
     cluster: &ChronikCluster,
     names: &Names,
@@ -93,7 +94,7 @@ pub fn displaced_by(
         brokers.iter().filter_map(|(id, pool)| node_of(pool, *id)).collect();
     let fitting = facts.nodes.iter().filter(|(_, node)| fits(node));
     let others: Option<Vec<i32>> = fitting.map(|(name, _)| occupants.get(name).copied()).collect();
-    // Brokers that share nodes compete for processors and memory, but so does every other pod.
+    // Brokers that share nodes compete for CPU and memory, but so does every other pod.
     let is_certain =
         |others: &Vec<i32>| others.len() == 1 || pool.anti_affinity != Some(AntiAffinity::Preferred);
     others.filter(is_certain).unwrap_or_default()
@@ -111,7 +112,7 @@ pub fn has_obsolete_anti_affinity(names: &Names, pool: &Pool, pod: &Pod) -> bool
         })
 }
 
-/// Why no node can take a broker with new volumes. Free processors and memory are not checked.
+/// Why no node can take a broker with new volumes. Free CPU and memory are not checked.
 pub fn why_no_other_node(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
     let occupied: Vec<String> = facts.pods.values().filter_map(|pod| PodFacts::of(pod).node).collect();
     let is_free = |node: &Node| {

@@ -8,7 +8,7 @@ use crate::cluster::names::{self, PEER_TLS};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::ListenerType;
 
-/// The values of `chronik.peer.tls`. Brokers understand each other only if theirs are equal or neighbours.
+/// The values of `chronik.peer.tls`. Two brokers can only connect if their values are equal or adjacent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerTls {
     #[default]
@@ -30,12 +30,12 @@ impl PeerTls {
         }
     }
 
-    /// Whether a pod with it has certificates, the operator's listener, and HTTPS on the admin port.
+    /// Whether a pod at this stage has certificates, the operator's listener, and HTTPS on the admin port.
     pub fn is_on(self) -> bool {
         self != Disabled
     }
 
-    /// That of a pod or pod template.
+    /// The stage of a pod or pod template.
     pub fn of(metadata: &ObjectMeta) -> PeerTls {
         let name = metadata.annotations.as_ref().and_then(|all| all.get(PEER_TLS)).map(String::as_str);
         [Allowed, Preferred, Required]
@@ -44,7 +44,7 @@ impl PeerTls {
             .unwrap_or_default()
     }
 
-    /// Those of all pods and templates.
+    /// The stages of all pods and pod templates.
     pub fn present(facts: &Facts) -> impl Iterator<Item = PeerTls> {
         let templates =
             facts.stateful_sets.values().filter_map(|set| set.spec.as_ref()?.template.metadata.as_ref());
@@ -58,7 +58,7 @@ impl PeerTls {
         let Some((least, most)) = range.filter(|_| brokers > 1 || facts.pods.len() > 1) else {
             return if is_secured { Required } else { Disabled };
         };
-        // A failing pod does not count: the way back may be what mends it.
+        // A failing pod does not count: returning to the previous stage may be what fixes it.
         let is_starting =
             |pod: PodFacts| !pod.ready && !matches!(pod.not_running, Some(NotRunning::Failing(_)));
         let is_rolling = facts.pods.len() < brokers || facts.pods.values().map(PodFacts::of).any(is_starting);
@@ -73,7 +73,8 @@ impl PeerTls {
     }
 }
 
-/// Clients see only the brokers that have their listener. So while some lack the operator's, it stays on the first internal one if it can.
+/// Whether the operator connects to its own listener. A client sees only the brokers that have its listener, so while some
+/// brokers lack that one, the operator stays on the first internal listener if it can.
 pub fn uses_operator_listener(cluster: &ChronikCluster, facts: &Facts) -> bool {
     let spec = &cluster.spec;
     let first = spec.listeners.iter().find(|listener| listener.kind == ListenerType::Internal);

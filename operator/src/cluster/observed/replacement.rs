@@ -138,7 +138,7 @@ where
 /// What an error in response to a dry run says about the object.
 #[derive(Debug, PartialEq, Eq)]
 enum DryRun {
-    /// Nothing speaks against it that the API server can check in advance.
+    /// The object passes all checks that the API server can make in advance.
     Accepted,
     Refused,
     /// The API server could not answer.

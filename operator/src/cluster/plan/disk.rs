@@ -41,7 +41,7 @@ fn replace(input: &Input<'_>, broker: &Broker, claims: Vec<Claim>) -> Decision {
     input.act(OperationKind::ReplaceDisk, broker.id, Step::Starting, Action::ReplaceDisk { claims, pod })
 }
 
-/// Checks that the disk can be given up now. The error is the step, and what it waits for.
+/// Checks that the volumes can be replaced now. The error is the step, and what it waits for.
 fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Step, Vec<String>)> {
     let wait = |step: Step, why: &str| Err((step, vec![format!("node {} is lost; {why}", lost.name)]));
     let policy = input.on_node_lost;
@@ -63,7 +63,7 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
     if !is_alone && lost_voters > 0 && lost_voters * 2 >= voters().count() {
         return wait(Step::Blocked, NO_MAJORITY);
     }
-    // A recovery or a person has removed it from the cluster, which never takes its disk back.
+    // A recovery or a person has removed it from the cluster, which never accepts its old disk again.
     let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
     match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
         Ok(due) if due <= input.now || is_unregistered => (),

@@ -13,7 +13,7 @@ pub struct Broker {
     pub id: i32,
     pub pod_name: String,
     pub pod: Option<PodFacts>,
-    /// What its pod should run. `None` if this is not known yet.
+    /// What the broker's pod should run. `None` if this is not known yet.
     pub wanted: Option<Wanted>,
     /// Whether it is the active controller.
     pub controller: bool,
@@ -21,7 +21,7 @@ pub struct Broker {
     pub waits_for: Vec<String>,
     pub pre_restart: Answer<SafetyCheck>,
     pub post_restart: Answer<PostRestart>,
-    /// Why Kubernetes would not create a new pod for it. Then its pod is kept, whatever asks for a new one.
+    /// Why Kubernetes would not create a new pod for it. Then its pod is kept, even if a restart is due or forced.
     pub refused: Option<String>,
     /// Why its records would be lost with its pod. Then its pod is kept, unless the restart is forced.
     pub at_risk: Option<String>,
@@ -29,7 +29,7 @@ pub struct Broker {
     pub no_address: Option<String>,
     /// Whether the node of its pod is not ready.
     pub is_node_down: bool,
-    /// While no node takes its pod: the brokers on the nodes that could.
+    /// While its pod cannot be scheduled: the brokers that occupy the nodes where it could run.
     pub displaced_by: Vec<i32>,
     /// Whether its next pod shares its node with other brokers, unlike the current one.
     pub will_share_node: bool,
@@ -37,18 +37,19 @@ pub struct Broker {
     pub member: Option<ClusterBroker>,
     /// The progress of its decommission or drain.
     pub progress: Answer<Progress>,
-    /// It has never been part of the cluster.
+    /// Whether the broker has never been part of the cluster.
     pub joining: bool,
-    /// It has joined, and has not got its share of the partitions yet.
+    /// Whether it has joined, but has not got its share of the partitions yet.
     pub needs_share: bool,
-    /// The spec does not have it any more.
+    /// Whether it was removed from the spec.
     pub leaving: bool,
-    /// Its StatefulSet does not have it any more. That cannot be taken back.
+    /// Whether it was removed from its StatefulSet. That cannot be undone.
     pub retired: bool,
-    /// Its roles.
+    /// Whether its pool has the role `controller`.
     pub may_vote: bool,
+    /// Whether its pool has the role `broker`.
     pub holds_partitions: bool,
-    /// The data volume first.
+    /// Its PersistentVolumeClaims, that of the data volume first.
     pub claims: Vec<Claim>,
     /// Whether a broker has started on the data volume.
     pub has_disk: bool,
@@ -110,9 +111,9 @@ pub enum Lease {
     #[default]
     NotNeeded,
     Free,
-    /// With its number.
+    /// The operator holds the lease with this number.
     Ours(u64),
-    /// With the id of the operation that holds it.
+    /// The operation with this id holds the lease.
     Taken(String),
     Unknown(String),
 }
@@ -122,7 +123,7 @@ pub enum Lease {
 pub struct Spread {
     /// The moves that have not begun.
     pub moves: Vec<Move>,
-    /// The number of partitions that are moving, and the bytes that they have left.
+    /// The number of partitions that are moving, and the bytes that they still have to replicate.
     pub moving: u64,
     pub bytes_left: u64,
 }
@@ -159,7 +160,7 @@ pub struct Input<'a> {
     pub lease: Lease,
     /// `None` if no broker responds: then it is not known either which brokers are registered.
     pub feature_level: Option<u16>,
-    /// Whether most voters respond. Otherwise, what a broker says about the cluster may be out of date.
+    /// Whether a majority of the voters responds. Otherwise, what a broker says about the cluster may be out of date.
     pub has_quorum: bool,
     /// The topic with the highest replication factor.
     pub widest_topic: Answer<Option<(String, usize)>>,
@@ -167,7 +168,8 @@ pub struct Input<'a> {
 }
 
 impl Input<'_> {
-    /// Whether a broker cannot run before one that leaves has given up its node. Nothing that removes that one may wait for it.
+    /// Whether a broker cannot run until a leaving broker has freed its node. The removal of the leaving broker must then
+    /// not wait for it.
     pub(super) fn is_displaced(&self, broker: &Broker) -> bool {
         self.brokers.iter().any(|other| other.leaving && broker.displaced_by.contains(&other.id))
     }

@@ -1,7 +1,8 @@
 //! The planner: a pure function from the facts to the next step, or the reason to wait.
 //!
-//! Each kind of operation has a file, which checks for itself that no other one is in its way. How far an operation has come is
-//! read from the brokers' metadata and the annotations of the claims, so the operator may be killed after any step.
+//! Each kind of operation has a file (`roll`, `scale`, `disk`, `voters`), which checks for itself that no other one is in its way.
+//! `waiting` and `window` tell why an operation has to wait. Its progress is read from the brokers' metadata and the annotations
+//! of the claims, so the operator may be killed after any step.
 
 mod disk;
 mod input;
@@ -57,7 +58,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Reason and note of its Event.
+    /// Reason and note of the action's Event.
     pub fn describe(&self, id: i32) -> (&'static str, String) {
         let names = |claims: &[Claim]| claims.iter().map(|claim| &*claim.name).collect::<Vec<_>>().join(", ");
         match self {
@@ -111,7 +112,7 @@ impl Decision {
         }
     }
 
-    /// Whether it changes something.
+    /// Whether the decision changes something.
     pub fn is_step(&self) -> bool {
         matches!(self, Decision::Delete(_) | Decision::Act(..))
     }
@@ -125,7 +126,7 @@ impl Decision {
         }
     }
 
-    /// An operation that cannot begin leaves the lease to people, who may need it to remove the cause.
+    /// An operation that cannot begin releases the lease: an administrator may need it to remove the cause.
     pub fn keeps_lease(&self) -> bool {
         self.operation().is_some_and(Operation::has_begun)
     }
@@ -138,7 +139,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     }
     let mut up = scale::up(input);
     if let (Decision::Wait(up), Decision::Wait(roll)) = (&mut up, &roll) {
-        // New brokers may be waiting for that restart.
+        // New brokers may be waiting for the blocked restart.
         up.blocked_by.push(format!(
             "the restart of broker {} waits: {}",
             roll.broker_id,

@@ -37,7 +37,7 @@ pub struct Delete {
 pub fn decide(input: &Input<'_>) -> Decision {
     let candidates: Vec<Candidate<'_>> =
         input.brokers.iter().filter_map(|broker| candidate(input, broker)).collect();
-    // A broker that has only crashed comes back by itself, but not with a pod like one that is failing already.
+    // A crashed broker restarts by itself. Its pod is not replaced while pods of the new template are failing, too.
     let fails =
         |pod: &PodFacts| matches!(pod.not_running, Some(NotRunning::Failing(_) | NotRunning::Image(_)));
     let mut pods = input.brokers.iter().filter_map(|b| b.pod.as_ref().zip(b.wanted.as_ref()));
@@ -97,7 +97,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     next.restart(input)
 }
 
-/// Takes back the drain of a running broker, unless the decision about restarts needs it.
+/// Ends the drain of a running broker, unless the decision about restarts needs it.
 pub fn undrain(input: &Input<'_>, roll: &Decision) -> Decision {
     let needed =
         roll.operation().filter(|operation| matches!(operation.step, Step::Draining | Step::Stopping));
@@ -181,7 +181,7 @@ fn is_selected(input: &Input<'_>, broker: i32) -> bool {
 }
 
 impl Candidate<'_> {
-    /// The beginning of the maintenance window that it has to wait for.
+    /// The beginning of the maintenance window that the restart has to wait for.
     fn next_window(&self, input: &Input<'_>) -> Option<Timestamp> {
         let can_wait = self.pod.ready
             && !self.broker.is_draining()

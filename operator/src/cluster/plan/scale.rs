@@ -1,7 +1,7 @@
 //! Adds and removes brokers.
 //!
-//! New brokers join by themselves, and then get their share of the partitions. Those that leave are decommissioned together, so
-//! that nothing is copied twice. Then each in turn is stopped and unregistered, and its claims are deleted.
+//! New brokers join by themselves, and then get their share of the partitions. Leaving brokers are decommissioned together,
+//! so that no replica moves twice. Then each in turn is stopped and unregistered, and its claims are deleted.
 
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use k8s_openapi::jiff::SignedDuration;
@@ -16,7 +16,7 @@ use crate::restart_cause::Cause;
 /// If an evicted pod gets the node back, the next attempt waits this long.
 const EVICT_AFTER: SignedDuration = SignedDuration::from_mins(1);
 
-/// A cluster that an older version has founded needs a higher level once it has several brokers.
+/// A cluster that an older version has created needs a higher feature level once it has several brokers.
 pub fn feature_level(input: &Input<'_>) -> Decision {
     let members: Vec<&Broker> = input.brokers.iter().filter(|b| b.member.is_some()).collect();
     let is_too_low = input.feature_level.is_some_and(|level| level < MAINTENANCE_LEVEL);
@@ -65,7 +65,7 @@ pub fn up(input: &Input<'_>) -> Decision {
     }
 }
 
-/// Why not all brokers that stay are in service, apart from those that wait for the node of one that leaves.
+/// Why not all brokers that stay are in service, apart from those that wait for the node of a leaving broker.
 pub fn why_not_all_in_service(input: &Input<'_>) -> Option<Vec<String>> {
     let drained = input.brokers.iter().find(|b| b.is_draining() && b.is_ready());
     let mut staying = input.brokers.iter().filter(|b| !b.leaving && !input.is_displaced(b));
@@ -83,7 +83,7 @@ pub fn down(input: &Input<'_>) -> Decision {
             Action::Undo(Maintenance::Decommission),
         );
     }
-    // A StatefulSet gives up its highest ordinal first.
+    // A StatefulSet removes its highest ordinal first.
     let leaving = || input.brokers.iter().rev().filter(|b| b.leaving);
     let Some(last) = leaving().next() else { return Decision::Nothing };
     if input.brokers.iter().all(|b| b.joining) {
@@ -125,7 +125,7 @@ pub fn down(input: &Input<'_>) -> Decision {
     }
 }
 
-/// The next step for a broker that leaves and does not run.
+/// What a user can do about a leaving broker that is not running.
 fn stopped_broker_advice(input: &Input<'_>, broker: &Broker) -> String {
     let running = input.brokers.iter().find(|b| b.is_ready() && !b.is_fenced());
     let (id, pod) = (broker.id, running.map_or("POD", |b| &b.pod_name));
@@ -135,12 +135,12 @@ fn stopped_broker_advice(input: &Input<'_>, broker: &Broker) -> String {
     )
 }
 
-/// Stops a broker that leaves, if another one needs its node. Its replicas may have no other broker to go to.
+/// Stops a leaving broker, if another broker needs its node. Its replicas may have no other broker to go to.
 fn evict(input: &Input<'_>, broker: &Broker) -> Option<Decision> {
     let answer = broker.pre_restart.as_ref()?.as_ref().ok()?;
-    // One that is stopping may still count as in sync.
+    // A broker that is stopping may still count as in sync.
     let is_known = |b: &Broker| b.is_ready() || b.member.as_ref().is_none_or(|member| member.fenced);
-    // It cannot start again, so nothing may depend on it.
+    // The evicted broker cannot start again, so nothing may depend on it.
     let is_safe = broker.is_ready()
         && objections(answer).is_none()
         && answer.unavoidable.is_empty()
@@ -149,7 +149,7 @@ fn evict(input: &Input<'_>, broker: &Broker) -> Option<Decision> {
     free_node(input, broker, OperationKind::ScaleDown, Cause::Evicted).filter(|_| is_safe)
 }
 
-/// Stops a new broker that cannot join, because it is on the node of one that the quorum needs.
+/// Stops a new broker that cannot join, because it is on the node of a broker that the quorum needs.
 pub fn evict_joining(input: &Input<'_>) -> Decision {
     let mut stuck = input.brokers.iter().filter(|b| b.joining && !b.is_ready());
     stuck

@@ -1,4 +1,4 @@
-//! Gives the votes of the metadata quorum to the usual number of brokers with the role controller, in as many racks as possible.
+//! Chooses the voters of the metadata quorum: the usual number of brokers with the role controller, in as many racks as possible.
 
 use std::cmp::Reverse;
 

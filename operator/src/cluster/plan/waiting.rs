@@ -9,7 +9,7 @@ use crate::crd::cluster::Step;
 /// How many partitions a message lists.
 const LISTED_MAX: usize = 5;
 
-/// What the brokers have against a restart, or against the loss of a disk.
+/// Why the brokers consider a restart, or the loss of a disk, unsafe. `None` if it is safe.
 pub fn objections(answer: &SafetyCheck) -> Option<Vec<String>> {
     let mut reasons = answer.reasons.clone();
     reasons.extend(list_partitions(&answer.blocking, answer.blocking_count));
@@ -61,7 +61,7 @@ pub fn list_partitions(partitions: &[PartitionReason], count: u64) -> Vec<String
     names
 }
 
-/// A broker that is not ready or has not caught up. Others must not be restarted before it is.
+/// A broker that is not ready or has not caught up. No other broker may be restarted meanwhile.
 pub struct Unsettled {
     pub id: i32,
     pub step: Step,

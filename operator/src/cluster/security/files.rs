@@ -27,12 +27,13 @@ pub fn listener_file(listener: &Listener) -> String {
     format!("listener-{}.pem", listener.name)
 }
 
-/// The given authorities of a listener: for its clients' certificates, or for its OAuth issuer.
+/// The file with the certificate authorities that the user has provided for a listener: for its clients' certificates, or
+/// for its OAuth issuer.
 pub fn issuer_file(listener: &Listener) -> String {
     format!("issuer-{}.crt", listener.name)
 }
 
-/// Changes with any of the files.
+/// A hash that changes whenever any of the files does.
 pub fn revision(files: &Files) -> Option<String> {
     Some(format!("{:016x}", crate::context::fnv(&certificates::der(files.get(ADMIN)?)?)))
 }
@@ -66,7 +67,7 @@ impl Input<'_> {
         );
         for listener in &self.cluster.spec.listeners {
             let file = listener_file(listener);
-            // With an expired one, a broker would not start, not even for its other listeners.
+            // With an expired certificate, a broker would not start, not even for its other listeners.
             let expiry = files.get(&file).and_then(|given| certificates::expiry(given));
             if listener.tls.as_ref().is_some_and(|tls| tls.secret_name.is_none())
                 || expiry.is_some_and(|end| end <= self.now)
@@ -142,7 +143,7 @@ impl Input<'_> {
             addresses.extend(
                 node.and_then(|node| address::advertised(names, facts, listener, pool, id, node).ok()),
             );
-            // It may advertise the address of an earlier spec until it restarts.
+            // The broker may advertise the address of an earlier spec until it restarts.
             let present = pod.annotations().get(ADVERTISED).into_iter().flat_map(|all| all.split(','));
             addresses.extend(present.filter_map(|one| one.strip_prefix(&prefix)).map(str::to_string));
         }

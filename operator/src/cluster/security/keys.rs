@@ -1,4 +1,5 @@
-//! The life of an authority. Its key is replaced in three steps: the new one is trusted, it signs, and the old one is dropped.
+//! The life cycle of a certificate authority. Its key is replaced in three steps: the new one is trusted, it signs, and the
+//! old one is dropped.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -10,7 +11,7 @@ const SIGNER: [&str; 2] = [CA_CERTIFICATE, CA_KEY];
 const NEXT: [&str; 2] = ["next.crt", "next.key"];
 const OLD: &str = "old.crt";
 const LOADED_AT: &str = "loaded-at";
-/// The reasons of the steps that can be requested.
+/// The Event reasons of the steps that can be requested.
 pub const RENEWED: &str = "AuthorityRenewed";
 pub const KEY_TRUSTED: &str = "KeyTrusted";
 
@@ -19,7 +20,7 @@ pub const KEY_TRUSTED: &str = "KeyTrusted";
 pub struct Keys {
     /// Missing while a lost key is replaced.
     pub signer: Option<Authority>,
-    /// Is trusted, and will sign.
+    /// The new key, which is already trusted, but does not sign yet.
     pub next: Option<Authority>,
     /// Certificates that are still trusted.
     pub old: String,
@@ -36,7 +37,7 @@ pub struct StepInput {
     pub replacement_requested: bool,
     /// Whether all brokers have the files of this step.
     pub is_loaded: bool,
-    /// The Secrets of users do not follow then, so that clients could not load a new key.
+    /// Whether the cluster is paused. The Secrets of users are not updated then, so clients could not load a new key.
     pub is_paused: bool,
 }
 

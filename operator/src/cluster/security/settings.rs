@@ -14,7 +14,7 @@ use crate::crd::cluster::AuthenticationType;
 const KEYSTORE: &str = "ssl.keystore.location";
 const TRUSTSTORE: &str = "ssl.truststore.location";
 const OAUTH_MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
-/// The keys for TLS and SASL that no field owns.
+/// The keys for TLS and SASL that may be set in `spec.config`, because no other field determines them.
 const TUNABLE: [&str; 5] = [
     "ssl.cipher.suites",
     "ssl.enabled.protocols",
@@ -23,7 +23,7 @@ const TUNABLE: [&str; 5] = [
     "sasl.oauthbearer.jwks.endpoint.refresh.ms",
 ];
 
-/// Adds to the settings that every cluster has.
+/// Adds the security settings to the settings that every cluster has.
 pub fn add(settings: &mut BTreeMap<String, String>, spec: &ChronikClusterSpec) {
     let own = OPERATOR_LISTENER.to_uppercase();
     *settings.entry("listeners".into()).or_default() += &format!(",{own}://0.0.0.0:{OPERATOR_PORT}");
@@ -79,7 +79,7 @@ pub fn add(settings: &mut BTreeMap<String, String>, spec: &ChronikClusterSpec) {
     }
 }
 
-/// A `broker.yaml` for a running broker to check, which may not have the files yet. A worthless certificate stands in for all.
+/// A `broker.yaml` for a running broker to check, which may not have the files yet. A throwaway certificate replaces all of them.
 pub fn without_files(config: &str) -> anyhow::Result<String> {
     if !config.contains(TLS_DIR) {
         return Ok(config.to_string());
@@ -124,7 +124,7 @@ pub fn problems(spec: &ChronikClusterSpec) -> Vec<String> {
                 "the name or port of listener {name} is reserved in a secured cluster: change it"
             ));
         }
-        // It would let everybody in.
+        // Without TLS, the listener would accept every client.
         if listener.tls.is_none()
             && listener.authentication.as_ref().is_some_and(|by| by.kind == AuthenticationType::Tls)
         {

@@ -1,4 +1,5 @@
-//! Computes the status of a cluster from the observed state and the results of the reconciliation.
+//! Computes the status of a cluster from the observed state and the results of the reconciliation. `problems` finds what the
+//! conditions Ready and Degraded report. Pure functions.
 
 mod problems;
 
@@ -33,7 +34,7 @@ pub struct Input<'a> {
     pub config_verdict: &'a ConfigVerdict,
     /// Why Kubernetes would not create the next pods of some brokers.
     pub refused: &'a BTreeMap<i32, String>,
-    /// Whether their pods have another template for that reason.
+    /// Whether a changed pod template is not applied because Kubernetes would refuse its pods.
     pub template_withheld: bool,
     pub applied: &'a apply::Outcome,
     /// Why some volumes cannot grow.
@@ -229,7 +230,7 @@ fn available(input: &Input<'_>) -> (bool, Why) {
     }
 }
 
-/// Whether everything would survive the loss of one broker. `None` keeps the condition as it is, since the brokers do not say.
+/// Whether everything would survive the loss of one broker. `None` keeps the condition as it is, if the brokers do not report this.
 fn redundant(input: &Input<'_>) -> Option<(bool, Why)> {
     let cluster = input.facts.view()?;
     let topics = cluster.topics_at_risk.as_ref()?;

@@ -1,4 +1,4 @@
-//! Finds what is not as it should be, with its cause and the next step.
+//! Finds the problems of a cluster, each with its cause and the next step.
 
 use k8s_openapi::jiff::SignedDuration;
 
@@ -17,7 +17,7 @@ use crate::crd::cluster::{BrokerStatus, OperationKind};
 /// How long a volume may grow until this counts as a problem.
 const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
 
-/// Something that is not as it should be.
+/// One problem, for the conditions Ready and Degraded.
 pub struct Problem {
     pub reason: &'static str,
     /// The cause and, if a user has to do something, the next step.
@@ -29,7 +29,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Passes by itself.
+    /// Keeps the cluster from being ready, but goes away by itself.
     fn transient(reason: &'static str, message: impl Into<String>) -> Problem {
         Problem { reason, message: message.into(), unready: true, needs_action: false }
     }
@@ -73,7 +73,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     }
     for (id, pool) in names::brokers(input.cluster) {
         if nodes::lost(input.names, input.facts, pool, id).is_some() && input.decision.operation().is_some() {
-            // The operation says more than the scheduler.
+            // The operation's message is more useful than the scheduler's.
             continue;
         }
         let name = input.names.pod(&pool.name, id);
@@ -151,7 +151,7 @@ pub fn producers_rejected(input: &Input<'_>) -> Option<String> {
     })
 }
 
-/// Why volumes do not have the size of the spec, if that does not pass by itself.
+/// Why volumes do not have the size of the spec, if that will not resolve by itself.
 fn not_grown(input: &Input<'_>) -> Option<String> {
     let growing = storage::growing(input.cluster, input.names, input.facts);
     let conditions = input.cluster.status.iter().flat_map(|status| &status.conditions);
@@ -167,7 +167,7 @@ fn not_grown(input: &Input<'_>) -> Option<String> {
     Some(all.join("; ")).filter(|why| !why.is_empty())
 }
 
-/// Why the cluster is not ready yet, if that passes by itself.
+/// Why the cluster is not ready yet, if that will resolve by itself.
 fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
     if let Some(operation) = input.decision.operation().filter(|operation| !operation.is_scheduled()) {
         let reason = match operation.kind {

@@ -33,8 +33,9 @@ pub struct Listener {
     #[schemars(range(min = 1024, max = 65535))]
     #[x_kube(validation = Rule::new("self != 9644").message("port 9644 is reserved for the admin server"))]
     pub port: i32,
-    /// `internal`: for clients in the Kubernetes cluster. The others have a Service of that type for each broker: `nodeport`,
-    /// `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add such an object, which passes TLS through.
+    /// `internal`: for clients in the Kubernetes cluster. The other types have a Service of that type for each broker:
+    /// `nodeport`, `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add an Ingress or
+    /// an OpenShift Route with TLS passthrough.
     #[serde(default, rename = "type")]
     pub kind: ListenerType,
     /// Encrypts the connections. With `true` or `{}`, the operator issues the certificate. Otherwise set either `secretName` or
@@ -42,7 +43,7 @@ pub struct Listener {
     #[serde(default, deserialize_with = "ListenerTls::read", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "ListenerTls::schema")]
     pub tls: Option<ListenerTls>,
-    /// How clients prove who they are. Default: all are `User:ANONYMOUS`.
+    /// How clients authenticate. Default: all clients are `User:ANONYMOUS`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authentication: Option<Authentication>,
     /// Host name that brokers advertise to outside clients. `{nodeAddress}` and `{brokerId}` are replaced. Default: the
@@ -55,8 +56,8 @@ pub struct Listener {
         )
     )]
     pub host_template: Option<String>,
-    /// Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker's Service, or 443 for
-    /// `ingress` and `route`.
+    /// Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: the port of the broker's Service, or 443
+    /// for `ingress` and `route`.
     #[serde(default, deserialize_with = "settings::read_text", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "port_template_schema")]
     pub port_template: Option<String>,
@@ -71,7 +72,7 @@ pub struct Listener {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub bootstrap_node_port: Option<i32>,
-    /// Node port of the broker `status.firstBrokerId`; those of the others differ as their ids do.
+    /// Node port of the broker `status.firstBrokerId`; each other broker gets this port plus the difference of their ids.
     /// Default: assigned by Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
@@ -110,12 +111,12 @@ impl Listener {
         self.tls.is_none() && self.authentication.is_none()
     }
 
-    /// Its SASL mechanism.
+    /// The listener's SASL mechanism, if it uses SASL.
     pub fn mechanism(&self) -> Option<&'static str> {
         self.authentication.as_ref()?.kind.mechanism()
     }
 
-    /// Its `security.protocol`.
+    /// The `security.protocol` that clients of this listener use.
     pub fn protocol(&self) -> &'static str {
         match (self.mechanism(), &self.tls) {
             (None, None) => "PLAINTEXT",

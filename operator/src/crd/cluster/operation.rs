@@ -14,10 +14,11 @@ pub struct Operation {
     #[serde(rename = "type")]
     #[schemars(with = "String")]
     pub kind: OperationKind,
-    /// The broker concerned.
+    /// The broker that the operation is working on.
     pub broker_id: i32,
-    /// Before it has begun: Scheduled (for a maintenance window), Blocked (a person has to act), PreRestart, Pending or Lease. Then
-    /// Draining, Decommissioning, Stopping, Removing, Starting, CatchingUp, Rebalancing or Voting.
+    /// The current step. Before the operation has begun: Scheduled (for a maintenance window), Blocked (a person has to
+    /// act), PreRestart, Pending or Lease. Then Draining, Decommissioning, Stopping, Removing, Starting, CatchingUp,
+    /// Rebalancing or Voting.
     #[schemars(with = "String")]
     pub step: Step,
     /// When the operation was first observed.
@@ -41,7 +42,7 @@ impl Operation {
         self.step == Step::Blocked
     }
 
-    /// Whether it changes the members of the cluster. All others give a broker a new pod.
+    /// Whether the operation changes the members of the cluster. All other operations give a broker a new pod.
     pub fn is_scaling(&self) -> bool {
         matches!(self.kind, OperationKind::ScaleUp | OperationKind::ScaleDown | OperationKind::ChangeVoters)
     }

@@ -19,16 +19,16 @@ pub struct Rollout {
     pub maintenance_windows: Vec<Window>,
 }
 
-/// A time of day in UTC.
+/// A recurring maintenance window. Times are in UTC.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
-    /// The days on which it begins. Default: all.
+    /// The days on which the window begins. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub days: Vec<Day>,
-    /// Such as `22:00`.
+    /// When the window begins, such as `22:00`.
     #[schemars(regex(pattern = "^([01][0-9]|2[0-3]):[0-5][0-9]$"))]
     pub start: String,
-    /// On the next day, if it is not after `start`.
+    /// When the window ends. If this is not after `start`, it ends on the next day.
     #[schemars(regex(pattern = "^([01][0-9]|2[0-3]):[0-5][0-9]$"))]
     pub end: String,
 }
@@ -85,7 +85,7 @@ pub struct Restart {
 #[derive(JsonSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OnNodeLost {
-    /// Delete its PersistentVolumeClaims, so that it starts on another node and copies its partitions from the other brokers.
+    /// Delete its PersistentVolumeClaims, so that it starts on another node and replicates its partitions from the other brokers.
     pub replace: bool,
     /// How long the node must have been lost, such as `90s`, `10m` or `1h30m`.
     #[schemars(length(min = 2), regex(pattern = "^([0-9]{1,4}h)?([0-9]{1,4}m)?([0-9]{1,5}s)?$"))]
@@ -104,7 +104,7 @@ impl Default for OnNodeLost {
 #[derive(JsonSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DisruptionBudget {
-    /// Without it, node drains evict brokers even if that makes partitions unavailable.
+    /// Create the PodDisruptionBudget. Without it, node drains evict brokers even if that makes partitions unavailable.
     pub enabled: bool,
 }
 

@@ -33,12 +33,13 @@ pub struct Pool {
     #[serde(default)]
     #[schemars(range(min = 0, max = 1_000_000))]
     pub first_broker_id: i32,
-    /// Number of brokers. New ones get their share of the partitions; with a smaller number, those with the highest ids hand
-    /// theirs over, and their volumes are deleted.
+    /// Number of brokers. New brokers get their share of the partitions. If the number is lowered, the brokers with the
+    /// highest ids are decommissioned, and their volumes are deleted.
     #[serde(default = "one")]
     #[schemars(range(min = 0, max = 1000))]
     pub replicas: i32,
-    /// `broker`: they hold partitions. `controller`: they may vote in the metadata quorum. Default: both. Immutable.
+    /// The roles of the pool's brokers. `broker`: they hold partitions. `controller`: they may vote in the metadata quorum.
+    /// Default: both. Immutable.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = 2), extend("x-kubernetes-list-type" = "set"))]
     pub roles: Vec<Role>,
@@ -81,8 +82,8 @@ pub struct Pool {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32))]
     pub pod_annotations: BTreeMap<String, String>,
-    /// Seconds that a broker has to shut down before it is killed. It uses at most half of that to move its write-ahead
-    /// log into segments.
+    /// Seconds that a broker has to shut down before it is killed. It uses at most half of that to write the records in its
+    /// write-ahead log to segments.
     #[serde(default = "Pool::default_grace")]
     #[schemars(range(min = 10, max = 3600))]
     pub termination_grace_period_seconds: i64,
@@ -127,7 +128,7 @@ pub struct PodTemplate {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "without_descriptions::<Vec<core::Volume>>")]
     pub volumes: Vec<core::Volume>,
-    /// Where the broker container mounts them.
+    /// Where the broker container mounts these volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "without_descriptions::<Vec<VolumeMount>>")]
     pub volume_mounts: Vec<VolumeMount>,
@@ -139,10 +140,10 @@ pub struct PodTemplate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "without_descriptions::<SecurityContext>")]
     pub container_security_context: Option<SecurityContext>,
-    /// Default: every 10 s, a timeout of 5 s, 6 failures.
+    /// Timing of the liveness probe. Default: every 10 s, a timeout of 5 s, 6 failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub liveness_probe: Option<ProbeTiming>,
-    /// Default: every second, a timeout of 2 s, 3 failures.
+    /// Timing of the readiness probe. Default: every second, a timeout of 2 s, 3 failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness_probe: Option<ProbeTiming>,
 }
@@ -181,11 +182,12 @@ pub struct Storage {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volume {
-    /// Default: the default StorageClass. Immutable once the cluster has volumes.
+    /// The volume's StorageClass. Default: the default StorageClass. Immutable once the cluster has volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
-    /// Can be increased if the StorageClass allows volume expansion. Can be lowered only to `status.minimumSizes`.
+    /// Size of the volume. Can be increased if the StorageClass allows volume expansion. Can be lowered only to
+    /// `status.minimumSizes`.
     #[schemars(schema_with = "size_schema")]
     pub size: Quantity,
     /// Labels and annotations of the PersistentVolumeClaims.

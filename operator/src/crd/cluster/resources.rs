@@ -16,13 +16,13 @@ pub fn schema(generator: &mut SchemaGenerator) -> Schema {
         "x-kubernetes-int-or-string": true,
         "maxLength": 64,
         "x-kubernetes-validations": [{
-            // The status of an object that an older schema has let in must still be writable.
+            // The status of an object that an older schema has accepted must still be writable.
             "rule": "type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)",
             "optionalOldSelf": true,
             "message": "must be a size such as 512Mi or 2Gi: the unit has no B"
         }]
     });
-    // Only a field without a type can be a text or a fraction. What these two let through, `cluster::validate` reports.
+    // Only a field without a type can be a string or a fraction. `cluster::validate` reports the invalid values that this admits.
     let amounts = json!({
         "type": "object",
         "x-kubernetes-preserve-unknown-fields": true,
@@ -40,7 +40,7 @@ pub fn schema(generator: &mut SchemaGenerator) -> Schema {
     schema
 }
 
-/// Takes any value for an amount: one object that cannot be read would keep the operator from listing the others.
+/// Accepts any value for an amount: one object that cannot be read would keep the operator from listing the others.
 pub fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ResourceRequirements>, D::Error> {
     let mut resources = Value::deserialize(from)?;
     for name in AMOUNTS {

@@ -51,7 +51,7 @@ impl ListenerTls {
     }
 }
 
-/// How the clients of a listener prove who they are.
+/// How the clients of a listener authenticate.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[x_kube(validation = Rule::new("(self.type == 'oauth') == has(self.oauth)").message("oauth must be set for type oauth, and only for it"))]
 #[x_kube(validation = Rule::new("self.type == 'tls' || !has(self.caSecretName)").message("caSecretName can only be set for type tls"))]
@@ -60,7 +60,8 @@ pub struct Authentication {
     /// By a password (`scram-sha-512`, `scram-sha-256`), a certificate (`tls`), or a token (`oauth`).
     #[serde(rename = "type")]
     pub kind: AuthenticationType,
-    /// For `tls`: a Secret whose `ca.crt` signs the clients' certificates. Default: only those of ChronikUsers are accepted.
+    /// For `tls`: a Secret whose `ca.crt` signs the clients' certificates. Default: only the certificates of ChronikUsers
+    /// are accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
     pub ca_secret_name: Option<String>,
@@ -69,7 +70,7 @@ pub struct Authentication {
 }
 
 impl Authentication {
-    /// The Secret with the authorities of the clients' certificates, or of the issuer of their tokens.
+    /// The Secret with the certificate authorities of the clients' certificates, or of the issuer of their tokens.
     pub fn issuer_secret(&self) -> Option<&String> {
         self.ca_secret_name.as_ref().or(self.oauth.as_ref().map(|oauth| &oauth.ca_secret_name))
     }
@@ -87,7 +88,7 @@ pub enum AuthenticationType {
 }
 
 impl AuthenticationType {
-    /// Its SASL mechanism.
+    /// The SASL mechanism of this type. `None` for client certificates.
     pub fn mechanism(self) -> Option<&'static str> {
         match self {
             AuthenticationType::ScramSha512 => Some("SCRAM-SHA-512"),
@@ -98,20 +99,21 @@ impl AuthenticationType {
     }
 }
 
-/// Which tokens are accepted.
+/// Which OAuth tokens are accepted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OAuth {
-    /// The claim `iss`.
+    /// The required value of the claim `iss`.
     #[schemars(length(min = 1, max = 1024))]
     pub issuer: String,
     /// What the claim `aud` must contain.
     #[schemars(length(max = 1024), regex(pattern = "^[^, ][^,]*$"))]
     pub audience: String,
-    /// The issuer's key set.
+    /// The URL of the issuer's JSON Web Key Set.
     #[schemars(length(max = 1024), regex(pattern = "^https://[^@ ]+$"))]
     pub jwks_url: String,
-    /// A Secret whose `ca.crt` is trusted for `jwksUrl`. The broker's image has no authorities of its own.
+    /// A Secret whose `ca.crt` is trusted for `jwksUrl`. It is required even for a public certificate authority: those in
+    /// the broker's image are not used for `jwksUrl`.
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
     pub ca_secret_name: String,
     /// The claim with the user's name. Default: `sub`.
@@ -127,7 +129,7 @@ pub struct OAuth {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Authorization {
-    /// `acl`: only what access rules allow.
+    /// `acl`: clients may do only what ACLs allow.
     #[serde(default, rename = "type")]
     pub kind: AuthorizationType,
     /// Users that may do everything, such as `User:admin`, `User:CN=admin` or `User:ANONYMOUS`.
@@ -150,7 +152,8 @@ pub struct Certificates {
     /// How long new certificates of brokers and users are valid. They are renewed after two thirds of that.
     #[schemars(range(min = 1, max = 825))]
     pub validity_days: i32,
-    /// While the keys of the authorities are replaced: how long clients have to load their Secrets again, after each of two steps.
+    /// While the keys of the certificate authorities are replaced: how long clients have to reload their Secrets, after each
+    /// of two steps.
     #[schemars(range(min = 5))]
     pub key_overlap_seconds: i32,
 }
@@ -165,7 +168,7 @@ impl Default for Certificates {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct SecurityStatus {
-    /// TLS between brokers, on the broker that has the least: disabled, allowed, preferred or required.
+    /// The lowest stage of TLS between brokers among all brokers: disabled, allowed, preferred or required.
     pub peer_tls: String,
     /// Whether the operator connects to its own listener, and not to a plaintext one.
     pub uses_operator_listener: bool,
@@ -175,7 +178,7 @@ pub struct SecurityStatus {
     /// Identifies the current certificates. Missing until all running brokers have loaded them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loaded_revision: Option<String>,
-    /// The next step, while the keys of the authorities are replaced.
+    /// The next step, while the keys of the certificate authorities are replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_replacement: Option<String>,
 }

@@ -20,14 +20,14 @@ pub struct ChronikClusterStatus {
     /// Kafka cluster id. Set once, before the first broker starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// The broker that founded the cluster. Set once.
+    /// The broker that bootstrapped the cluster. Set once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_broker_id: Option<i32>,
     /// The resources of pools that do not set any. Set once, so that a newer operator does not change what the nodes must offer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "without_descriptions::<ResourceRequirements>")]
     pub default_resources: Option<ResourceRequirements>,
-    /// The pools that have brokers or their volumes. Only others can be removed from the spec.
+    /// The pools that have brokers or their volumes. Only other pools can be removed from the spec.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(length(max = 16)))]
     pub active_pools: Vec<String>,
@@ -37,7 +37,7 @@ pub struct ChronikClusterStatus {
     /// Number of brokers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i32>,
-    /// How far the sizes of each pool can be lowered: a size that not all volumes have reached can be taken back.
+    /// How far the sizes of each pool can be lowered: an increase that not all volumes have completed can be reverted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub minimum_sizes: Vec<MinimumSize>,
@@ -94,16 +94,16 @@ pub struct BrokerStatus {
     /// Node that the pod runs on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Its rack, from the node's label.
+    /// The broker's rack, from the node's label.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
-    /// Its part in the metadata quorum: controller, voter or observer.
+    /// The broker's role in the metadata quorum: controller, voter or observer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<String>,
-    /// Number of partitions with a replica on it.
+    /// Number of partitions with a replica on this broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<i64>,
-    /// Since when the node of its volumes has been lost.
+    /// Since when the node of the broker's volumes has been lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_lost_at: Option<Time>,
     /// Id of the broker's data directory, to detect a replaced or empty disk.
@@ -132,9 +132,9 @@ pub struct BrokerStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LeaseStatus {
-    /// The id of the operation that holds it; `chronik-operator` for those of the operator.
+    /// The id of the operation that holds the lease; `chronik-operator` for all operations of the operator.
     pub holder: String,
-    /// When the operator last renewed it.
+    /// When the operator last renewed the lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renewed_at: Option<Time>,
 }

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 #[x_kube(validation = Rule::new("self.url.startsWith('az://') == has(self.azureAccount)").message("azureAccount must be set for az://, and only for it"))]
 #[x_kube(validation = Rule::new("self.url.startsWith('s3://') || !(has(self.region) || has(self.pathStyle))").message("region and pathStyle can only be set for s3://"))]
 pub struct Tier {
-    /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Clusters may share it.
+    /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Several clusters may use the same URL.
     #[schemars(length(max = 1024), regex(pattern = "^(s3|gs|az)://[-A-Za-z0-9._]+(/[^?#]*)?$"))]
     pub url: String,
-    /// A Secret with the keys, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. New keys need no restart.
+    /// A Secret with the access keys, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. New keys need no restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
     pub secret_name: Option<String>,
@@ -28,14 +28,15 @@ pub struct Tier {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub region: Option<String>,
-    /// Whether requests have the bucket in their path instead of their host name. Default: with an endpoint, or dots in its name.
+    /// Whether requests have the bucket in their path instead of their host name. Default: true if `endpoint` is set or the
+    /// bucket's name has dots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path_style: Option<bool>,
     /// The storage account of an Azure container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub azure_account: Option<String>,
-    /// A Secret whose `ca.crt` signs the store's certificate. Default: the usual authorities.
+    /// A Secret whose `ca.crt` signs the store's certificate. Default: the public certificate authorities in the broker's image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
     pub ca_secret_name: Option<String>,
