@@ -21,13 +21,13 @@ pub struct Access {
     pub token_file: Option<PathBuf>,
     /// Whether the listener is bound to a loopback address.
     pub bound_to_loopback: bool,
-    /// Whether the broker checks its Kafka clients. Without a token, nothing can be changed then.
+    /// Whether the broker authenticates or authorizes its Kafka clients. If so, `/v1` is read-only without a token.
     pub is_secured: bool,
-    /// The names that the configuration has for this machine.
+    /// The host names of this machine in the broker's configuration.
     pub hosts: Vec<String>,
 }
 
-/// Who sends a request, and what kind.
+/// The parts of a request that decide whether it has access.
 pub struct Caller {
     pub address: IpAddr,
     pub method: Method,
@@ -46,7 +46,7 @@ pub enum Denied {
 }
 
 impl Access {
-    /// The rule of a broker with this configuration.
+    /// Derives the access rule from the broker's configuration.
     pub fn new(config: &Config, bound_to_loopback: bool) -> Access {
         let needs_certificate = |tls: Option<&Arc<Tls>>| tls.is_some_and(|tls| tls.requires_certificate());
         let authenticates = |name: &String| {
@@ -85,7 +85,7 @@ impl Access {
         }
     }
 
-    /// What stands against a request if no token is configured.
+    /// Why a request is denied if no token is configured; `None` if it is allowed.
     fn denial_without_token(&self, Caller { address, method, headers }: &Caller) -> Option<&'static str> {
         if !self.bound_to_loopback {
             Some("/v1 is served only when chronik.admin.listen is a loopback address")
@@ -102,7 +102,8 @@ impl Access {
         }
     }
 
-    /// A web page can make its own name resolve to this machine (DNS rebinding). The browser then sends that name as the host.
+    /// Whether a Host header names this machine. A web page can make its own name resolve to this machine (DNS rebinding); the
+    /// browser then sends that name as the host.
     fn is_own_host(&self, host: &[u8]) -> bool {
         let Ok(authority) = Authority::try_from(host) else { return false };
         let host = authority.host();

@@ -12,15 +12,15 @@ use serde_json::Value;
 use super::{Admin, Failure, LISTENER};
 use crate::audit::{Actor, Event, Kind, Outcome};
 
-/// Its method is POST only because it has a body.
+/// The route that changes nothing, and uses POST only because it has a body.
 const CHANGES_NOTHING: &str = "/v1/config/check";
 
-/// An extension of a response, for what its path does not say about a change. Neither the query nor the body of a request
+/// Details of a change for the audit log, which a handler attaches to its response. Neither the query nor the body of a request
 /// is recorded, since they may contain secrets.
 #[derive(Clone)]
 pub struct Details(pub Value);
 
-/// Runs around the check of the access.
+/// The middleware that writes the audit log. It wraps the access check, so that it also sees denials.
 pub async fn record(
     State(admin): State<Arc<Admin>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -47,7 +47,7 @@ pub async fn record(
         admin.audit.record(|| with_result(event, &response));
         response
     };
-    // A change goes on when its client has disconnected.
+    // A change continues, and is recorded, even if its client disconnects.
     let response = if is_change { tokio::spawn(work).await } else { Ok(work.await) };
     response
         .unwrap_or_else(|e| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()).into_response())

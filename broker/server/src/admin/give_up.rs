@@ -1,4 +1,4 @@
-//! Giving up the records of partitions whose replicas are lost.
+//! `POST /v1/partitions/give-up`: elects leaders for partitions whose replicas are lost, and accepts the loss of their records.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use super::{Admin, Failure};
 pub struct GiveUpRequest {
     /// Partitions without a leader.
     pub partitions: Vec<PartitionName>,
-    /// The broker whose disk is lost. Partitions of which another one has all records are then refused.
+    /// The broker whose disk is lost. If it is set, a partition is refused if another broker has all of its records.
     pub broker: Option<i32>,
 }
 
@@ -34,7 +34,7 @@ pub struct PartitionName {
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct GiveUpResponse {
-    /// For each partition, in their order: why it was not given up, or null.
+    /// For each partition, in the order of the request: why it was refused, or null.
     pub errors: Vec<Option<String>>,
 }
 
@@ -57,7 +57,7 @@ pub async fn give_up(
     };
     for (name, _) in request.partitions.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
         tracing::warn!(
-            "the records of {}-{} are given up at an administrator's request",
+            "partition {}-{} continues without the records of its lost replicas, at an administrator's request (give-up)",
             name.topic,
             name.partition
         );

@@ -20,7 +20,7 @@ use super::{Admin, Failure};
 use crate::broker::Broker;
 use crate::link::{CheckError, LinkService};
 
-/// Less than the time limit of the connection.
+/// How long a preview may take: less than the connection's time limit.
 const PREVIEW_LIMIT: Duration = Duration::from_secs(13);
 
 type Changed<T> = Result<(Extension<Details>, Json<T>), Failure>;
@@ -100,7 +100,7 @@ pub async fn put(
 ) -> Changed<LinkStatus> {
     let (broker, links) = service(&admin)?;
     let spec = read_spec(broker, &name, &body)?;
-    // Filters and throttle can be changed while the source is away.
+    // Filters and throttle can be changed while the source is unreachable.
     let source_cluster_id =
         match broker.metadata.image().link(&name).filter(|link| link.spec.connects_like(&spec)) {
             Some(link) => link.source_cluster_id.clone(),
@@ -109,7 +109,7 @@ pub async fn put(
             }
         };
     change(broker, &name, LinkChange::Put { spec: Box::new(spec.clone()), source_cluster_id }).await?;
-    tracing::info!(link = name, source = spec.source, topics = spec.topics, "a link is defined");
+    tracing::info!(link = name, source = spec.source, topics = spec.topics, "created or changed a link");
     Ok((Extension(Details(json!(spec))), status_of(links, &name).await?))
 }
 
@@ -158,6 +158,6 @@ pub async fn delete(
         Some(_) => return Err(Failure::new(StatusCode::BAD_REQUEST, "the only parameter is topics=true")),
     };
     change(service(&admin)?.0, &name, LinkChange::Delete { with_topics }).await?;
-    tracing::info!(link = name, with_topics, "a link is deleted");
+    tracing::info!(link = name, with_topics, "deleted a link");
     Ok((Extension(Details(json!({ "topics": with_topics }))), Json(json!({}))))
 }

@@ -23,19 +23,19 @@ use super::{Admin, Failure};
 use crate::broker::Broker;
 use crate::monitoring::progress::bytes_left;
 
-/// Less than the time limit of the connection, so that the client learns the reason.
+/// How long to wait for the active controller: less than the connection's time limit, so that the client learns the reason.
 const CONTROLLER_LIMIT: Duration = Duration::from_secs(8);
 
 /// The operation that wants the lease, or has it.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct LeaseHolder {
-    /// The UID of the ChronikCluster, if the operator asks.
+    /// The UID of the ChronikCluster, if the request comes from the operator.
     #[serde(default, rename = "clusterUID")]
     pub cluster_uid: String,
     /// A request with the same id and UID renews the lease, and gets the same number.
     pub operation_id: String,
-    /// Seconds until it expires without a renewal.
+    /// Seconds until the lease expires without a renewal.
     pub ttl: u32,
 }
 
@@ -63,28 +63,33 @@ impl LeaseResponse {
 pub struct Progress {
     pub broker_id: i32,
     pub requested: bool,
-    /// It is requested, and waits for nothing.
+    /// Whether the operation is requested and has nothing left to wait for.
     pub done: bool,
-    /// The first hundred partitions that it waits for.
+    /// The first hundred partitions that the operation waits for.
     pub pending: Vec<AffectedPartition>,
     pub pending_count: usize,
-    /// The first hundred partitions that cannot do without a drained broker.
+    /// The first hundred partitions that become unavailable when the drained broker stops.
     pub unavoidable: Vec<AffectedPartition>,
     pub unavoidable_count: usize,
-    /// What else it waits for.
+    /// What the operation waits for besides partitions.
     pub reasons: Vec<String>,
-    /// About how much a decommission has to copy.
+    /// An estimate of the bytes that a decommission still has to move.
     pub bytes_left: u64,
 }
 
 /// Asks the active controller. Afterwards, this broker's metadata is at least as new as the answer.
 pub async fn ask(broker: &Broker, request: BrokerRequest) -> Result<BrokerAnswer, Failure> {
     let answer = tokio::time::timeout(CONTROLLER_LIMIT, broker.metadata.request(request)).await;
-    let timed_out = |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "no active controller answers");
+    let timed_out = |_| {
+        Failure::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "no active controller answers; check that a majority of the voters is running",
+        )
+    };
     Ok(answer.map_err(timed_out)??)
 }
 
-/// The broker, once all others understand these requests, too.
+/// Returns the broker if the cluster's feature level allows maintenance requests.
 fn require_maintenance_level(admin: &Admin) -> Result<&Broker, Failure> {
     let broker = admin.started()?;
     require_level(&broker.metadata.image(), MAINTENANCE_LEVEL, "Taking brokers out of service")?;
@@ -101,7 +106,7 @@ fn lease_number(uri: &Uri) -> Result<u64, Failure> {
     parameters.map(|parameters| parameters.lease).map_err(|_| Failure::new(StatusCode::BAD_REQUEST, why))
 }
 
-/// Reads JSON as people save it. `what` names the expected content.
+/// Parses a JSON body, which may begin with a byte order mark. `what` names the expected content.
 pub fn parse_body<T: DeserializeOwned>(body: &[u8], what: &str) -> Result<T, Failure> {
     let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     serde_json::from_slice(json)
@@ -123,7 +128,10 @@ pub async fn acquire_lease(
             let response = LeaseResponse::of(Some(&lease));
             Ok((Extension(Details(serde_json::json!(response.0))), response))
         }
-        other => Err(Failure::new(StatusCode::BAD_GATEWAY, format!("an unexpected answer: {other:?}"))),
+        other => Err(Failure::new(
+            StatusCode::BAD_GATEWAY,
+            format!("the controller gave an unexpected answer: {other:?}"),
+        )),
     }
 }
 
@@ -136,7 +144,7 @@ pub async fn release_lease(
     Ok(LeaseResponse::of(None))
 }
 
-/// PUT begins the operation, DELETE takes it back. All methods return its progress.
+/// PUT begins the operation, DELETE cancels it. All methods return its progress.
 pub async fn operate(
     operation: Operation,
     (State(admin), Path(id), method, uri): (State<Arc<Admin>>, Path<String>, Method, Uri),
@@ -149,7 +157,7 @@ pub async fn operate(
         let (lease, enable) = (lease_number(&uri)?, method == Method::PUT);
         ask(broker, BrokerRequest::Maintain(MaintenanceRequest { lease, broker_id, operation, enable }))
             .await?;
-        let what = if enable { "requested" } else { "taken back" };
+        let what = if enable { "requested" } else { "cancelled" };
         tracing::info!(lease, "the {} of broker {broker_id} is {what}", operation.name());
     }
     progress(broker, broker_id, operation).await.map(Json).ok_or_else(|| Failure::no_broker(&id))

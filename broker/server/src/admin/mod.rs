@@ -233,7 +233,7 @@ async fn disk_loss_safe(
     Path(id): Path<String>,
 ) -> Result<Json<DiskLossResponse>, Failure> {
     let broker = admin.started()?;
-    // A disk is deleted on this answer, so it must not come from old metadata.
+    // The caller may delete a disk because of this response, so it must not come from stale metadata.
     maintenance::ask(broker, BrokerRequest::CatchUp).await?;
     let quorum = broker.metadata.quorum().await;
     for_broker(&id, |id| DiskLossResponse::of(broker, &quorum, id))

@@ -1,4 +1,4 @@
-//! The files of the status page. They are the same on every broker and tell nothing about it, so anybody gets them. The page asks
+//! The files of the status page. They are the same on every broker and reveal nothing about it, so they need no token. The page asks
 //! for the token if `/v1/status` needs one.
 
 use std::sync::Arc;

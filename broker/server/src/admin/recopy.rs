@@ -1,4 +1,4 @@
-//! Copying one of this broker's replicas anew.
+//! Resynchronizes one of this broker's replicas: discards its log, and fetches it again from the leader.
 
 use std::sync::Arc;
 
@@ -14,9 +14,9 @@ use super::{Admin, Failure};
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecopyResponse {
-    /// No copy is pending, and the replica is in the ISR.
+    /// Whether the replica is in the ISR, with no resynchronization pending.
     pub in_sync: bool,
-    /// How far it has copied.
+    /// How far the replica has fetched from its leader.
     pub log_end_offset: i64,
 }
 
@@ -35,7 +35,9 @@ pub async fn recopy(
     if method == Method::POST {
         let started = broker.logs.partition(id).ok_or_else(missing)?.resynchronize();
         started.map_err(|why| Failure::new(StatusCode::CONFLICT, why.to_string()))?;
-        tracing::warn!("the replica of {name}-{index} is copied anew at an administrator's request");
+        tracing::warn!(
+            "resynchronizing the replica of {name}-{index} from its leader at an administrator's request"
+        );
     }
     let log = broker.logs.partition(id).ok_or_else(missing)?;
     // In this order: the log becomes whole only after the replica has left the ISR.

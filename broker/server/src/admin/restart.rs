@@ -1,4 +1,5 @@
-//! `GET /v1/brokers/{id}/pre-restart`, `/post-restart` and `/disk-loss-safe`. Core decides; this formats them as JSON.
+//! `GET /v1/brokers/{id}/pre-restart`, `/post-restart` and `/disk-loss-safe`. `chronik-controller` decides; this module formats
+//! the results as JSON.
 
 use chronik_controller::{
     AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
@@ -30,7 +31,7 @@ pub struct AffectedPartition {
     pub topic: String,
     pub partition: i32,
     pub reason: String,
-    /// In a decommission: about how much of it has to be copied.
+    /// In a decommission: an estimate of the partition's bytes that still have to be moved.
     #[serde(default, rename = "bytesLeft", skip_serializing_if = "Option::is_none")]
     pub bytes_left: Option<u64>,
 }
@@ -46,7 +47,7 @@ pub struct PostRestartResponse {
     pub waiting_for: Vec<String>,
 }
 
-/// Whether this broker's disk can be given up without a loss.
+/// Whether this broker's disk can be discarded without losing data.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskLossResponse {
@@ -84,7 +85,7 @@ pub(super) fn list(affected: AffectedList) -> Vec<AffectedPartition> {
 }
 
 impl PreRestartResponse {
-    /// `unready` are the unmet health conditions of the broker that serves this request; they count if it is asked about
+    /// `unready` are the unmet health conditions of the broker that serves this request; they count if `id` is that broker
     /// itself. `None` if `id` is not registered.
     pub fn of(
         broker: &Broker,

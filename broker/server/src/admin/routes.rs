@@ -35,7 +35,7 @@ pub fn v1() -> Router<Arc<Admin>> {
     let mut api = Routes::new();
     api.add::<Identity, _>(GET, "/v1/identity", super::identity, "This broker, its version and its setup");
     api.add::<Cluster, _>(GET, "/v1/cluster", super::cluster, "The brokers, and the state of the partitions");
-    api.add::<Status, _>(GET, "/v1/status", status, "All that the status page shows");
+    api.add::<Status, _>(GET, "/v1/status", status, "The data of the status page");
     let check = api.add::<ConfigCheck, _>(
         POST,
         "/v1/config/check",
@@ -45,21 +45,26 @@ pub fn v1() -> Router<Arc<Admin>> {
     check["requestBody"] = json!({ "content": { "text/plain": { "schema": { "type": "string" } } } });
 
     let of_broker = |call: &str| format!("/v1/brokers/{{id}}/{call}");
-    api.add::<PreRestartResponse, _>(GET, &of_broker("pre-restart"), super::pre_restart, "May it stop now?");
+    api.add::<PreRestartResponse, _>(
+        GET,
+        &of_broker("pre-restart"),
+        super::pre_restart,
+        "Check whether a broker can be stopped now",
+    );
     api.add::<PostRestartResponse, _>(
         GET,
         &of_broker("post-restart"),
         super::post_restart,
-        "Has it caught up?",
+        "Check whether a broker has caught up after a restart",
     );
     api.add::<DiskLossResponse, _>(
         GET,
         &of_broker("disk-loss-safe"),
         super::disk_loss_safe,
-        "May it lose its disk?",
+        "Check whether a broker's disk can be discarded without data loss",
     );
     for operation in Operation::ALL {
-        for (method, verb) in [(GET, "Show the progress of"), (PUT, "Begin"), (DELETE, "Take back")] {
+        for (method, verb) in [(GET, "Show the progress of"), (PUT, "Begin"), (DELETE, "Cancel")] {
             let (name, handler) = (operation.name(), move |request| maintenance::operate(operation, request));
             api.add::<Progress, _>(
                 method,
@@ -71,9 +76,10 @@ pub fn v1() -> Router<Arc<Admin>> {
     }
 
     const RECOPY: &str = "/v1/replicas/{topic}/{partition}/recopy";
-    for (method, summary) in
-        [(GET, "Is this broker's replica in sync?"), (POST, "Copy this broker's replica anew")]
-    {
+    for (method, summary) in [
+        (GET, "Check whether this broker's replica is in sync"),
+        (POST, "Resynchronize this broker's replica from its leader"),
+    ] {
         let in_path = |(name, kind)| json!({ "name": name, "in": "path", "required": true, "schema": { "type": kind } });
         api.add::<RecopyResponse, _>(method, RECOPY, recopy, summary)["parameters"] =
             json!([("topic", "string"), ("partition", "integer")].map(in_path));
@@ -93,17 +99,25 @@ pub fn v1() -> Router<Arc<Admin>> {
     )["parameters"] =
         json!([{ "name": "topic", "in": "path", "required": true, "schema": { "type": "string" } }]);
     let topic = api.content::<UndeleteRequest>();
-    api.add::<UndeleteRequest, _>(POST, "/v1/tier/undelete", tier::undelete, "Bring a deleted topic back")
-        ["requestBody"] = json!({ "required": true, "content": topic });
+    api.add::<UndeleteRequest, _>(
+        POST,
+        "/v1/tier/undelete",
+        tier::undelete,
+        "Restore a deleted topic from the tier",
+    )["requestBody"] = json!({ "required": true, "content": topic });
 
     add_links(&mut api);
 
     const LEASE: &str = "/v1/disruption-lease";
-    api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Who holds the lease?");
-    api.add::<LeaseResponse, _>(DELETE, LEASE, maintenance::release_lease, "End the lease");
+    api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Show the holder of the disruption lease");
+    api.add::<LeaseResponse, _>(DELETE, LEASE, maintenance::release_lease, "Release the disruption lease");
     let holder = api.content::<LeaseHolder>();
-    let acquire =
-        api.add::<LeaseResponse, _>(POST, LEASE, maintenance::acquire_lease, "Take or renew the lease");
+    let acquire = api.add::<LeaseResponse, _>(
+        POST,
+        LEASE,
+        maintenance::acquire_lease,
+        "Acquire or renew the disruption lease",
+    );
     acquire["requestBody"] = json!({ "required": true, "content": holder });
     api.finish()
 }
@@ -120,10 +134,15 @@ fn add_links(api: &mut Routes) {
     describe(api.add::<LinkStatus, _>(GET, LINK, link::status, "A link, its lag and its problems"), None);
     describe(api.add::<LinkStatus, _>(PUT, LINK, link::put, "Create a link, or change it"), Some(&spec));
     describe(
-        api.add::<Preview, _>(POST, &format!("{LINK}/preview"), link::preview, "What would a link copy?"),
+        api.add::<Preview, _>(
+            POST,
+            &format!("{LINK}/preview"),
+            link::preview,
+            "Preview what a link would copy",
+        ),
         Some(&spec),
     );
-    let timeout = json!({ "name": "timeout", "in": "query", "description": "Cancel it after this many seconds; from feature level 11 on", "schema": { "type": "integer" } });
+    let timeout = json!({ "name": "timeout", "in": "query", "description": "Cancel the promotion after this many seconds; from feature level 11 on", "schema": { "type": "integer" } });
     for action @ (last, verb, _) in link::ACTIONS {
         let (path, summary) =
             (format!("{LINK}/{last}"), format!("Ask to {verb} a link, or some of its topics"));
@@ -133,7 +152,7 @@ fn add_links(api: &mut Routes) {
             call["parameters"] = json!([name, timeout]);
         }
     }
-    let topics = json!({ "name": "topics", "in": "query", "description": "Also delete its read-only topics", "schema": { "type": "boolean" } });
+    let topics = json!({ "name": "topics", "in": "query", "description": "Also delete the link's read-only topics", "schema": { "type": "boolean" } });
     api.add::<Value, _>(DELETE, LINK, link::delete, "Delete a link")["parameters"] = json!([name, topics]);
 }
 

@@ -17,7 +17,7 @@ use super::{Admin, Cluster, Failure};
 use crate::monitoring::report::{self, TOPICS_MAX};
 use crate::peer::message::monitoring::BrokerReport;
 
-/// The length of the lists of partitions.
+/// The maximum length of each list of partitions.
 const PARTITIONS_MAX: usize = 100;
 
 /// The cluster according to this broker's metadata, and what each broker reports.
@@ -36,7 +36,7 @@ pub struct Status {
     /// The first thousand topics.
     topics: Vec<TopicStatus>,
     links: Vec<LinkSummary>,
-    /// Of the brokers that have answered.
+    /// The reports of the brokers that have answered.
     reports: Vec<BrokerReport>,
 }
 
@@ -67,7 +67,7 @@ impl LinkSummary {
     }
 }
 
-/// The worst first.
+/// What is wrong with a partition, ordered from the worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Problem {
     Offline,
@@ -84,9 +84,9 @@ struct PartitionStatus {
     /// `offline`, `under-min-isr`, `under-replicated`, or in a cluster of several brokers `at-risk`.
     problem: Option<&'static str>,
     leader: Option<i32>,
-    /// Before the move, if there is one.
+    /// The replicas; during a reassignment, the original ones.
     replicas: Vec<i32>,
-    /// After the move.
+    /// The replicas after the reassignment.
     target: Vec<i32>,
     isr: Vec<i32>,
 }
@@ -97,7 +97,7 @@ struct TopicStatus {
     name: String,
     internal: bool,
     partitions: usize,
-    /// Of the partition with the fewest.
+    /// The lowest replication factor among the topic's partitions.
     replicas: usize,
     wal_profile: String,
     /// The size of its records in the tier. Null if it does not use the tier.

@@ -30,7 +30,7 @@ pub struct TierStatus {
     /// The first hundred partitions that lack records in the tier.
     #[serde(default)]
     pub gaps: Vec<String>,
-    /// Those that can be brought back.
+    /// The deleted topics that can still be restored.
     pub deleted_topics: Vec<DeletedTopicView>,
     /// The id of the cluster from which this one was restored.
     pub restored_from: Option<String>,
@@ -55,7 +55,7 @@ pub struct DeletedTopicView {
     pub name: String,
     pub partitions: usize,
     pub size_bytes: u64,
-    /// When it was deleted, and when its grace period ends, in milliseconds since 1970. Null in the first moments.
+    /// When it was deleted, and when its grace period ends, in milliseconds since 1970. Null until the controller has recorded the time.
     pub deleted_ms: Option<i64>,
     pub expires_ms: Option<i64>,
 }
@@ -73,9 +73,9 @@ pub struct TieredPartition {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UndeleteRequest {
-    /// The id that the topic had.
+    /// The id of the deleted topic.
     pub id: String,
-    /// The name that it gets.
+    /// The name of the restored topic.
     pub name: String,
 }
 
@@ -147,6 +147,6 @@ pub async fn undelete(
         return Err(Failure::new(StatusCode::NOT_FOUND, why));
     };
     ask(broker, BrokerRequest::UndeleteTopic { topic_id, name: request.name.clone() }).await?;
-    tracing::info!(topic = request.name, "a deleted topic is brought back from the tier");
+    tracing::info!(topic = request.name, "restored a deleted topic from the tier");
     Ok((Extension(Details(serde_json::json!(request))), Json(request)))
 }

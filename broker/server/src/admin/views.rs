@@ -28,7 +28,7 @@ pub struct Identity {
     pub flush_mode: String,
     /// How many groups are written to the write-ahead log at the same time.
     pub wal_in_flight: usize,
-    /// Why this flush mode and this number.
+    /// Why this flush mode and this number of groups were chosen.
     pub wal_mode_reason: String,
     /// The current default WAL profile.
     pub wal_profile: String,
@@ -62,7 +62,7 @@ pub struct Cluster {
     /// Whether `/v1/tier` has anything to show.
     #[serde(default)]
     pub has_tier: bool,
-    /// Whether topics get several replicas where nothing is set: the cluster was founded at feature level 6 or later.
+    /// Whether topics get several replicas by default: the cluster was founded at feature level 6 or later.
     #[serde(default)]
     pub safe_defaults: bool,
     /// Why this broker rejects all produce requests at the moment, if it does.
@@ -78,7 +78,7 @@ pub struct ClusterBroker {
     pub draining: bool,
     pub cordoned: bool,
     pub decommissioning: bool,
-    /// Why it cannot do all of its work although it runs: `disk-full`, `disk-stalled` or `outdated`.
+    /// Why the broker is impaired although it runs: `disk-full`, `disk-stalled` or `outdated`.
     #[serde(default)]
     pub impairment: Option<String>,
     /// Whether it votes in the metadata quorum, with its current disk.
@@ -97,15 +97,15 @@ pub struct ClusterBroker {
 #[serde(rename_all = "camelCase")]
 pub struct PartitionCounts {
     pub total: usize,
-    /// Fewer in-sync replicas than replicas, without those that are being added.
+    /// Partitions with fewer in-sync replicas than replicas, not counting replicas that are being added.
     pub under_replicated: usize,
-    /// Too few in-sync replicas for `min.insync.replicas`: acks=all is refused.
+    /// Partitions with too few in-sync replicas for `min.insync.replicas`: acks=all is refused.
     pub under_min_isr: usize,
-    /// Without a leader, or with one that is fenced.
+    /// Partitions without a leader, or with a fenced one.
     pub offline: usize,
-    /// Their replicas are being moved.
+    /// Partitions with a reassignment in progress.
     pub reassigning: usize,
-    /// The loss of one broker would stop `acks=all`: they have one replica, or no more than `min.insync.replicas`.
+    /// Partitions in which the loss of one broker would stop `acks=all`: they have one replica, or no more than `min.insync.replicas`.
     #[serde(default)]
     pub at_risk: usize,
     /// Partitions that this broker does not serve because records were lost. Its log names them.

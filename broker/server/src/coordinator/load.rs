@@ -29,7 +29,7 @@ pub struct LoadStats {
     pub unreadable: u64,
 }
 
-/// Replays everything below `to` into `machine`. The records below each of `restored_ends` are an earlier cluster's.
+/// Replays everything below `to` into `machine`. The records below each of `restored_ends` were restored from an earlier cluster.
 /// `times` returns the time that replaces those in the records of an epoch.
 ///
 /// # Errors

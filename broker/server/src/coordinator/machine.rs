@@ -45,7 +45,7 @@ pub trait Machine: Send + Sized + 'static {
     /// Applies the end of a producer's transaction while loading.
     fn replay_end(&mut self, _marker: EndMarker) {}
 
-    /// While loading: all records so far are from before a restore, which `later_restores` others have followed.
+    /// Called while loading: all records so far are from before a restore. `later_restores` counts the restores after that one.
     fn replayed_restored(&mut self, _later_restores: usize) {}
 
     /// Passes the cluster's metadata to the machine: before anything is replayed, and whenever it has changed.
@@ -66,13 +66,13 @@ pub trait Machine: Send + Sized + 'static {
     }
 
     /// Whether a call is refused while its records could not be committed, because too few replicas are in sync. Other calls may
-    /// write records, too, but have to go on: members would lose their place in the group.
+    /// write records, too, but must not be refused: members would lose their place in the group.
     fn needs_replicas(_call: &Self::Call) -> bool {
         false
     }
 
-    /// Whether a call is answered without waiting for the records of earlier steps, if it writes none itself. It does no harm then if
-    /// the answer follows from something that is lost.
+    /// Whether a call that writes no records is answered without waiting for the records of earlier steps. Such an answer must be
+    /// harmless if those records are lost.
     fn is_answered_at_once(_call: &Self::Call) -> bool {
         false
     }
@@ -139,12 +139,12 @@ pub struct Outcome<M: Machine> {
     pub records: Vec<Record>,
     /// The producer to whose transaction the records belong, if any. They must fit into one batch then.
     pub origin: Origin,
-    /// Written instead of records.
+    /// A transaction marker, which is written instead of records.
     pub marker: Option<EndMarker>,
     pub answers: Vec<(u64, M::Answer)>,
     /// Carried out when the records of this and all earlier steps are durable.
     pub effects: Vec<M::Effect>,
-    /// Logged.
+    /// What has expired in this step, for the broker's log.
     pub expired: Vec<Expired>,
 }
 

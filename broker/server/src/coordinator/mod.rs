@@ -1,9 +1,9 @@
 //! The common part of the group and the transaction coordinator.
 //!
-//! A coordinator has one state machine ([`Machine`], implemented in core) for each partition of its internal topic that this
-//! broker leads. This module loads the machines, writes their records, and provides timers. A call changes its machine and
-//! appends its records immediately. Its answer is returned when the records are committed, and in the order of the calls. If
-//! that takes too long, the client is told to try again. The records stay in the log, and the machine as it is.
+//! A coordinator has one state machine ([`Machine`], implemented in `chronik-coordinators`) for each partition of its internal
+//! topic that this broker leads. This module loads the machines, writes their records, and provides timers. A call changes its
+//! machine and appends its records immediately. Its answer is returned when the records are committed, and in the order of the
+//! calls. If that takes too long, the client is told to try again. The records stay in the log, and the machine keeps its state.
 
 mod load;
 mod machine;
@@ -52,15 +52,15 @@ pub struct Setup<M: Machine> {
     pub effects: Arc<dyn Fn(Term, M::Effect) + Send + Sync>,
 }
 
-/// The time during which a broker leads a partition of the internal topic without interruption. What one machine has
-/// begun must not be finished with the next one, which may know of newer decisions.
+/// The time during which a broker leads a partition of the internal topic without interruption. Work that was begun in one term
+/// must not be finished in the next, whose machine may know of newer decisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Term {
     pub partition: i32,
     pub epoch: LeaderEpoch,
 }
 
-/// See the module's documentation.
+/// The shards of one internal topic that this broker leads, with their timer.
 pub struct Coordinator<M: Machine> {
     parts: Parts<M>,
     /// The open partitions, by number.
@@ -286,7 +286,7 @@ pub async fn gather<A, T>(
     Ok(all)
 }
 
-/// In place of a call that is not made.
+/// A receiver that already holds `error`, in place of a call to a shard.
 pub fn refused<A>(error: ResponseError) -> oneshot::Receiver<Answered<A>> {
     let (sender, receiver) = oneshot::channel();
     // Cannot fail, since the receiver exists.

@@ -49,9 +49,9 @@ enum State<M: Machine> {
     Closed,
 }
 
-/// What happens while the machine is loaded, in order.
+/// The state of a slot while its machine is being loaded.
 struct Loading<M: Machine> {
-    /// Requests, and how long they wait. Some clients give up soon if they are refused.
+    /// The waiting requests in order, each with its deadline. Some clients give up soon if they are refused.
     calls: VecDeque<(Instant, M::Call, AnswerSender<M::Answer>)>,
 }
 
@@ -63,7 +63,7 @@ impl<M: Machine> Loading<M> {
 
 struct Active<M: Machine> {
     machine: M,
-    /// The offset of the metadata that the machine has.
+    /// The offset of the last metadata image that was passed to the machine.
     metadata_offset: Option<u64>,
     last_ticket: u64,
     waiting: Waiting<M::Answer>,
@@ -77,7 +77,7 @@ type Waiting<A> = HashMap<u64, AnswerSender<A>>;
 /// The answers and effects of a step, which are released when its append and all earlier ones are committed.
 struct Release<M: Machine> {
     committed: Option<Confirmation>,
-    /// How long its requests wait for other replicas.
+    /// The deadline until which the step's requests wait for other replicas.
     until: Instant,
     answers: Vec<(AnswerSender<M::Answer>, M::Answer)>,
     effects: Vec<M::Effect>,
@@ -111,7 +111,7 @@ impl<M: Machine> Slot<M> {
             let is_closed = || matches!(*self.state(), State::Closed);
             let loaded = match load::committed(&self.log, || !is_closed()).await {
                 Ok(to) => {
-                    // Not before, since other replicas may let it wait for long. The semaphore is never closed.
+                    // Acquired only now, since waiting for other replicas may take long. The semaphore is never closed.
                     let _permit = self.parts.loads.acquire().await;
                     if is_closed() {
                         return;
@@ -242,7 +242,7 @@ impl<M: Machine> Slot<M> {
         });
     }
 
-    /// Refuses the requests that have waited until then for the machine to be loaded.
+    /// At `until`, refuses the requests whose deadline has passed while the machine is still loading.
     async fn refuse_timed_out(self: Arc<Self>, until: Instant) {
         tokio::time::sleep_until(until.into()).await;
         let mut state = self.state();
@@ -400,7 +400,7 @@ fn refuse_all<A>(waiting: Waiting<A>, error: ResponseError) {
 }
 
 impl<M: Machine> Release<M> {
-    /// Whether its records are committed, as soon as that is known.
+    /// Waits until it is known whether the step's records are committed.
     async fn is_committed(&mut self) -> bool {
         plant!(AnswerBeforeDurable => return true);
         match &mut self.committed {
@@ -429,7 +429,7 @@ async fn release_in_order<M: Machine>(
     setup: Arc<Setup<M>>,
     mut released: mpsc::UnboundedReceiver<Release<M>>,
 ) {
-    // Those that are not committed yet, and how many of them have waited too long.
+    // The steps that are not committed yet, and how many of them have timed out.
     let (mut steps, mut late) = (VecDeque::<Release<M>>::new(), 0);
     let mut written = true;
     loop {

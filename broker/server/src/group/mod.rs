@@ -28,7 +28,7 @@ use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup, Transact
 use crate::metrics::GroupMetrics;
 use crate::quorum::MetadataStore;
 
-/// See the module's documentation.
+/// The coordinator of the groups in `__consumer_offsets`.
 pub type Coordinator = coordinator::Coordinator<Shard>;
 /// The answer of a shard, or Kafka's error.
 pub type Answered = coordinator::Answered<Answer>;
@@ -118,7 +118,7 @@ impl Machine for Shard {
         )
     }
 
-    /// While a replica does not answer, offsets cannot be committed. Members must not lose their place for that.
+    /// While a replica does not answer, offsets cannot be committed. Members must not be removed from their group because of that.
     fn is_answered_at_once(call: &Call) -> bool {
         plant!(EpochsBeforeDurable if matches!(call, Call::ConsumerGroupHeartbeat(..)) => return true);
         matches!(call, Call::Heartbeat(..))
@@ -211,7 +211,7 @@ fn config_of(image: &MetadataImage) -> GroupConfig {
     }
 }
 
-/// The static value of a setting that can also be altered dynamically. Core reads the dynamic value from the metadata.
+/// The static value of a setting that can also be altered dynamically. The shard reads the dynamic value from the metadata.
 fn fixed_int(image: &MetadataImage, name: &str) -> i32 {
     let fixed = [ConfigSource::StaticBroker, ConfigSource::Default];
     let mut values = broker_setting(name).into_iter().flat_map(|setting| broker_values(image, setting));

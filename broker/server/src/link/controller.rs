@@ -20,10 +20,10 @@ use super::source::SourceClient;
 use super::{LinkService, METADATA_UNAVAILABLE};
 use crate::peer::message::link::ControllerReport;
 
-/// Between rounds. They take at most a tenth of the time, so a large source is read less often.
+/// The bounds of the pause between rounds. Rounds take at most a tenth of the time, so a large source is read less often.
 const INTERVAL: Duration = Duration::from_secs(2);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// The same during a promotion, for which clients wait.
+/// The pause between rounds during a promotion, for which clients wait.
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);
 /// A problem is logged when it has lasted this long, and again at this interval.
 const LOG_AFTER: Duration = Duration::from_secs(10);
@@ -107,14 +107,14 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
 }
 
 impl Rounds {
-    /// Whoever has asked for a promotion may not be there to cancel it.
+    /// Cancels the promotions whose timeout has passed. The client that requested one may no longer be there to cancel it.
     async fn cancel_expired_promotions(&self) {
         let (metadata, decide) =
             (&self.service.metadata, |image: &MetadataImage| expire_promotions(image, &self.name, now_ms()));
         if !decide(&metadata.image()).is_empty()
             && metadata.change(|image| Ok((decide(image), ()))).await.is_ok()
         {
-            tracing::info!(link = self.name, "a promotion is cancelled, since its timeout has passed");
+            tracing::info!(link = self.name, "cancelled a promotion, because its timeout has passed");
         }
     }
 
@@ -167,7 +167,7 @@ impl Rounds {
         Ok(())
     }
 
-    /// Changes the metadata until it follows the source. `None` if that fails.
+    /// Changes the metadata until it matches the source. `None` if that fails.
     async fn follow(&self, filters: &Filters, source: &Source) -> Option<Findings> {
         let decide = |image: &MetadataImage| {
             follow_source(image, (&self.name, filters), source, now_ms(), &mut || TopicId(Uuid::new_v4()))

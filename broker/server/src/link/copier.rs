@@ -27,13 +27,13 @@ use crate::quorum::MetadataStore;
 
 /// A leader that is cut off from its cluster reports no error, so leaders are looked up again this often.
 const REFRESH: Duration = Duration::from_secs(5);
-/// Between two looks at partitions that are not being fetched.
+/// The pause between two checks of the partitions that are not being fetched.
 const RETRY: Duration = Duration::from_millis(50);
-/// How often logs follow the start of the source's.
+/// How often the log start offsets of the copies are advanced to those of the source.
 const DELETE_EVERY: Duration = Duration::from_millis(500);
 const CONTROLLER_LIMIT: Duration = Duration::from_secs(10);
 
-/// See the module's documentation. It is replaced when the link's definition changes.
+/// Copies the partitions of one link. It is replaced when the link's definition changes.
 pub(super) struct Copier {
     pub name: String,
     pub spec: LinkSpec,
@@ -44,7 +44,7 @@ pub(super) struct Copier {
     pub rate: RateLimit,
     pub copied_bytes: AtomicU64,
     pub fetchers: AtomicUsize,
-    /// A partition may have to be opened, or have something to report.
+    /// Notified when a partition may have to be opened, or may have something to report.
     pub interrupted: Notify,
     partitions: Mutex<BTreeMap<TopicIdPartition, Arc<PartitionCopy>>>,
 }
@@ -67,7 +67,7 @@ impl Copier {
         }
     }
 
-    /// Takes over the partitions that this broker leads, and their states.
+    /// Updates the set of linked partitions that this broker leads, and their states, from the metadata.
     pub fn update(&self, image: &MetadataImage, logs: &LogManager) {
         let mut partitions = lock(&self.partitions);
         let mut before = std::mem::take(&mut *partitions);
@@ -89,7 +89,8 @@ impl Copier {
         self.interrupted.notify_one();
     }
 
-    /// Whether the newest metadata still has this partition copied. `update` comes a moment later, when a pause is confirmed already.
+    /// Whether the partition is still to be copied, according to the newest metadata. `update` is called a moment later, when a
+    /// pause may already have been confirmed.
     pub fn is_active(&self, id: TopicIdPartition) -> bool {
         let image = self.metadata.image();
         image
@@ -104,7 +105,7 @@ impl Copier {
 
     pub fn progress(&self) -> Vec<PartitionProgress> {
         let mut all = Vec::from_iter(self.partitions().iter().filter_map(|copy| copy.progress()));
-        // A partition that has not had its turn yet knows nothing about the size of its records.
+        // A partition that has not received records yet does not know their size, so the average of the others is used.
         let known: Lag = all.iter().map(|it| it.lag).filter(|lag| lag.bytes > 0).sum();
         for lag in all.iter_mut().map(|it| &mut it.lag).filter(|lag| lag.bytes == 0) {
             lag.bytes = lag.records.saturating_mul(known.bytes.checked_div(known.records).unwrap_or(0));
@@ -154,7 +155,7 @@ impl Copier {
         }
     }
 
-    /// Whether the active controller has accepted the change.
+    /// Sends a change to the active controller, and returns whether it was accepted.
     pub async fn change(&self, change: LinkChange) -> bool {
         let request = self.metadata.request(BrokerRequest::ChangeLink(self.name.clone(), change));
         matches!(timeout(CONTROLLER_LIMIT, request).await, Ok(Ok(_)))
@@ -183,7 +184,7 @@ impl Copier {
         loop {
             sleep(DELETE_EVERY).await;
             let all = self.partitions();
-            // What does not succeed is tried again.
+            // The next round repeats what fails.
             let _ = timeout(
                 CONTROLLER_LIMIT,
                 join_all(all.iter().map(|copy| copy.follow_log_start()).collect::<Vec<_>>()),

@@ -35,8 +35,9 @@ impl LinkService {
         };
         for (broker, answer) in self.ask_all(LinkRequest::ListCopied(link.to_owned()), LIST_LIMIT).await {
             let Some(LinkResponse::Listed(Some(copied))) = answer else {
-                problem =
-                    Some(format!("The groups on broker {broker} cannot be read. The link tries again."));
+                problem = Some(format!(
+                    "The consumer groups on broker {broker} cannot be read. The link tries again."
+                ));
                 continue;
             };
             for (group, mut topics) in copied.into_iter().filter(|(group, _)| filters.has_group(group)) {
@@ -64,7 +65,7 @@ impl LinkService {
         Ok(problem)
     }
 
-    /// Of the coordinators on this broker.
+    /// The offsets that the coordinators on this broker have from this link; `None` if one cannot answer.
     pub(super) async fn list_copied(&self, link: String) -> Option<GroupPartitions> {
         let listed =
             coordinator::gather(self.groups.call_all(&Call::ListCopied(link)), |answer| match answer {

@@ -17,12 +17,12 @@ use super::copier::Copier;
 use super::partition::PartitionCopy;
 use super::source::{Leader, SourceClient, refusal};
 
-/// In one decision of the controller.
+/// The maximum number of partitions in one request to the controller.
 const PARTITIONS_MAX: usize = 1000;
 const PEEK_WAIT: Duration = Duration::from_millis(100);
 
 impl Copier {
-    /// The stored epoch or -1, if nothing may be copied from this leader yet.
+    /// The stored epoch (or -1) if it is older than the source leader's. Nothing may be copied from that leader yet.
     pub fn outdated_epoch(&self, copy: &PartitionCopy, leader: &Leader) -> Option<i32> {
         let (image, id) = (self.metadata.image(), copy.partition.id);
         let linked = image.topic_by_id(id.topic_id)?.active_link()?;
@@ -30,7 +30,7 @@ impl Copier {
         (image.feature_level() >= LINK_DETAILS_LEVEL && stored < leader.epoch).then_some(stored)
     }
 
-    /// Checks the copies whose source has a new epoch, and stores that.
+    /// Checks the copies whose source has a new leader epoch for truncation, and stores the new epoch.
     pub async fn advance_epochs(&self, source: &mut SourceClient, copies: &[(&PartitionCopy, Leader)]) {
         let mut by_leader: BTreeMap<i32, Vec<(&PartitionCopy, i32, i32)>> = BTreeMap::new();
         for (copy, leader) in copies {
@@ -48,7 +48,8 @@ impl Copier {
         }
     }
 
-    /// The leader lacks the stored epoch: that had no records, or they are lost. Only the copy's last batch can tell which.
+    /// Called if the source's leader lacks the stored epoch: either it had no records, or they are lost. Only the copy's last
+    /// batch can tell which, so a warning is stored if the source has compacted that batch away.
     async fn warn_unless_comparable(
         &self,
         source: &mut SourceClient,
@@ -79,7 +80,7 @@ impl Copier {
         self.change(change).await.then_some(()).ok_or_else(|| METADATA_UNAVAILABLE.to_owned())
     }
 
-    /// Each copy comes with its stored epoch, and the leader's.
+    /// Advances the epochs of the copies of one source leader. Each comes with its stored epoch and the leader's current one.
     async fn advance_with(
         &self,
         source: &mut SourceClient,

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 const WAIT: Duration = Duration::from_millis(500);
-/// Less than the time limit of a request.
+/// The longest `max.wait.ms`: less than the time limit of a request.
 const WAIT_MAX: Duration = Duration::from_secs(8);
-/// Each halves the bytes, and doubles the time.
+/// Each step halves the bytes, and doubles the wait.
 const STEPS_MAX: u32 = 7;
 /// After this many responses with records, a step is taken back.
 const SUCCESSES_PER_STEP: u32 = 32;
@@ -15,7 +15,7 @@ const SUCCESSES_PER_STEP: u32 = 32;
 pub(super) struct FetchLimits {
     steps: u32,
     successes: u32,
-    /// Otherwise a long wait would only delay the partitions that are added.
+    /// Whether a partition is behind. If none is, a long wait would only delay the partitions that are added.
     has_backlog: bool,
 }
 
@@ -28,7 +28,7 @@ impl FetchLimits {
         if self.has_backlog { (WAIT * (1 << self.steps)).min(WAIT_MAX) } else { WAIT }
     }
 
-    /// Whether the first partition that is behind has got records; `None` if there is none.
+    /// Adapts the limits. `is_served` says whether the first partition that is behind got records; `None` if none is behind.
     pub fn observe(&mut self, is_served: Option<bool>) {
         self.has_backlog = is_served.is_some();
         (self.steps, self.successes) = match is_served {

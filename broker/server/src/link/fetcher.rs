@@ -21,11 +21,11 @@ use super::fetch_limits::FetchLimits;
 use super::partition::{Cursor, PartitionCopy};
 use super::source::{self, Position};
 
-/// The responses that all fetchers of a link ask for at once.
+/// The bytes that all fetchers of a link together request at a time.
 const LINK_BYTES_MAX: usize = 32 << 20;
 const BYTES_MIN: usize = 1 << 20;
 const BYTES_MAX: usize = 8 << 20;
-/// After a response with little in it. A request names all partitions, so the more there are, the fewer are sent.
+/// The pause after a small response. A request names all partitions, so the more there are, the fewer are sent.
 const LINGER: Duration = Duration::from_millis(5);
 const LINGER_PER_PARTITION: Duration = Duration::from_micros(50);
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
@@ -38,7 +38,7 @@ type Requested = (Arc<PartitionCopy>, Cursor);
 #[derive(Default)]
 struct Written {
     durable: Vec<Confirmation>,
-    /// Set for a part of a backlog: when its append began.
+    /// Set while a backlog is being copied: when the append began, and a partition whose pacer sets the pause.
     paced: Option<(Instant, Arc<PartitionCopy>)>,
 }
 
@@ -109,7 +109,7 @@ async fn round(
     let answers = match_answers(requested, response);
     let bytes: usize =
         answers.iter().filter_map(|(_, data)| data.records.as_ref()).map(|records| records.len()).sum();
-    // Only the first one is sure to have room in the response.
+    // Only the first partition that is behind is sure to fit into the response.
     let first = answers
         .iter()
         .find(|((_, cursor), data)| data.error_code == 0 && data.high_watermark > cursor.offset());

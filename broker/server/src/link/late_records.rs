@@ -1,4 +1,5 @@
-//! After a promotion, looks for records that only the source has: of a forgotten producer, or left behind by force.
+//! After a promotion, looks for records that only the source has: from a producer that was not stopped, or left behind by a
+//! forced promotion.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,11 +20,11 @@ use super::source::{Position, SourceClient, Topology};
 use crate::peer::message::link::{LinkRequest, LinkResponse};
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// In one decision of the controller.
+/// The maximum number of topics in one change of the metadata.
 const TOPICS_MAX: usize = 100;
 
-/// Moves `offset` past what gives consumers no records, such as the abort of a transaction that was aborted here as well. Returns
-/// whether something else follows.
+/// Moves `offset` past batches that give consumers no records, such as the abort marker of a transaction that was aborted here as
+/// well. Returns whether records or a commit marker follow.
 fn find_late(data: &PartitionData, offset: &mut Offset) -> bool {
     let records = data.records.clone().unwrap_or_default();
     for (header, range) in Batches::new(&records, Crc::Skip).flatten() {
@@ -34,7 +35,7 @@ fn find_late(data: &PartitionData, offset: &mut Offset) -> bool {
         }
         *offset = header.next_offset().max(*offset);
     }
-    // What cannot be looked at may be records.
+    // Offsets that cannot be read may hold records.
     match ResponseError::try_from_code(data.error_code) {
         None => records.is_empty(),
         Some(error) => {
@@ -60,7 +61,7 @@ fn uncopied_topics_note(image: &MetadataImage, name: &str, topology: &Topology) 
 }
 
 impl LinkService {
-    /// On the active controller. Returns a note on the topics that cannot be compared.
+    /// On the active controller: compares the promoted topics with the source. Returns a note on the topics that cannot be compared.
     pub(super) async fn watch_promoted(
         &self,
         name: &str,
@@ -120,7 +121,7 @@ impl LinkService {
         Ok(())
     }
 
-    /// Asks the leaders of the topics that were promoted by force.
+    /// Asks the leaders of the topics that were promoted by force where their copied records end.
     async fn find_copied_ends(&self, name: &str) -> Vec<Watched> {
         let image = self.metadata.image();
         let forced = Vec::from_iter(

@@ -20,7 +20,7 @@ use super::copier::Copier;
 use super::partition::{Cursor, PartitionCopy};
 use super::source;
 
-/// The first batch is usually the one that is looked for. Each further fetch is twice as large.
+/// The size of the first fetch, whose first batch is usually the one that is looked for. Each further fetch is twice as large.
 const FIRST_BYTES: i32 = 16 << 10;
 const BYTES_MAX: i32 = 1 << 20;
 const WAIT: Duration = Duration::from_millis(500);
@@ -29,7 +29,8 @@ const RECORDS_HIDDEN: &str = "The source has compacted away the records of a tra
 /// The first offsets of open transactions.
 type Starts = BTreeMap<ProducerId, Offset>;
 
-/// The batches of `new`, with a marker for each transaction that may have lost its own. `None` if they cannot be copied now.
+/// The batches of `new`, with an abort marker for each transaction whose marker the source may have removed. `None` if they
+/// cannot be copied now.
 ///
 /// # Errors
 /// If the connection fails.

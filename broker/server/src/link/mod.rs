@@ -58,7 +58,7 @@ pub enum CheckError {
     NoBroker,
 }
 
-/// See the module's documentation.
+/// Runs the tasks of all links on this broker, and answers requests about them.
 pub struct LinkService {
     broker_id: BrokerId,
     authorizer: Option<Policy>,
@@ -67,9 +67,9 @@ pub struct LinkService {
     groups: Arc<group::Coordinator>,
     /// Signals a change of a link, or of the state of one of its topics.
     changed: watch::Sender<()>,
-    /// By the name of the link.
+    /// The running copiers, by the name of their link.
     copiers: Mutex<BTreeMap<String, Arc<Copier>>>,
-    /// The same, on the active controller.
+    /// On the active controller: the result of each link's last round, by the link's name.
     reports: Mutex<BTreeMap<String, ControllerReport>>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -115,7 +115,7 @@ impl LinkService {
         service
     }
 
-    /// Copies nothing more.
+    /// Aborts all tasks, so that nothing more is copied.
     pub fn stop(&self) {
         lock(&self.tasks).abort_all();
     }
@@ -142,7 +142,7 @@ impl LinkService {
         }
     }
 
-    /// `None` if there is no answer in time.
+    /// Sends a request to a broker, which may be this one. `None` if there is no answer in time.
     async fn ask(&self, id: BrokerId, request: LinkRequest, limit: Duration) -> Option<LinkResponse> {
         if id == self.broker_id {
             return timeout(limit, self.answer(request)).await.ok();
@@ -166,7 +166,7 @@ impl LinkService {
     /// Has all running brokers connect to a source, and returns its cluster id.
     ///
     /// # Errors
-    /// Which broker cannot, and why.
+    /// If a broker cannot connect, or the brokers reach different clusters.
     pub async fn check(&self, spec: &LinkSpec) -> Result<String, CheckError> {
         let mut found: Option<String> = None;
         let answers =

@@ -21,9 +21,9 @@ use super::status::Progress;
 use crate::coordinator;
 use crate::peer::message::link::{GroupOffset, GroupOffsets, LinkRequest, LinkResponse};
 
-/// In one batch of a coordinator.
+/// The maximum number of offsets in one batch of a coordinator.
 const OFFSETS_MAX: usize = 500;
-/// In one request to a broker.
+/// The maximum number of batches in one request to a broker.
 const BATCHES_MAX: usize = 200;
 const COMMIT_LIMIT: Duration = Duration::from_secs(5);
 
@@ -43,7 +43,7 @@ impl LinkService {
     ) -> (Vec<String>, Vec<String>) {
         let (mut problems, mut notes) = (Vec::new(), Vec::new());
         if source.may_be_incomplete {
-            // If it shows some, the user probably has the right for the selected ones.
+            // If the source shows some groups, the link's user may probably describe the selected ones.
             if source.committed.is_empty() { &mut problems } else { &mut notes }
                 .push(Groups::HIDDEN.to_owned());
         }
@@ -105,7 +105,7 @@ impl LinkService {
         by_coordinator
     }
 
-    /// As the coordinator of these groups. Returns error codes.
+    /// Commits copied offsets as the coordinator of these groups. Returns an error code for each batch.
     pub(super) async fn commit_offsets(&self, groups: Vec<GroupOffsets>) -> Vec<i16> {
         let commits = groups.into_iter().map(|batch| {
             let pending = self.groups.call(&batch.group, Call::CopyOffsets(commit_request(&batch)));
@@ -119,7 +119,7 @@ impl LinkService {
     }
 }
 
-/// Without leader epochs: those of the source mean nothing here.
+/// The request has no leader epochs, since those of the source mean nothing here.
 fn commit_request(GroupOffsets { group, offsets }: &GroupOffsets) -> OffsetCommitRequest {
     let topics = offsets.chunk_by(|one, next| one.topic == next.topic).map(|of_topic| {
         let partitions = of_topic.iter().map(|it| {

@@ -24,7 +24,7 @@ fn tier_note(source: &Source) -> Option<String> {
     };
     let names =
         some_of(source.topics.iter().filter(|(_, topic)| is_tiered(topic)).map(|(name, _)| name.as_str()));
-    (!names.is_empty()).then(|| format!("The source has a tier for {names}. Its bytes are estimated or missing above, and need room on the disks here unless you tier these topics, too."))
+    (!names.is_empty()).then(|| format!("The source has a tier for {names}. The sizes in its tier are estimated or missing above. Those records need disk space here unless you tier these topics, too."))
 }
 
 /// The clusters may differ in `allow.everyone.if.no.acl.found`, which Kafka does not show.
@@ -51,7 +51,7 @@ fn has_old_format(topic: &SourceTopic) -> bool {
 }
 
 impl LinkService {
-    /// Reads a source, and changes nothing.
+    /// Reads a source to show what a link would copy, without changing anything.
     ///
     /// # Errors
     /// If it cannot be read, or the link would be refused.
@@ -129,7 +129,7 @@ impl LinkService {
         })
     }
 
-    /// What is left out of the source's ACLs, quotas and users. Only a preview asks for what the link does not select: the source
+    /// Notes on what is left out of the source's ACLs, quotas and users. Only a preview asks for what the link does not select: the source
     /// may log each refusal.
     pub(super) async fn access_notes(
         &self,

@@ -1,4 +1,4 @@
-//! Completes a promotion once the source stands still, and the copy has all of it.
+//! Completes a promotion once the source has stopped receiving writes, and the copy has all of its records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,9 +17,9 @@ use crate::peer::message::link::{ControllerReport, GroupOffset};
 
 /// For this long, neither the ends of the source's partitions nor its groups' offsets may change.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
-/// The same if consumers may still read on the source. By default, they commit every 5 s.
+/// The quiet period if consumers may still read on the source. By default, they commit every 5 s.
 const QUIET_PERIOD_WITH_MEMBERS: Duration = Duration::from_secs(6);
-/// The reasons to wait that are reported.
+/// The maximum number of reported reasons to wait.
 const REASONS_MAX: usize = 20;
 
 /// What a round of the controller has read and done.
@@ -32,7 +32,7 @@ pub(super) struct Round<'a> {
     pub report: &'a ControllerReport,
 }
 
-/// The source, as far as the promoted topics are concerned.
+/// The state of the source's topics that are being promoted.
 #[derive(Default, PartialEq)]
 struct Snapshot {
     ends: BTreeMap<(String, i32), Offset>,
@@ -42,14 +42,14 @@ struct Snapshot {
 
 #[derive(Default)]
 pub(super) struct Promotion {
-    /// The source as it was last seen, and since when it has been so.
+    /// The source as it was last seen, and since when it has been unchanged.
     seen: Option<(Snapshot, Instant)>,
-    /// What had changed then.
+    /// Describes the last change that was seen on the source.
     activity: Vec<String>,
 }
 
 impl Promotion {
-    /// Promotes the topics, or returns what that waits for.
+    /// Promotes the topics, or returns what the promotion waits for.
     pub async fn advance(
         &mut self,
         service: &LinkService,
@@ -99,7 +99,7 @@ impl Promotion {
                             format!("Partition {partition} is copied up to offset {} of {end}.", copy.high_watermark)
                         })),
                         Some(copy) if copy.open_transactions > 0 => Err(format!(
-                            "Partition {partition} lacks the end of a transaction. Delete the topic here to copy it anew, or promote by force to abort it."
+                            "Partition {partition} lacks the end of a transaction. Delete the topic here to copy it again, or promote by force to abort the transaction."
                         )),
                         Some(copy) => Ok((copy.leader_epoch, end)),
                     }
@@ -124,7 +124,7 @@ impl Promotion {
             .filter(|(group, of_group)| offsets.in_use.contains(*group) && of_group.iter().any(is_unread));
         let reading = some_of(reading.map(|(group, _)| group.as_str()));
         let (time, check) = match reading.is_empty() {
-            true => (QUIET_PERIOD, "Checking that the source stands still.".to_owned()),
+            true => (QUIET_PERIOD, "Checking that the source has stopped receiving writes.".to_owned()),
             false => (
                 QUIET_PERIOD_WITH_MEMBERS,
                 format!("Checking that the members of {reading} on the source have stopped."),
@@ -153,7 +153,7 @@ impl Promotion {
         Ok(waiting)
     }
 
-    /// Whether the source has been the same for this `time` when the last look at it `began`.
+    /// Whether the source had been unchanged for `time` when the reading of `now` `began`.
     fn is_quiet(&mut self, now: Snapshot, began: Instant, time: Duration) -> bool {
         match &self.seen {
             Some((before, since)) if *before == now => {

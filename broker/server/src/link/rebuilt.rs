@@ -1,4 +1,4 @@
-//! Some servers build their batches anew for each fetch. Then the end of a copy is compared record by record.
+//! Some servers rebuild their batches for each fetch. Then the end of a copy is compared record by record.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -9,7 +9,8 @@ use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, BatchRewriter, Batches, Crc, Record};
 use chronik_storage::partition::read::with_records;
 
-/// What `fetched` has after the batch `last`. `None` unless it has the last record of that, and none that differs. Blocks.
+/// The part of `fetched` that follows the batch `last`. `None` if `fetched` lacks the last record of that batch, or has one that
+/// differs. Blocks the thread.
 pub(super) fn after(last: &Bytes, fetched: &Bytes) -> Option<Bytes> {
     let (own, hasher) = (BatchHeader::parse(last).ok()?, RandomState::new());
     let hash = |header: &BatchHeader, it: &Record<'_>| {

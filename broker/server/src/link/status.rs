@@ -16,17 +16,17 @@ use crate::peer::message::link::{ControllerReport, LinkRequest, LinkResponse, Pa
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
-/// The answers of all brokers.
+/// The progress of a link, collected from all brokers.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// Of their current leaders.
+    /// The progress of each partition, as reported by its current leader.
     pub partitions: BTreeMap<TopicIdPartition, PartitionProgress>,
     controller: Option<Box<ControllerReport>>,
     unresponsive: Vec<BrokerId>,
 }
 
 impl LinkService {
-    /// Afterwards, the brokers that have answered have this one's metadata.
+    /// Asks all brokers for the link's progress. Each answers only once its metadata is as new as this broker's.
     pub(super) async fn progress(&self, name: &str) -> Progress {
         let (image, mut all) = (self.metadata.image(), Progress::default());
         let request = LinkRequest::Progress { link: name.to_owned(), offset: image.offset() };
@@ -48,7 +48,7 @@ impl LinkService {
         all
     }
 
-    /// `None` if there is no such link.
+    /// The status of a link; `None` if there is no such link.
     pub async fn status(&self, name: &str) -> Option<LinkStatus> {
         let image = self.metadata.image();
         let link = image.link(name)?;
@@ -88,7 +88,7 @@ impl LinkService {
         futures::future::join_all(each).await.into_iter().flatten().collect()
     }
 
-    /// What this broker knows without asking others.
+    /// The metrics of all links, from what this broker knows without asking others.
     pub fn metrics(&self) -> Vec<LinkMetrics> {
         let image = self.metadata.image();
         let of_link = |name: &String| {

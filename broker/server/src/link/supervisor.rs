@@ -13,9 +13,9 @@ use tokio::time::{sleep, timeout};
 use super::copier::Copier;
 use super::{LinkService, controller};
 
-/// Between two looks at all partitions.
+/// The minimum pause between two updates of the copiers.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Becoming the active controller is no change of the metadata.
+/// How often to check whether this broker is the active controller, since that is no change of the metadata.
 const CONTROLLER_POLL: Duration = Duration::from_millis(200);
 
 /// Keeps a [`Copier`] for each link, with the partitions that this broker leads. Runs until it is aborted.

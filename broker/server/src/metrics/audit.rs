@@ -1,10 +1,10 @@
-//! What the audit log has written, and what it lacks.
+//! What the audit log has written, omitted and lost.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Clones count together.
+/// The metrics of the audit log. Clones share their values.
 #[derive(Clone, Debug, Default)]
 pub struct AuditMetrics {
     pub lines: Counter,
@@ -19,12 +19,12 @@ impl AuditMetrics {
         registry.register("audit_lines", "Lines written to the audit log", all.lines.clone());
         registry.register(
             "audit_omitted_failures",
-            "Failures that the audit log has only counted",
+            "Failures that the audit log only counted, because there were too many",
             all.omitted.clone(),
         );
         registry.register(
             "audit_lost_lines",
-            "Lines of the audit log that found its queue full",
+            "Lines dropped from the audit log because its queue was full",
             all.lost.clone(),
         );
         registry.register(

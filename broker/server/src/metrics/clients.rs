@@ -16,7 +16,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 
-/// What clients are to push, and have pushed.
+/// The metrics that clients are asked to push, and the values that they have pushed.
 #[derive(Debug)]
 pub struct ClientMetrics {
     clients: Mutex<Clients>,

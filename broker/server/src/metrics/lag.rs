@@ -15,7 +15,7 @@ use super::series::gauges;
 #[derive(Debug)]
 pub struct Lags {
     pub at_ms: i64,
-    /// What the names of topics have stood for.
+    /// The metadata at that time, which says which topic each name meant.
     pub image: Arc<MetadataImage>,
     pub groups: Vec<GroupLag>,
     /// The number of groups beyond the limit of series.

@@ -34,12 +34,12 @@ impl Collector for LinkSeries {
         )?;
         gauges(
             &mut encoder,
-            ("chronik_link_lag_bytes", "Their estimated size."),
+            ("chronik_link_lag_bytes", "Estimated bytes that a link has not copied yet."),
             each(|it| it.lag.bytes as f64),
         )?;
         gauges(
             &mut encoder,
-            ("chronik_link_lag_seconds", "The copy has all that the source had this long ago."),
+            ("chronik_link_lag_seconds", "How far a link's copy is behind its source, in seconds."),
             each(|it| it.lag.ms as f64 / 1e3),
         )?;
         gauges(

@@ -1,9 +1,9 @@
-//! What the metrics of both coordinators share.
+//! The metrics that all coordinators have.
 
 use chronik_storage::metrics::Histogram;
 use prometheus_client::metrics::counter::Counter;
 
-/// Metrics of loading.
+/// Metrics of loading a coordinator's partitions.
 #[derive(Clone, Debug)]
 pub struct LoadMetrics {
     /// The time to load one partition, in microseconds.

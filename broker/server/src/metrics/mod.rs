@@ -78,7 +78,7 @@ pub struct Metrics {
     pub partitions_fenced: Gauge,
     /// The age of the oldest unfinished write, in whole seconds.
     pub disk_write_age: Gauge,
-    /// 1 while that is beyond `chronik.disk.stall.timeout.ms`, otherwise 0.
+    /// 1 while the age of that write exceeds `chronik.disk.stall.timeout.ms`, otherwise 0.
     pub disk_stalled: Gauge,
     pub metadata_offset: Gauge,
     /// 1 if this broker is the active controller, otherwise 0.
@@ -130,7 +130,7 @@ pub struct NetworkMetrics {
     pub requests_in_work: Gauge,
     /// The part of `chronik.request.memory.bytes` that is in use.
     pub request_memory_bytes: Gauge,
-    /// The same of `chronik.fetch.memory.bytes`.
+    /// The part of `chronik.fetch.memory.bytes` that is in use.
     pub fetch_memory_bytes: Gauge,
     /// How often reading from a connection was paused because of the limits for requests in progress.
     pub read_pauses: Counter,
@@ -375,7 +375,7 @@ impl Metrics {
         self.encode_with(&Registry::default())
     }
 
-    /// The same, with more metrics.
+    /// Like [`Metrics::encode`], with the metrics of `more`.
     pub fn encode_with(&self, more: &Registry) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
         {

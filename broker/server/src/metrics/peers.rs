@@ -1,4 +1,4 @@
-//! What this broker sends to others. What it receives, others have sent.
+//! The traffic that this broker sends to its peers. Received traffic is counted by its sender.
 
 use chronik_storage::metrics::Labels;
 use prometheus_client::metrics::counter::Counter;
@@ -35,7 +35,7 @@ impl PeerMetrics {
         metrics
     }
 
-    /// For a new connection.
+    /// The counters for a new connection with this purpose.
     pub fn sent(&self, purpose: &str) -> Sent {
         let labels = vec![("purpose", purpose.to_string())];
         Sent {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TierReport {
-    /// Its `chronik.tier.url`.
+    /// The broker's `chronik.tier.url`.
     pub url: Option<String>,
     /// The last failure within a minute.
     pub error: Option<String>,
@@ -21,7 +21,7 @@ pub struct TierReport {
     /// The age of the oldest record that waits for its upload.
     pub lag_ms: u64,
     pub lag_bytes: u64,
-    /// Whether that age exceeds twice the upload interval by a minute, or that of the recovery point three intervals by two minutes.
+    /// Whether `lagMs` exceeds two upload intervals and a minute, or the recovery point's age three intervals and two minutes.
     pub is_behind: bool,
     /// The number of partitions that refuse clients until they have read from the store, and the first of them.
     #[serde(default)]
@@ -30,13 +30,13 @@ pub struct TierReport {
     pub waiting: Vec<String>,
     /// From the active controller: the recovery point of the newest backup, in milliseconds since 1970.
     pub recovery_point_ms: Option<i64>,
-    /// From the active controller: its age, or for how long none has been known.
+    /// From the active controller: the age of that recovery point, or for how long none has been known.
     pub recovery_point_age_ms: Option<u64>,
-    /// Names the topics that make it too old.
+    /// The topics that hold the recovery point back, if it is too old.
     pub topics_behind: Option<String>,
 }
 
-/// The gauges are about the partitions that this broker leads.
+/// The metrics of the tier. The gauges are about the partitions that this broker leads.
 #[derive(Clone, Debug, Default)]
 pub struct TierMetrics {
     pub store: StoreMetrics,
@@ -75,7 +75,7 @@ impl TierMetrics {
                 "The value of chronik.tier.upload.interval.ms",
                 &metrics.interval,
             ),
-            ("tier_failing", "Whether work for the tier has failed within the last minute", &metrics.failing),
+            ("tier_failing", "Whether a tier operation has failed within the last minute", &metrics.failing),
             ("tier_cache_bytes", "Memory used by downloads from the tier", &metrics.cached),
             (
                 "tier_waiting_partitions",

@@ -32,7 +32,7 @@ pub struct DiskSpace {
     pub size_bytes: u64,
 }
 
-/// Only what is in the metadata has series, so that those of a deleted topic end at once.
+/// The series of topics and disks. Only topics in the metadata have series, so that those of a deleted topic end at once.
 #[derive(Debug)]
 pub(super) struct TopicSeries {
     topics: Vec<(Arc<str>, TopicId, Arc<Traffic>)>,

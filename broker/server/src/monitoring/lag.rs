@@ -23,10 +23,10 @@ use crate::peer::{PeerRequest, PeerResponse};
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 /// How long the share coordinator is waited for.
 const PROGRESS_LIMIT: Duration = Duration::from_millis(400);
-/// How long a leader reads batches for their timestamps. Those that are left come first in the next request.
+/// How long a leader reads batches for their timestamps. The remaining partitions come first in the next request.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 4096;
-/// How often it reads on in a partition behind markers and aborted records.
+/// The maximum number of reads in one partition, to get past markers and aborted records.
 const READS_MAX: usize = 16;
 
 /// A committed offset.
@@ -128,7 +128,7 @@ async fn ask(broker: &Broker, leader: BrokerId, requests: &[UnreadRequest]) -> V
     }
 }
 
-/// `None` for partitions that this broker does not serve as their leader.
+/// What is unread after each committed offset. `None` for partitions that this broker does not serve as their leader.
 pub async fn answer(broker: &Broker, requests: &[UnreadRequest]) -> Vec<Option<Unread>> {
     let (image, deadline) = (broker.metadata.image(), Instant::now() + READ_LIMIT);
     let mut answers = Vec::new();

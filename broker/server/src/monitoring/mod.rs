@@ -16,9 +16,9 @@ use crate::broker::Broker;
 use crate::metrics::{Lags, Space};
 use crate::peer::{PeerRequest, PeerResponse};
 
-/// A scrape goes without the figures of a disk that takes longer.
+/// How long to wait for the disks. A scrape omits their figures if they take longer.
 const SPACE_LIMIT: Duration = Duration::from_secs(1);
-/// Longer than leaders are waited for.
+/// How long to wait for the lag of groups: longer than for the answer of a leader.
 const LAG_LIMIT: Duration = lag::ANSWER_LIMIT.saturating_add(Duration::from_millis(500));
 
 /// The lag of the groups that this broker coordinates, and the use of its disks, as far as they are known in time.

@@ -1,4 +1,4 @@
-//! How many bytes have to be copied until a broker's replicas are elsewhere.
+//! Estimates how many bytes must still be replicated to move all replicas off a broker.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;

@@ -11,9 +11,9 @@ use crate::broker::Broker;
 use crate::peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport, WalReport};
 use crate::peer::{PeerRequest, PeerResponse};
 
-/// Reports are about the first topics by name.
+/// The maximum number of topics in a report, which has the first ones by name.
 pub const TOPICS_MAX: usize = 1000;
-/// Reports have the groups that are most behind.
+/// The maximum number of groups in a report, which has those with the largest lag.
 const GROUPS_MAX: usize = 200;
 const ANSWER_LIMIT: Duration = super::LAG_LIMIT.saturating_add(Duration::from_millis(500));
 

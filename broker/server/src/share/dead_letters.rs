@@ -1,4 +1,4 @@
-//! Writes the records that a share group has given up to its dead-letter topic. They stay in the window until that is committed.
+//! Writes the records that a share group could not process to its dead-letter topic. They stay in the window until that is committed.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,14 +30,14 @@ use crate::peer::message::share::ShareRequest;
 use crate::peer::{PeerRequest, PeerResponse};
 
 const RETRY: Duration = Duration::from_millis(500);
-/// Each attempt writes the state, so the pause doubles this often.
+/// How many times the pause between attempts doubles. It grows because each attempt writes the state.
 const DOUBLINGS_MAX: u64 = 5;
 /// Fewer failures in a row are not logged: the topic may be new, or getting another leader.
 const WARN_FROM: u64 = 4;
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
-/// Of the records that are read at a time, and of a batch of letters unless one is larger.
+/// The maximum size of the records that are read at a time, and of a batch of dead letters unless one letter is larger.
 const BYTES_MAX: usize = 1 << 20;
-/// A message to another broker has room for this.
+/// The largest batch of dead letters, which still fits into a message to another broker.
 const BATCH_BYTES_MAX: usize = 32 << 20;
 
 static WARNINGS: LineLimit = LineLimit::new();
@@ -74,7 +74,7 @@ pub(super) async fn run(shares: &Shares, partition: &SharePartition) {
             Some(topic) => {
                 let written = timeout(WRITE_LIMIT, write(shares, partition, topic, &config, waiting)).await;
                 written
-                    .unwrap_or_else(|_| Err(anyhow!("it does not answer")))
+                    .unwrap_or_else(|_| Err(anyhow!("the write timed out")))
                     .with_context(|| format!("cannot write to {topic}"))
             }
         };
@@ -86,8 +86,12 @@ pub(super) async fn run(shares: &Shares, partition: &SharePartition) {
             Err(e) => {
                 shares.metrics.dead_letter_failures.inc();
                 failures += 1;
-                let line =
-                    || format!("the dead letters of share group {:?} wait: {e:#}", partition.key.group);
+                let line = || {
+                    format!(
+                        "the dead letters of share group {:?} are not written yet, retrying: {e:#}",
+                        partition.key.group
+                    )
+                };
                 if let Some(line) = (failures >= WARN_FROM).then(|| WARNINGS.admit(line)).flatten() {
                     tracing::warn!("{line}");
                 }
@@ -161,14 +165,15 @@ async fn write(
         let request = PeerRequest::Share(ShareRequest::DeadLetters(id, Blob(batch)));
         match shares.metadata.peers().context("it has no leader")?.call(leader, request).await? {
             PeerResponse::Share(appended) => _ = appended?,
-            _ => bail!("its leader's answer is not understood"),
+            _ => bail!("its leader gave an unexpected answer"),
         }
     }
     shares.metrics.dead_letters.inc_by(done.len() as u64);
     Ok(done)
 }
 
-/// From `copied_from` on, only offsets up to the end of the `pieces` get letters, and at least one.
+/// Builds one batch of dead letters, and returns it with the offsets that it covers. From `copied_from` on, only offsets up to
+/// the end of the `pieces` get letters, and at least one.
 fn compose(
     mut letters: Letters<'_>,
     waiting: &[Delivery],
@@ -211,7 +216,7 @@ fn compose(
     (letters.finish().into(), done)
 }
 
-/// At the leader of the dead-letter topic's partition. Resolves when the batch is committed.
+/// Appends a batch of dead letters, as the leader of their partition. Resolves when the batch is committed.
 pub(super) async fn append(
     shares: &Shares,
     id: TopicIdPartition,

@@ -35,7 +35,7 @@ pub struct Shares {
     metrics: ShareMetrics,
     pub store: Arc<StateStore>,
     sessions: Mutex<Sessions>,
-    /// Those that were used lately. Each has a [`task`], which removes it.
+    /// The share-partitions that were used recently. Each has a [`task`], which removes it.
     partitions: Mutex<BTreeMap<ShareKey, Arc<SharePartition>>>,
     /// Dead letters are composed one batch at a time, since their records may become large when they are decompressed.
     composing: Arc<tokio::sync::Mutex<()>>,
@@ -104,7 +104,7 @@ impl Shares {
         keys.iter().for_each(|key| _ = self.led(key.partition).and_then(|led| self.open(&key.group, &led)));
     }
 
-    /// A member begins to read these partitions. The group may have been empty, and its offsets reset.
+    /// Renews the leases when a member begins to read these partitions. The group may have been empty, and its offsets reset.
     pub fn revalidate(&self, group: &str, ids: &[TopicIdPartition]) {
         let all = lock(&self.partitions);
         let open = ids.iter().filter_map(|id| all.get(&ShareKey { group: group.to_owned(), partition: *id }));
@@ -145,7 +145,7 @@ impl Shares {
         closed.iter().for_each(|key| self.release(key));
     }
 
-    /// Serves another broker.
+    /// Answers a request of another broker.
     pub async fn answer(
         self: &Arc<Self>,
         request: ShareRequest,

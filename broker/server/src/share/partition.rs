@@ -21,14 +21,14 @@ use tokio::time::{Instant, timeout};
 
 use crate::metrics::ShareMetrics;
 
-/// A leader delivers only for this long after it has sent a write that succeeded, and the next one waits as long. So one that was
-/// replaced without knowing it delivers nothing that the next has confirmed.
+/// A leader delivers records only for this long after it has sent a state write that succeeded, and a new leader waits as long.
+/// So a leader that was replaced without knowing it delivers no record whose acknowledgement its successor has confirmed.
 pub const LEASE: Duration = Duration::from_millis(500);
 /// While there is nothing to deliver, the lease is renewed this often, to learn whether the state was reset.
 const IDLE_RENEWAL: Duration = Duration::from_secs(60);
-/// A fetch that takes longer may belong to a connection that is blocked. The others do not wait for it.
+/// How long a fetch waits for its turn. A fetch that keeps the turn longer may belong to a blocked connection.
 const TURN_LIMIT: Duration = Duration::from_millis(50);
-/// A fetch reads on behind markers and aborted records at most this often before it lets others have their turn.
+/// The maximum number of reads with which a fetch gets past markers and aborted records before it lets others have their turn.
 const READS_MAX: usize = 16;
 
 pub struct SharePartition {
@@ -40,7 +40,7 @@ pub struct SharePartition {
     state: Mutex<State>,
     /// The window's version that is committed; `None` when the share-partition is closed.
     pub(super) stored: watch::Sender<Option<u64>>,
-    /// There is something to store, or the lease is needed.
+    /// Notified when there is something to store, or the lease is needed.
     pub(super) write_needed: Notify,
     /// One fetch reads at a time, or all would read the same records.
     turn: tokio::sync::Mutex<()>,
@@ -55,21 +55,21 @@ pub(super) struct State {
     pub lease_until: Instant,
     pub needs_lease: bool,
     pub used: Instant,
-    /// Of the last read, so that the next one has about the records that are wanted.
+    /// The average record size in the last read, from which the size of the next read is estimated.
     bytes_per_offset: usize,
 }
 
-/// What a fetch has got from a share-partition.
+/// The result of a fetch from a share-partition.
 #[derive(Default)]
 pub struct Fetched {
     /// Whole batches, of which the member must use only the acquired records.
     pub batches: Vec<Bytes>,
     pub acquired: Vec<Delivery>,
-    /// Bytes that were left in the log because they are too few.
+    /// Bytes that were not delivered because they are fewer than the fetch's minimum.
     pub withheld: usize,
     /// There are records, but the lease has to be renewed first.
     pub awaits_lease: bool,
-    /// Ends when another attempt may get more, if neither the log nor the listeners will tell.
+    /// Resolves when another attempt may get more. Set if neither the log nor the listeners will signal that.
     pub pending: Option<BoxFuture<'static, ()>>,
 }
 
@@ -132,7 +132,7 @@ impl SharePartition {
     /// Resolves when this version of the window is committed.
     ///
     /// # Errors
-    /// If that will not be known here.
+    /// If the share-partition is closed before.
     pub async fn until_stored(&self, version: u64) -> Result<(), ResponseError> {
         let is_over = |stored: &Option<u64>| {
             plant!(ShareAckBeforeCommit => return true);
@@ -236,7 +236,7 @@ impl SharePartition {
         has_lease
     }
 
-    /// Renews the lease if there are records to deliver and it has ended. Returns whether it does.
+    /// Renews the lease if it has ended and there are records to deliver. Returns whether a renewal is needed.
     pub fn prepare(&self, config: &ShareConfig) -> bool {
         let end = readable_end(&self.log.offsets(), config);
         self.next_read(config, end).is_some() && !self.has_lease(true)
@@ -251,7 +251,7 @@ impl SharePartition {
         }
     }
 
-    /// Has the state written, and the listeners woken then. If it was reset or deleted meanwhile, it is loaded again.
+    /// Requests a write of the state, after which the listeners are woken. If the state was reset or deleted meanwhile, it is loaded again.
     pub fn renew_lease(&self) {
         if !std::mem::replace(&mut self.state().needs_lease, true) {
             self.write_needed.notify_one();

@@ -1,5 +1,5 @@
-//! A leader loads a share-partition when a member fetches from it. Dead letters must not wait for one, so the share coordinator has
-//! the partitions with letters loaded.
+//! A leader loads a share-partition when a member fetches from it. Dead letters must not wait for a fetch, so the share
+//! coordinator reminds the leaders to load the share-partitions that have unwritten ones.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -16,7 +16,7 @@ use crate::peer::PeerRequest;
 use crate::peer::message::share::ShareRequest;
 
 const INTERVAL: Duration = Duration::from_secs(3);
-/// In one message.
+/// The maximum number of share-partitions in one message.
 const KEYS_MAX: usize = 500;
 
 /// Runs as long as the broker does.

@@ -1,4 +1,4 @@
-//! The share coordinator, and the way to the one that has a group's state.
+//! The share coordinator, and the routing of requests to the broker that has a group's state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -24,15 +24,15 @@ use crate::peer::message::share::ShareRequest;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::quorum::MetadataStore;
 
-/// Messages under way to one partition of another broker. Further requests collect, and go together.
+/// The maximum number of messages in flight to one partition of another broker. Further requests collect, and go together.
 const MESSAGES_MAX: usize = 2;
-/// Of a message, and of its answer.
+/// The approximate size limit of a message, and of its answer.
 const MESSAGE_BYTES: usize = 16 << 20;
 /// After this time, the other broker has probably lost its power.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 const UNAVAILABLE: ResponseError = ResponseError::CoordinatorNotAvailable;
 
-/// All state of a group is in one partition of `__share_group_state`.
+/// Stores the state of share groups. All state of a group is in one partition of `__share_group_state`.
 pub struct StateStore {
     broker_id: BrokerId,
     metadata: Arc<MetadataStore>,
@@ -90,7 +90,7 @@ impl StateStore {
         }
     }
 
-    /// The same for an administrator's change. It resolves only when no leader delivers from the old state any more.
+    /// Like [`StateStore::call`], for an administrator's change. It resolves only when no leader delivers from the old state any more.
     ///
     /// # Errors
     /// As [`StateStore::call`].
@@ -134,7 +134,7 @@ impl StateStore {
         receiver
     }
 
-    /// Sends messages until no request waits. Those without an answer lose their sender.
+    /// Sends messages until no request waits. A request that gets no answer fails, because its sender is dropped.
     async fn send(self: Arc<Self>, partition: i32) {
         while let Some((requests, senders)) = self.next_message(partition) {
             let Some((peers, leader)) = self.metadata.peers().zip(self.leader(partition)) else { continue };

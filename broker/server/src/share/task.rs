@@ -1,4 +1,4 @@
-//! The task of a share-partition: loads its state, stores its changes, and ends its locks.
+//! The task of a share-partition: loads its state, stores its changes, and expires its record locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use super::partition::LEASE;
 use super::{SharePartition, Shares, dead_letters};
 use crate::logging::LineLimit;
 
-/// Between two attempts to load or to write.
+/// The pause between two attempts to load or to write.
 const RETRY: Duration = Duration::from_millis(100);
-/// For a state that does not exist. Each end of a task makes the waiting fetches try all their partitions again.
+/// How often a state that does not exist is requested. Each end of a task makes the waiting fetches try all their partitions again.
 const LOAD_ATTEMPTS: u32 = 7;
-/// In each snapshot. A leader that has none of them delivers its whole log again.
+/// The number of earlier leader epochs in each snapshot. A leader that has none of them delivers its whole log again.
 const EPOCHS_STORED: usize = 16;
-/// No lock is shorter.
+/// The longest pause between two checks for expired locks. No lock is shorter.
 const CHECK_MS: i64 = 1_000;
 const UNLOAD_AFTER: Duration = Duration::from_secs(30);
 /// Shorter failures, such as the election of a coordinator, are not logged.
@@ -101,7 +101,7 @@ async fn load(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
     let epoch_start = start_of(partition.epoch);
     let earlier_epochs =
         std::iter::successors(ending_at(epoch_start), previous).take(EPOCHS_STORED).collect();
-    // What the log has said holds only while it leads.
+    // The epochs read from the log are valid only while it is still the leader.
     (log.offsets().leader_epoch == partition.epoch).then_some(Stored {
         leader_epoch: partition.epoch,
         epoch_start,
@@ -110,8 +110,8 @@ async fn load(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
     })
 }
 
-/// The state epoch is random, so that none repeats after the state was deleted. Each attempt has its own, or one that arrives after a
-/// reset would let this leader write its old window again.
+/// A request to load the state. The state epoch is random, so that none repeats after the state was deleted. Each attempt has its
+/// own, or an attempt that arrives after a reset would let this leader write its old window again.
 fn load_request(key: &ShareKey, leader_epoch: LeaderEpoch) -> StateRequest {
     let state_epoch = Uuid::new_v4().as_fields().0.cast_signed() & i32::MAX | 1;
     StateRequest::Load { key: key.clone(), leader_epoch, state_epoch }
@@ -147,7 +147,7 @@ async fn first_offset(log: &dyn PartitionHandle, reset: OffsetReset) -> Option<O
     })
 }
 
-/// Has one write under way; what changes meanwhile goes into the next. Ends when a write is refused.
+/// Stores the window, with one write in flight; changes in the meantime go into the next. Ends when a write is refused.
 async fn write(
     shares: &Shares,
     partition: &SharePartition,

@@ -1,7 +1,7 @@
 //! Makes sure that the store is this cluster's, before anything is written to it.
 //!
-//! A cluster leaves an empty object with a random name from its metadata. If there is another one, a cluster with the same id has
-//! used the store. If it is gone, this is another store than the one that has the cluster's records.
+//! A cluster claims the store with an empty *owner object*, whose random name is in its metadata. A second one means that another
+//! cluster with the same id has used the store. If the object is missing, this is not the store that has the cluster's records.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,7 +41,7 @@ pub(super) async fn watch(tier: Arc<Tier>) {
     }
 }
 
-/// Whether the store has the empty object with which the cluster has claimed it.
+/// Whether the store has this owner object of the cluster.
 pub(super) async fn has_owner_object(
     store: &Store,
     cluster_id: &str,
@@ -86,7 +86,8 @@ impl Tier {
         })
     }
 
-    /// If its volume is not mounted, a directory lacks all objects, and accepts new ones that will be hidden later.
+    /// Checks the owner if the store is a directory. While its volume is not mounted, a directory lacks all objects, and accepts
+    /// new ones that the mount will hide later.
     pub(super) async fn check_mounted(&self) -> Result<(), Failure> {
         if matches!(self.store.settings().location, Some(Location::Directory(_))) {
             self.check_owner().await?;
@@ -94,7 +95,8 @@ impl Tier {
         Ok(())
     }
 
-    /// As the active controller, takes the next step: first the name is committed, then the object is written.
+    /// As the active controller, takes the next step of claiming the store: first the owner's name is committed, then its object
+    /// is written.
     async fn claim(&self, image: &MetadataImage) -> Result<(), Failure> {
         let known = image.tier().owner;
         let owner = match known {
@@ -117,7 +119,7 @@ impl Tier {
             return Ok(());
         }
         Err(Failure::Other(format!(
-            "another cluster with the id {} has used it. Give this one another prefix in chronik.tier.url",
+            "another cluster with the id {} has used it. Give this cluster another prefix in chronik.tier.url",
             self.cluster_id
         )))
     }

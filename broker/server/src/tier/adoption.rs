@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{FAILURE_SHOWN, Failure, Retry, Tier};
 
-/// A cluster counts as stopped when it has written no backup for this many of its usual pauses, and at least for the time below.
+/// A cluster counts as stopped when it has written no backup for this many of its usual pauses, and at least for `SILENT_MIN`.
 const SILENT_PAUSES: i64 = 3;
 const SILENT_MIN: Duration = Duration::from_secs(3);
 
@@ -49,7 +49,7 @@ impl Tier {
         Ok(prefixes)
     }
 
-    /// As the active controller, deletes what no partition sweeps. Runs until it is dropped.
+    /// As the active controller, deletes the objects of adopted clusters that no partition's sweep covers. Runs until it is dropped.
     pub(super) async fn clean_up_adopted(&self) {
         let (mut retry, mut first_seen, mut done) = (Retry::new(), BTreeMap::new(), BTreeSet::new());
         loop {
@@ -67,7 +67,7 @@ impl Tier {
         }
     }
 
-    /// Deletes a cluster's backups, and its objects of partitions that this one does not have. Returns whether that is done.
+    /// Deletes a cluster's backups, and its objects of partitions that this cluster does not have. Returns whether that is done.
     async fn delete_leftovers(
         &self,
         cluster: &str,

@@ -23,7 +23,7 @@ const BACKUP_EVERY_MAX: Duration = Duration::from_secs(60);
 /// What the active controller knows of the newest backup in the store.
 #[derive(Clone)]
 pub(super) struct NewestBackup {
-    /// The time in milliseconds, or since when none is known.
+    /// The recovery point in milliseconds since 1970, or since when none has been known.
     pub recovery_point: Result<i64, Instant>,
     pub topics_behind: Option<String>,
 }
@@ -46,12 +46,12 @@ struct BackupChain {
 }
 
 impl Tier {
-    /// `None` unless this broker is the active controller.
+    /// What is known of the newest backup; `None` unless this broker is the active controller.
     pub(super) fn newest_backup(&self) -> Option<NewestBackup> {
         lock(&self.newest_backup).clone().filter(|_| self.metadata.leads())
     }
 
-    /// Runs until it is dropped.
+    /// Backs up the metadata whenever this broker is the active controller. Runs until it is dropped.
     pub(super) async fn back_up_regularly(&self) {
         let (mut retry, mut last, mut chain) = (Retry::new(), None::<Instant>, BackupChain::default());
         loop {

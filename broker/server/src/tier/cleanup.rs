@@ -18,7 +18,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 impl PartitionLeader {
-    /// Runs until it is dropped.
+    /// Applies retention and sweeps at intervals. Runs until it is dropped.
     pub(super) async fn clean_up(&self) {
         let (mut oldest, mut checked, mut adopted) = (None, None::<Instant>, Vec::new());
         loop {
@@ -41,7 +41,8 @@ impl PartitionLeader {
         }
     }
 
-    /// Commits a new start. While the `oldest` object stays, the store is not asked. Without the store, whole pages still expire.
+    /// Commits a new start offset of the tier. The store is not read as long as the cached `oldest` object stays. If the store is
+    /// unavailable, whole pages still expire.
     async fn apply_retention(&self, oldest: &mut Option<Entry>) -> Result<(), Failure> {
         let retention = self.partition.settings().topic.retention();
         let Some(state) = self.partition.tier().filter(|_| retention != Retention::default()) else {

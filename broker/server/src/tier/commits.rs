@@ -9,23 +9,23 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Tier;
 
-/// The changes in one request, which become one entry of the metadata log.
+/// The maximum number of changes in one request, which become one entry of the metadata log.
 const CHANGES_MAX: usize = 100;
-/// Between requests that are not full, since each is a flush on all brokers.
+/// The pause between requests that are not full, since each is a flush on all brokers.
 const PAUSE: Duration = Duration::from_millis(25);
 
 /// A change, and who waits for it.
 pub(super) type Commit = (TierChange, oneshot::Sender<Result<(), ControllerError>>);
 
 impl Tier {
-    /// Returns when this broker's metadata has the change. After an error, it may have had its effect.
+    /// Returns when this broker's metadata has the change. After an error, the change may still have been applied.
     pub(super) async fn commit(&self, change: TierChange) -> Result<(), ControllerError> {
         let (waiter, result) = oneshot::channel();
         // Both fail when the broker stops.
         let _ = self.commits.send((change, waiter));
-        result
-            .await
-            .unwrap_or_else(|_| Err(ControllerError::new(ResponseError::NotController, "There is no answer")))
+        result.await.unwrap_or_else(|_| {
+            Err(ControllerError::new(ResponseError::NotController, "The active controller did not answer"))
+        })
     }
 }
 

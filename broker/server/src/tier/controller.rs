@@ -1,4 +1,4 @@
-//! What the active controller does for the tier: it restores, backs up, adopts, and ends deleted topics.
+//! What the active controller does for the tier: it restores, backs up, adopts, and purges deleted topics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::{Failure, Retry, Tier};
 
 const TICK: Duration = Duration::from_millis(200);
-/// In one entry of the metadata log.
+/// The maximum number of topics in one entry of the metadata log.
 const TOPICS_MAX: usize = 100;
 
 /// Runs until it is aborted.

@@ -12,7 +12,7 @@ use super::{Failure, Retry};
 const COPIES_AHEAD: usize = 8;
 
 impl PartitionLeader {
-    /// Returns when there is nothing to copy.
+    /// Copies the partition's objects from the restored cluster's prefix. Returns when there is nothing left to copy.
     pub(super) async fn copy_objects(&self) {
         let (mut retry, what) = (Retry::new(), format!("copy the objects of {}", self.partition.name()));
         while retry.check(&self.tier, &what, self.copy_missing().await).await.is_none() {}
@@ -55,7 +55,7 @@ impl PartitionLeader {
         let (mut copies, mut lost) = (entries.map(copy).buffer_unordered(COPIES_AHEAD).boxed(), None);
         while let Some((extent, result)) = copies.next().await {
             match result {
-                // The others must not be lost, too.
+                // The other objects are still copied, so that they are not lost as well.
                 Err(e) if e.is_lost_object() => lost = lost.max(Some((extent.end, e.to_string()))),
                 result => result?,
             }

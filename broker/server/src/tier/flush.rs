@@ -6,8 +6,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Tier, lock};
 
-/// When the brokers are asked, in seconds. Each time costs an object for each active partition. Positions need a second round, since they
-/// wait for the records that have arrived during their upload.
+/// When the brokers are asked to upload, in seconds after the start. Each round costs an object for each active partition. Group
+/// offsets need a second round, since they wait for the records that have arrived during their upload.
 const ROUNDS: [u64; 3] = [0, 2, 5];
 /// For a while after each round, the brokers look for work as often as with this upload interval.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -15,13 +15,13 @@ const SHORT_INTERVAL_LASTS: Duration = Duration::from_secs(4);
 const POLL: Duration = Duration::from_millis(100);
 
 impl Tier {
-    /// The upload interval, or less during a flush. Pauses are parts of it.
+    /// The upload interval, or less during a flush. The pauses of the tier's tasks are fractions of it.
     pub(super) fn current_interval(&self) -> Duration {
         let is_flushing = lock(&self.flush_requested).is_some_and(|at| at.elapsed() < SHORT_INTERVAL_LASTS);
         self.upload_interval().min(if is_flushing { SHORT_INTERVAL } else { Duration::MAX })
     }
 
-    /// Whether a flush has asked for a record of this age.
+    /// Whether a flush was requested after a record of this age had arrived.
     pub(super) fn is_flush_requested_for(&self, age: Duration) -> bool {
         lock(&self.flush_requested).is_some_and(|at| at.elapsed() <= age)
     }
@@ -35,7 +35,7 @@ impl Tier {
                 self.survey(None, rounds.next_if(|at| *at <= since.elapsed().as_secs()).is_some()).await
             {
                 let mut ages_ms = survey.settings.values().filter_map(|it| it.recovery_point_age_ms);
-                // During an upgrade, the cluster stays anyway.
+                // Older brokers mean an upgrade, during which the cluster keeps running anyway.
                 if survey.has_older_brokers
                     || ages_ms.any(|ms| u128::from(ms) < (survey.started - since).as_millis())
                 {
@@ -47,7 +47,7 @@ impl Tier {
         };
         if self.may_write() && timeout(limit, flushed).await != Ok(true) {
             tracing::warn!(
-                "tier: stopping although the newest records may not be backed up. They are on the disks"
+                "tier: stopping although the newest records may not be backed up. They are still on the brokers' disks"
             );
         }
     }

@@ -28,7 +28,7 @@ impl PartitionLeader {
         Ok(true)
     }
 
-    /// The log begins after the tier's end. If `chronik quorum recover` has lost commits, the store still has their objects.
+    /// Handles a log that begins after the tier's end. If `chronik quorum recover` has lost commits, the store still has their objects.
     pub(super) async fn find_lost_objects(&self, state: &TierState, log: &Uploadable) -> Result<(), Failure> {
         let (dir, generation) = (self.directory(state), state.generation);
         let (_permit, mut newest) = (self.tier.sweeps.acquire().await, None);

@@ -1,4 +1,4 @@
-//! Uploaded positions of groups are committed only after all records that were written before them (invariant 34). Otherwise a restored
+//! The uploaded offsets of groups are committed only after all records that were written before them (invariant 34). Otherwise a restored
 //! application could skip input whose output is lost.
 
 use std::collections::BTreeSet;
@@ -38,12 +38,12 @@ impl Tier {
                 let (behind, stuck) = topics_behind(&survey, since, grace.max(STUCK_MIN).max(self.lag_max()));
                 let awaited = awaited.get_or_insert_with(|| behind.clone());
                 awaited.retain(|id| behind.contains(id));
-                self.report_topics(&survey, &stuck, "they no longer wait for");
+                self.report_topics(&survey, &stuck, "the offsets no longer wait for");
                 if awaited.is_empty() {
                     return;
                 }
                 if since.elapsed() > self.lag_max() {
-                    self.report_topics(&survey, awaited, "they wait for");
+                    self.report_topics(&survey, awaited, "the offsets wait for");
                 }
             }
             // A flush shortens the pause.
@@ -51,12 +51,12 @@ impl Tier {
         }
     }
 
-    /// Unless another failure is shown, which is more likely to name the cause.
+    /// Reports these topics as a failure, unless another one is shown, which is more likely to name the cause.
     fn report_topics(&self, survey: &Survey, topics: &BTreeSet<TopicId>, what: &str) {
         if !topics.is_empty() && self.recent_failure().is_none() {
             let names = some_of(topics.iter().filter_map(|id| Some(&*survey.image.topic_by_id(*id)?.name)));
             self.failed(
-                "back up the positions of groups after the records",
+                "back up the offsets of groups after the records",
                 &Failure::Other(format!("{what} the uploads of {names}")),
             );
         }

@@ -21,7 +21,8 @@ pub(super) enum HistoryCheck {
     #[default]
     Pending,
     Passed,
-    /// Without tokens, only its offset shows that this backup is foreign, and the metadata may reach that offset later.
+    /// A backup that this cluster has not written. It is remembered: without tokens, only its offset shows that, and the metadata
+    /// may reach that offset later.
     Foreign(BackupKey),
 }
 
@@ -62,7 +63,7 @@ impl Tier {
         )))
     }
 
-    /// Whether all backups are of this offset of the metadata, or later. Sweeps that follow each other share a listing.
+    /// Whether all backups have the metadata up to at least this offset. Sweeps that follow each other share a listing.
     pub(super) async fn are_all_backups_since(&self, offset: u64) -> Result<bool, Failure> {
         let mut oldest = self.oldest_backup.lock().await;
         if oldest.is_none_or(|(listed, _)| listed.elapsed() >= self.survey_pause()) {

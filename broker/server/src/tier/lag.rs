@@ -6,10 +6,10 @@ use std::time::Duration;
 use chronik_protocol::ids::Offset;
 use tokio::time::Instant;
 
-/// With more, neighbours are merged, which overestimates the age of the later one.
+/// The maximum number of marks. Beyond it, neighbours are merged, which overestimates the age of the later one.
 const MARKS_MAX: usize = 64;
 
-/// A leader knows the age only of what has arrived since its election.
+/// The upload lag of a partition. A leader knows the age only of the records that have arrived since its election.
 pub(super) struct Lag {
     /// The records below each offset have arrived after its time.
     marks: VecDeque<(Offset, Instant)>,
@@ -25,7 +25,7 @@ impl Lag {
         Lag { marks: VecDeque::new(), seen: now, bytes: 0, committed_bytes: None }
     }
 
-    /// The records from `uploaded` to `end` are waiting.
+    /// Notes that the records from `uploaded` to `end` wait for their upload.
     pub fn observe(&mut self, uploaded: Offset, end: Offset, committed_bytes: u64, now: Instant) {
         let before = self.committed_bytes.replace(committed_bytes).unwrap_or(committed_bytes);
         self.bytes = if end > uploaded { self.bytes + committed_bytes.saturating_sub(before) } else { 0 };
@@ -42,7 +42,7 @@ impl Lag {
         self.seen = now;
     }
 
-    /// That of the oldest record that waits.
+    /// The age of the oldest record that waits for its upload.
     pub fn age(&self, now: Instant) -> Duration {
         self.marks.front().map_or(Duration::ZERO, |(_, since)| now - *since)
     }

@@ -20,24 +20,24 @@ use tokio::time::{Instant, sleep};
 use super::lag::Lag;
 use super::{Failure, Retry, Tier, lock};
 
-/// Between two looks at all partitions.
+/// The minimum pause between two updates of the tasks.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The longest pause while a log is not ready to lead.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A partition in one leader epoch.
+/// The tier's work for a partition that this broker leads, in one leader epoch.
 pub(super) struct PartitionLeader {
     pub tier: Arc<Tier>,
     pub partition: Arc<Partition>,
     pub epoch: LeaderEpoch,
-    /// When uploads are turned on, a new task begins, since the age of what waits is unknown.
+    /// Whether the partition is uploaded. Turning uploads on starts a new task, since the age of the waiting records is unknown.
     pub uploads: bool,
     pub lag: Mutex<Lag>,
-    /// Later records are held back by `remote.copy.lag.ms` and `.bytes`.
+    /// Records from this offset on are held back by `remote.copy.lag.ms` and `.bytes`.
     pub eligible_end: AtomicI64,
     /// The end of the damaged records that uploads leave out.
     pub skipped_end: AtomicI64,
-    /// Earlier records come from other leaders, so that their age is unknown.
+    /// The log's end when this leader began. Earlier records come from other leaders, so their age is unknown.
     inherited_end: OnceLock<Offset>,
 }
 
@@ -121,7 +121,7 @@ impl PartitionLeader {
         tokio::join!(self.upload(), self.clean_up());
     }
 
-    /// Whether it has the positions of groups or share groups.
+    /// Whether the partition is of an internal topic, such as those with the offsets of groups or share groups.
     pub fn has_group_offsets(&self) -> bool {
         INTERNAL_TOPICS.contains(&&*self.partition.topic)
     }
@@ -150,7 +150,7 @@ impl PartitionLeader {
         })
     }
 
-    /// The age of the oldest record that waits for its upload, and about the bytes of all.
+    /// The age of the oldest record that waits for its upload, and the approximate size of all that wait.
     pub fn lag(&self) -> (Duration, u64) {
         let (mut lag, now) = (lock(&self.lag), Instant::now());
         if let Some(log) = self.partition.uploadable(self.epoch) {

@@ -57,7 +57,7 @@ use crate::quorum::MetadataStore;
 /// The largest object, unless the memory is too small for four of them.
 const OBJECT_BYTES_MAX: usize = 64 << 20;
 const UPLOADS_MAX: usize = chronik_tier::UPLOADS_MAX as usize;
-/// The partitions that list their objects at the same time.
+/// The maximum number of partitions that list their objects at the same time.
 const SWEEPS_MAX: usize = 8;
 const THREADS_MAX: usize = 4;
 /// A failure is reported for this long. Whatever has failed is tried again sooner.
@@ -70,7 +70,7 @@ const FAILURES_LOGGED_EVERY: Duration = Duration::from_secs(30);
 enum Failure {
     #[error(transparent)]
     Store(#[from] TierError),
-    /// It is based on an old state, or there is no active controller, which others report.
+    /// The work was based on an outdated state, or there is no active controller. Such a failure is only logged for debugging.
     #[error("{0}")]
     Stale(String),
     #[error("{0}")]
@@ -109,7 +109,7 @@ struct Failures {
     logged: Option<Instant>,
 }
 
-/// See the module's documentation.
+/// The state that the tier's tasks on this broker share.
 pub struct Tier {
     broker_id: BrokerId,
     cluster_id: Arc<str>,
@@ -124,18 +124,18 @@ pub struct Tier {
     /// The offset of the metadata in the last backup that this broker has made.
     backed_up: AtomicU64,
     newest_backup: Mutex<Option<NewestBackup>>,
-    /// When it was listed, and its offset.
+    /// When the backups were last listed, and the metadata offset of the oldest.
     oldest_backup: tokio::sync::Mutex<Option<(Instant, u64)>>,
     flush_requested: Mutex<Option<Instant>>,
     object_bytes_max: usize,
-    /// In bytes.
+    /// One permit for each byte.
     upload_memory: Semaphore,
     uploads: Semaphore,
     sweeps: Semaphore,
     upload_rate: RateLimit,
     commits: mpsc::UnboundedSender<Commit>,
     led: Mutex<BTreeMap<TopicIdPartition, Arc<PartitionLeader>>>,
-    /// With the time of its end. The lock makes partitions wait for one survey together.
+    /// The last survey, with the time of its end. The lock makes partitions wait for one survey together.
     last_survey: tokio::sync::Mutex<Option<(Arc<Survey>, Instant)>>,
     failures: Mutex<Failures>,
     tasks: Mutex<JoinSet<()>>,
@@ -159,7 +159,7 @@ fn start_runtime() -> io::Result<Handle> {
 }
 
 impl Tier {
-    /// Also without a store: the broker may lead partitions that others have uploaded.
+    /// Starts the tier's tasks, also without a store: the broker may lead partitions that others have uploaded.
     ///
     /// # Errors
     /// When the system has no more threads.
@@ -214,7 +214,7 @@ impl Tier {
         Ok(tier)
     }
 
-    /// Uploads and commits nothing more.
+    /// Aborts all tasks, so that nothing more is uploaded or committed.
     pub fn stop(&self) {
         lock(&self.tasks).abort_all();
     }
@@ -229,7 +229,7 @@ impl Tier {
         Duration::from_millis(self.number(setting!("chronik.tier.upload.interval.ms")))
     }
 
-    /// Uploads that lag more are behind.
+    /// The upload lag beyond which the tier counts as behind.
     fn lag_max(&self) -> Duration {
         self.upload_interval().saturating_mul(2) + LAG_TOLERATED
     }
@@ -267,7 +267,7 @@ impl Tier {
             self.may_write() && text.starts_with(&format!("cannot {what}:"))
         };
         if lock(&self.failures).last.take_if(is_over).is_some() {
-            tracing::info!("tier: it can {what} again");
+            tracing::info!("tier: can {what} again");
         }
     }
 }
@@ -283,7 +283,7 @@ impl Retry {
         Retry(Retry::FIRST)
     }
 
-    /// After a failure, reports it and waits.
+    /// Returns the value of a success. After a failure, reports it and waits.
     async fn check<T>(
         &mut self,
         tier: &Tier,

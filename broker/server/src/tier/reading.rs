@@ -1,4 +1,4 @@
-//! What partitions ask of the tier for their clients.
+//! Reads and deletions in the tier that partitions request for their clients.
 
 use chronik_controller::TierChange;
 use chronik_core::tier::{Entry, TierOp};
@@ -10,7 +10,7 @@ use chronik_tier::{Directory, TierError};
 
 use super::Tier;
 
-/// Where the records of a log are.
+/// The directory of a log's objects, and the entry of its newest page.
 fn newest_page(log: &TieredLog) -> Result<(Directory, &Entry), ReadError> {
     Ok((
         Directory::of(&log.state, log.partition),

@@ -24,7 +24,7 @@ impl Tier {
         for led in led {
             let (mut age, bytes) = led.lag();
             if led.has_group_offsets() {
-                // They wait that long for the other topics when all is well.
+                // Group offsets normally wait for up to one interval for the other topics.
                 age = age.saturating_sub(self.upload_interval());
             }
             report.lag_ms = report.lag_ms.max(millis(age));
@@ -37,7 +37,7 @@ impl Tier {
         }
         report.is_behind = Duration::from_millis(report.lag_ms) > self.lag_max();
         if let Some(backup) = self.newest_backup() {
-            // Positions wait for an interval after the records, and an idle cluster takes one backup in each.
+            // Group offsets wait for an interval after the records, and an idle cluster takes one backup in each.
             let is_old = backup.age() > self.upload_interval().saturating_mul(3) + 2 * LAG_TOLERATED;
             (report.recovery_point_ms, report.recovery_point_age_ms) =
                 (backup.recovery_point.ok(), Some(millis(backup.age())));
@@ -47,7 +47,7 @@ impl Tier {
         Some(report)
     }
 
-    /// Updates the metrics that are not counted.
+    /// Updates the tier's gauges.
     pub fn observe(&self) {
         let report = self.report().unwrap_or_default();
         self.metrics.set(&report, self.upload_interval(), self.reader.cached_bytes());

@@ -13,7 +13,7 @@ use super::{Failure, Retry, Tier};
 use crate::time::show;
 
 const TICK: Duration = Duration::from_millis(50);
-/// In one entry of the metadata log.
+/// The maximum number of steps in one entry of the metadata log.
 const STEPS_MAX: usize = 100;
 
 impl Tier {
@@ -31,7 +31,7 @@ impl Tier {
         })
     }
 
-    /// Returns when the cluster is not being restored.
+    /// Carries out a restore, if this broker is the active controller. Returns when none is in progress.
     pub(super) async fn restore(&self) {
         let mut retry = Retry::new();
         loop {
@@ -65,9 +65,9 @@ impl Tier {
             }
         };
         self.store.backup(&key).await.map_err(|e| match e.is_lost_object() {
-            true => {
-                Failure::Other(format!("{e}. The restore has begun with it: start again with empty disks"))
-            }
+            true => Failure::Other(format!(
+                "{e}. The restore has begun with this backup: start again with empty disks"
+            )),
             false => e.into(),
         })
     }

@@ -24,7 +24,7 @@ pub enum Choice {
     Exact,
 }
 
-/// `None` if nothing is to be restored.
+/// Chooses the cluster and the backup to restore; `None` if nothing is to be restored.
 ///
 /// # Errors
 /// If the store has no such backup or cannot be read, or the user has to choose.

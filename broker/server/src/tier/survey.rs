@@ -27,14 +27,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Survey {
     pub started: Instant,
     pub started_ms: i64,
-    /// It has the commits of all uploads that the brokers have reported.
+    /// The metadata, with the commits of all uploads that the brokers have reported.
     pub image: Arc<MetadataImage>,
     /// For each topic that counts, the age of its oldest record that is not uploaded; `None` if that is unknown.
     pub lags_ms: BTreeMap<TopicId, Option<u64>>,
-    /// The same ages. Unknown ones have grown since the earlier surveys.
+    /// The ages of `lags_ms`. An unknown age is estimated as that of the previous survey plus the time since.
     pub waited: BTreeMap<TopicId, Duration>,
     pub settings: BTreeMap<BrokerId, TopicLags>,
-    /// Those that have answered without their settings.
+    /// Whether a broker of an older version has answered, without its settings.
     pub has_older_brokers: bool,
 }
 
@@ -42,7 +42,7 @@ fn leaders(topic: &TopicImage) -> impl Iterator<Item = (BrokerId, LeaderEpoch)> 
     topic.partitions.iter().map(|p| (p.leader, p.leader_epoch))
 }
 
-/// `None` if one of them is unknown.
+/// The largest of the lags; `None` if one of them is unknown.
 fn longest(mut lags_ms: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     lags_ms.try_fold(0, |longest, ms| Some(ms?.max(longest)))
 }
@@ -64,7 +64,7 @@ impl Survey {
             }
             let missing = self.lags_ms.keys().find(|id| !settings.counted_ms.contains_key(id))?;
             Some(format!(
-                "broker {broker} does not upload the topic {}, but others do. Give all the same chronik.tier.all.topics and defaults of topics",
+                "broker {broker} does not upload the topic {}, but others do. Give all brokers the same chronik.tier.all.topics and topic defaults",
                 self.image.topic_by_id(*missing)?.name
             ))
         })
@@ -112,7 +112,7 @@ impl Tier {
         Ok(survey)
     }
 
-    /// With `flush`, the brokers upload at once what they have.
+    /// Asks all running brokers for their upload lag. With `flush`, they upload their waiting records at once.
     pub(super) async fn survey(&self, earlier: Option<&Survey>, flush: bool) -> Result<Survey, Failure> {
         let (before, started, started_ms) = (self.metadata.image(), Instant::now(), now_ms());
         let ids = Vec::from_iter(before.brokers().values().filter(|it| !it.fenced).map(|it| it.broker_id));
@@ -163,7 +163,7 @@ impl Tier {
         }
     }
 
-    /// That of this broker, once it has the metadata up to `offset`. `None` if it is unknown.
+    /// The upload lag of this broker, once it has the metadata up to `offset`. `None` if it is unknown.
     pub async fn upload_lag(&self, offset: u64, by_topic: bool, flush: bool) -> Option<UploadLag> {
         if flush {
             *lock(&self.flush_requested) = Some(Instant::now());
@@ -186,7 +186,7 @@ impl Tier {
         Some(UploadLag { ms, offset: self.metadata.image().offset(), by_topic: by_topic.then_some(topics) })
     }
 
-    /// Of the partitions that this broker leads.
+    /// The largest upload lag among the topic's partitions that this broker leads; `None` if one is unknown.
     fn lag_ms(&self, topic: &TopicImage) -> Option<u64> {
         let led = (0..).zip(leaders(topic)).filter(|(_, (leader, _))| *leader == self.broker_id);
         longest(led.map(|(partition, (_, epoch))| {

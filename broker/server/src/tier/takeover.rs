@@ -11,11 +11,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::Failure;
 use super::leaders::PartitionLeader;
 
-/// The footers, and the chunks, of one partition that are downloaded at the same time.
+/// The maximum number of footers, and of chunks, of one partition that are downloaded at the same time.
 const DOWNLOADS_AHEAD: usize = 16;
 
 impl PartitionLeader {
-    /// Takes all steps. After a failure or a crash, it begins again.
+    /// Continues the log at the tier's end. After a failure or a crash, all steps are repeated.
     pub(super) async fn take_over(&self) -> Result<(), Failure> {
         let Some(state) = self.partition.tier() else { return Ok(()) };
         let Some(head) = &state.head else {
@@ -25,7 +25,7 @@ impl PartitionLeader {
             Err(Failure::Store(e)) if self.can_do_without_footer(&state, head, &e).await? => {
                 tracing::error!(
                     partition = self.partition.name(),
-                    "continuing without the state of its producers: {e}"
+                    "continuing without the state of its producers, which cannot be read from the tier: {e}"
                 );
                 self.continue_without_footer(&state, head).await
             }
@@ -33,7 +33,8 @@ impl PartitionLeader {
         }
     }
 
-    /// Without the footer, a retried batch is written twice, the outcome of open transactions is unknown, and a compacted log is empty.
+    /// Whether the log may continue although the newest footer cannot be read. Without the footer, a retried batch is written
+    /// twice, the outcome of open transactions is unknown, and a compacted log is empty.
     async fn can_do_without_footer(
         &self,
         state: &TierState,

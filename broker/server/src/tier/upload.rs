@@ -1,6 +1,7 @@
 //! A leader's uploads: one object at a time, each committed before the next begins.
 //!
-//! The backup of a compacted log grows in the same way, until it is replaced by a new copy: several objects with one commit.
+//! The backup of a compacted log grows in the same way, until it is replaced by an upload of the whole log: several objects with
+//! one commit.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,7 +28,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A backup is replaced when it has this many times the size of its log.
 const BACKUP_GROWTH_MAX: u64 = 2;
-/// Or when it has this many objects more than one for each `BACKUP_OBJECT_BYTES` of the log, since a restore needs requests for each.
+/// A backup is also replaced when it has this many objects more than one for each `BACKUP_OBJECT_BYTES` of the log, since a
+/// restore needs requests for each.
 const BACKUP_OBJECTS_MAX: u64 = 20;
 const BACKUP_OBJECT_BYTES: usize = 256 << 10;
 
@@ -36,10 +38,10 @@ const BACKUP_OBJECT_BYTES: usize = 256 << 10;
 struct Progress {
     /// The newest object, and what the next one lists.
     manifest: Option<(ObjectId, Manifest)>,
-    /// Whether all was uploaded once. What an earlier leader has left is of unknown age, and is due at once.
+    /// Whether uploads have caught up once. Records that an earlier leader has left are of unknown age, and are due at once.
     has_caught_up: bool,
     is_backlog_measured: bool,
-    /// The last object had no room for all records, whatever their estimated size.
+    /// Whether the last object was too small for all waiting records, whatever their estimated size.
     was_full: bool,
     /// The generation for which the store was searched for objects that the metadata has lost.
     searched: Option<u64>,
@@ -47,7 +49,7 @@ struct Progress {
     compared: Option<Instant>,
 }
 
-/// The next object.
+/// Where the next object begins, and what it continues.
 struct NextObject {
     base: Offset,
     position: u64,
@@ -69,7 +71,7 @@ fn stale(why: &str) -> Failure {
 }
 
 impl PartitionLeader {
-    /// Runs until it is dropped.
+    /// Uploads the partition's records as they become due. Runs until it is dropped.
     pub(super) async fn upload(&self) {
         let (mut retry, mut progress) = (Retry::new(), Progress::default());
         let what = format!("upload {}", self.partition.name());
@@ -101,7 +103,7 @@ impl PartitionLeader {
         }
     }
 
-    /// Returns whether it has done anything.
+    /// Makes the next upload or change that is due. Returns whether there was one.
     async fn step(&self, progress: &mut Progress) -> Result<bool, Failure> {
         // In this order: the log is never ahead of the settings and the state that are read after it.
         let config = self.partition.settings().topic.clone();
@@ -235,7 +237,7 @@ impl PartitionLeader {
         let objects_max =
             BACKUP_OBJECTS_MAX + size / BACKUP_OBJECT_BYTES.min(self.tier.object_bytes_max) as u64;
         let is_wasteful = state.bytes() > BACKUP_GROWTH_MAX * size || is_due && objects >= objects_max;
-        // A copy would fail at the damage, and hold back the new records.
+        // An upload of the whole log would fail at the damage, and hold back the new records.
         Ok(is_wasteful && self.partition.damaged_offsets().await?.is_empty())
     }
 
@@ -265,7 +267,7 @@ impl PartitionLeader {
         else {
             return Ok(None);
         };
-        // Their commit waits for up to an interval, so it takes all that is due.
+        // The commit of group offsets waits for up to an interval, so it covers all that are due.
         while self.has_group_offsets()
             && id.end < offsets.end
             && let Some(object) = self
@@ -304,7 +306,7 @@ impl PartitionLeader {
                 },
                 Some((id, footer)) => NextObject::after(id, footer, 0),
             };
-            // Compaction may remove values in favour of any later record, so the copy continues to the newest.
+            // Compaction may remove values in favour of any later record, so the upload continues to the newest.
             let limit = self.stable_end(state, &self.log()?);
             let Some(object) = self.upload_object(state, next, limit, size).await? else { break };
             if last.insert(object).0.end >= limit {

@@ -1,4 +1,4 @@
-//! TransactionAnswers the [batches](super::batches) of other brokers. Each request begins when it arrives, and is answered when it can be,
+//! Answers the [batches](super::batches) of other brokers. Each request begins when it arrives, and is answered when it can be,
 //! by the next answer to a batch.
 
 use std::collections::HashMap;

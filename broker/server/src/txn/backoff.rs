@@ -16,7 +16,7 @@ pub const RETRY_TIMEOUT: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(20);
 
-/// Calls `attempt` until the last transaction is complete, or for the duration of `timeout`. Each attempt must read the
+/// Calls `attempt` until the last transaction is complete, or until `timeout` has passed. Each attempt must read the
 /// state of the partition again, since the pending marker changes it.
 ///
 /// # Errors

@@ -21,7 +21,7 @@ const PARTITIONS_MAX: usize = 1000;
 /// The answer of the other broker, or the reason why there is none. The request may have had its effect then, now or later.
 pub type Answered = Result<TransactionAnswer, Unanswered>;
 
-/// What one other broker is asked.
+/// The unanswered requests to one other broker.
 struct PeerSession {
     session: Uuid,
     is_begun: bool,
@@ -33,12 +33,12 @@ struct PeerSession {
     missing: BTreeMap<u64, oneshot::Sender<Answered>>,
 }
 
-/// See the module's documentation.
+/// Sends requests about transactions to other brokers, in batches.
 #[derive(Default)]
 pub struct Batches {
     /// Set when this broker can reach others.
     others: OnceLock<Arc<dyn OtherBrokers>>,
-    /// As long as answers are missing, by broker.
+    /// A session for each broker from which answers are missing.
     sessions: Mutex<HashMap<BrokerId, PeerSession>>,
 }
 
@@ -53,7 +53,7 @@ impl Batches {
         lock(&self.sessions)
     }
 
-    /// Sends a request. Those to the same broker get there in the order of the calls.
+    /// Sends a request. Requests to the same broker arrive in the order of the calls.
     pub fn ask(
         self: &Arc<Self>,
         to: BrokerId,
@@ -110,9 +110,9 @@ impl PeerSession {
         }
     }
 
-    /// `None` if no answer is missing.
+    /// The next batch, which may be empty; `None` if no answer is missing.
     fn next_batch(&mut self) -> Option<TransactionBatch> {
-        // Of some, the client has gone.
+        // Forget the requests whose client has gone.
         self.missing.retain(|_, answer| !answer.is_closed());
         self.waiting.retain(|(number, _)| self.missing.contains_key(number));
         if self.missing.is_empty() {

@@ -158,8 +158,8 @@ impl Writer {
         let _ = completed.await;
     }
 
-    /// Sees to it that the marker is committed in one partition, whatever becomes of its leaders. Returns false if that has
-    /// become the business of another task or broker.
+    /// Retries until the marker is committed in one partition, across changes of its leader. Returns false if another task
+    /// or broker has taken over.
     async fn write(
         self: Arc<Self>,
         decision: Arc<Decision>,
@@ -221,7 +221,7 @@ impl Writer {
         }
     }
 
-    /// Has the marker appended by the current leader of the partition. `None` if this is the business of another task or broker.
+    /// Has the marker appended by the current leader of the partition. `None` if another task or broker has taken over.
     fn attempt(&self, decision: &Decision, topic: &TopicName, index: i32) -> Option<Attempt> {
         let Decision { term, markers, task, .. } = decision;
         if !decision.is_pending() {
@@ -245,7 +245,7 @@ impl Writer {
             .and_then(|topic| topic.partition(index));
         let leader_epoch = led.map(|led| led.leader_epoch).unwrap_or_default();
         let appended: Appended = match led.map(|led| led.leader) {
-            // The partition was deleted, or is the copy of a link, in which a marker would take an offset of the source.
+            // The partition was deleted, or is in a linked topic, in which a marker would take an offset of the source.
             None => Box::pin(std::future::ready(Ok(()))),
             Some(NO_LEADER) => Box::pin(std::future::ready(Err(ResponseError::LeaderNotAvailable))),
             Some(leader) if leader == self.log.broker_id => {

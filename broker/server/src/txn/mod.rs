@@ -48,7 +48,7 @@ use crate::peer::message::transactions::{
 };
 use crate::quorum::MetadataStore;
 
-/// See the module's documentation.
+/// The transaction coordinator of this broker, with the writer of markers and the requests to other brokers.
 pub struct Transactions {
     coordinator: Arc<Coordinator>,
     metadata: Arc<MetadataStore>,
@@ -122,11 +122,11 @@ impl Transactions {
     /// Allocates a producer id that was never used before.
     ///
     /// # Errors
-    /// Kafka's.
+    /// Kafka's error code for the client.
     pub async fn fresh_producer_id(&self) -> Result<ProducerId, ResponseError> {
         let fresh = self.metadata.allocate_producer_id().await;
         fresh.map_err(|e| match e.code {
-            // Kafka's error while there is no id. Older producers give up on those of the metadata.
+            // Kafka's error while there is no id. Older producers treat the metadata's errors as fatal.
             ResponseError::KafkaStorageError | ResponseError::NotController => {
                 ResponseError::CoordinatorLoadInProgress
             }
@@ -137,7 +137,7 @@ impl Transactions {
     /// Handles InitProducerId with a transactional id.
     ///
     /// # Errors
-    /// Kafka's.
+    /// Kafka's error code for the client.
     pub async fn init_producer_id(
         &self,
         id: &StrBytes,
@@ -161,7 +161,7 @@ impl Transactions {
     /// Adds partitions to a producer's transaction, which begins with the first ones.
     ///
     /// # Errors
-    /// Kafka's.
+    /// Kafka's error code for the client.
     pub async fn add_partitions(
         &self,
         id: &StrBytes,
@@ -214,7 +214,7 @@ impl Transactions {
         }
     }
 
-    /// The call is made at once.
+    /// Asks this broker's coordinator. The call is made at once, before the future is polled.
     fn include_here(
         &self,
         transactional_id: &StrBytes,
@@ -240,7 +240,7 @@ impl Transactions {
         }
     }
 
-    /// Answers a batch of another broker, with whatever answers there are.
+    /// Answers a batch of another broker, with the answers that are ready.
     ///
     /// # Errors
     /// When the other broker has to ask again.
@@ -272,7 +272,7 @@ impl Transactions {
                     })
                 };
                 if !partitions.iter().all(is_known) {
-                    // They are newer than this broker's metadata. They would get no marker, like deleted ones.
+                    // The partitions are newer than this broker's metadata. They would get no marker, like deleted ones.
                     let unavailable = ResponseError::CoordinatorNotAvailable.code();
                     return Box::pin(std::future::ready(TransactionAnswer::Include(Err(unavailable))));
                 }
@@ -296,7 +296,7 @@ impl Transactions {
     /// Checks for each partition whether it is part of the producer's transaction.
     ///
     /// # Errors
-    /// Kafka's.
+    /// Kafka's error code for the client.
     pub async fn verify(
         &self,
         id: &StrBytes,
@@ -313,7 +313,7 @@ impl Transactions {
     /// Handles EndTxn. Returns the producer's id and epoch for its next transaction.
     ///
     /// # Errors
-    /// Kafka's.
+    /// Kafka's error code for the client.
     pub async fn end(
         &self,
         id: &StrBytes,

@@ -1,4 +1,4 @@
-//! The way to other brokers for requests about transactions.
+//! The transport for requests about transactions to other brokers.
 
 use std::sync::Arc;
 use std::time::Duration;

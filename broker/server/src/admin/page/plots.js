@@ -29,7 +29,7 @@ export function profileLabel(name) {
   return colored(Object.assign(document.createElement("span"), { className: "profile", textContent: name }), name);
 }
 
-/** The values that were counted between two reports. None if the broker has started anew. */
+/** The values that were counted between two reports. None if the broker has restarted. */
 function added(before, after) {
   const counts = new Map(before.map((bucket) => [bucket.from, bucket.count]));
   const buckets = after.map((bucket) => ({ ...bucket, count: bucket.count - (counts.get(bucket.from) ?? 0) }));

@@ -199,7 +199,7 @@ function showPartitions({ attention, attentionCount, moves, cluster }) {
     partition,
     ["From brokers", (p) => list(p.replicas)],
     ["To brokers", (p) => list(p.target)],
-    ["Still copying", (p) => list(p.target.filter((id) => !p.isr.includes(id)))],
+    ["Catching up", (p) => list(p.target.filter((id) => !p.isr.includes(id)))],
   ];
   fill("moves", moves, moving, { total: cluster.partitions.reassigning });
 }
@@ -244,7 +244,7 @@ export function show(status) {
   const { cluster, brokerId, reports } = status;
   const rate = rates(status);
   const missing = cluster.brokers.filter(({ id }) => !reports.some((report) => report.brokerId === id));
-  const note = missing.length ? span("warn", ` · without figures of broker ${list(missing.map(({ id }) => id))}`) : "";
+  const note = missing.length ? span("warn", ` · no report from broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
   for (const part of [showTiles, showBrokers, showCommit, showTier, showLinks, showPartitions, showTopics, showGroups]) part(status, rate);

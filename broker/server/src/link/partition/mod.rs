@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout};
 use super::source::{Leader, topic_name};
 
 const RETRY_MAX: Duration = Duration::from_secs(3);
-/// For the last batch. Other partitions wait meanwhile.
+/// The time limit for reading the copy's last batch. Other partitions wait meanwhile.
 const READ_LIMIT: Duration = Duration::from_secs(3);
 
 pub(super) struct PartitionCopy {
@@ -49,18 +49,18 @@ struct State {
     /// The last batch, so that opening the copy again needs no read.
     last: Option<BatchHeader>,
     source_compaction: Option<SourceCompaction>,
-    /// As the metadata has it. The controller may see a change later than this broker.
+    /// The source's retention of tombstones, according to the metadata. The controller may see a change later than this broker.
     source_tombstones: TombstoneRetention,
     /// The first offsets of the transactions that the metadata says to abort.
     aborts: BTreeSet<Offset>,
-    /// The reason, and since when there has been one.
+    /// Why the partition is not being fetched, and since when it has had a problem.
     problem: Option<(String, Instant)>,
     retry_at: Option<Instant>,
     shorter_since: Option<Instant>,
     /// Since when the source has had the next records, but has sent none.
     unserved_since: Option<Instant>,
     report: Option<LinkReport>,
-    /// Those that were reported since the copy was last up to date.
+    /// The warnings that were reported since the copy was last up to date.
     warnings: BTreeSet<&'static str>,
     /// The first offset of the last warning about skipped records.
     skips_from: Option<Offset>,
@@ -69,22 +69,22 @@ struct State {
     bytes_per_offset: f64,
     /// An end of the source that the copy has not reached yet, and when it was seen. These times are of the steady clock.
     pending_end: Option<(Offset, i64)>,
-    /// When the source had nothing that the copy lacks now, as this leader has seen it.
+    /// The latest time at which the source had no records that the copy still lacks, as seen by this leader.
     complete_ms: Option<i64>,
-    /// Before that: when the newest copied record was written.
+    /// When the newest copied record was written. It stands in for `complete_ms` until that is known.
     newest_ms: Option<i64>,
-    /// The copy has all tombstones that were written before this.
+    /// The copy has all tombstones that were written before this time.
     up_to_date_ms: Option<i64>,
 }
 
 /// Why the last batch of a copy cannot be read.
 #[derive(Debug, thiserror::Error)]
 enum LastBatchError {
-    #[error("Its last batch cannot be read here: it is missing.")]
+    #[error("The copy's last batch cannot be read here: it is missing.")]
     Missing,
-    #[error("Its last batch cannot be read here: {0}.")]
+    #[error("The copy's last batch cannot be read here: {0}.")]
     Unreadable(ReadError),
-    #[error("Its last batch cannot be read here: the disk or the tier does not answer.")]
+    #[error("The copy's last batch cannot be read here: the disk or the tier does not answer.")]
     TimedOut,
 }
 
@@ -107,7 +107,7 @@ impl Cursor {
     }
 }
 
-/// A time of the system clock, on the steady one.
+/// Converts a time of the system clock to the steady clock.
 fn steady(time_ms: i64) -> i64 {
     steady_ms() - now_ms().saturating_sub(time_ms).clamp(0, i64::MAX / 2)
 }
@@ -161,7 +161,7 @@ impl PartitionCopy {
             .with_partition_max_bytes(bytes_max)
     }
 
-    /// Its topic's part of a fetch request.
+    /// The topic's part of a fetch request.
     pub fn fetch_topic(&self, partitions: Vec<FetchPartition>) -> FetchTopic {
         FetchTopic::default()
             .with_topic(topic_name(&self.partition.topic))
@@ -173,18 +173,18 @@ impl PartitionCopy {
         lock(&self.state).cursor.clone()
     }
 
-    /// The broker of the source from which it is being fetched.
+    /// The address of the source broker from which the partition is being fetched.
     pub fn address(&self) -> Option<Arc<str>> {
         Some(lock(&self.state).cursor.as_ref()?.leader.address.clone())
     }
 
-    /// Whether it has to be opened, or has something to report.
+    /// Whether the copy has to be opened, or has something to report.
     pub fn is_waiting(&self) -> bool {
         let state = lock(&self.state);
         state.report.is_some() || state.is_active && state.cursor.is_none()
     }
 
-    /// Whether it is to be opened now. A log that is not committed to its end has to wait, so that its last batch can be read.
+    /// Whether the copy is to be opened now. A log that is not committed to its end has to wait, so that its last batch can be read.
     pub fn is_due(&self) -> bool {
         let state = lock(&self.state);
         let is_due =
@@ -205,7 +205,7 @@ impl PartitionCopy {
         lock(&self.state).report.take_if(|pending| pending == report);
     }
 
-    /// Stops fetching until it is opened again, which is tried less often the longer a problem lasts.
+    /// Stops fetching until the copy is opened again, which is tried less often the longer a problem lasts.
     pub fn interrupt(&self, problem: Option<String>) {
         let (mut state, now) = (lock(&self.state), Instant::now());
         state.cursor = None;
@@ -222,7 +222,8 @@ impl PartitionCopy {
         lock(&self.state).report = Some(LinkReport::Failure(why));
     }
 
-    /// Whether the metadata has this warning. If not, fetching stops until it has: the next leader would not see its cause again.
+    /// Returns whether this warning was already reported. If not, fetching stops until it is stored in the metadata: the next
+    /// leader would not see its cause again.
     pub fn ensure_warning(&self, why: &'static str) -> bool {
         let mut state = lock(&self.state);
         let is_new = state.warnings.insert(why);
@@ -245,7 +246,7 @@ impl PartitionCopy {
         }
     }
 
-    /// Begins to fetch from this leader, unless it does so already.
+    /// Begins to fetch from this leader, unless the partition is already fetched from it.
     pub async fn open(&self, leader: Leader) {
         match self.cursor() {
             // The broker that was asked may have old metadata.
@@ -301,7 +302,8 @@ impl PartitionCopy {
         lock(&self.state).source_compaction = Some(compaction);
     }
 
-    /// The settings here may be excluded from the link, or out of date. They count only if the source does not show its own.
+    /// How the source compacts the topic. The local settings may be excluded from the link, or out of date. They count only if
+    /// the source does not show its own.
     pub fn source_compaction(&self) -> SourceCompaction {
         let config = self.partition.settings().topic.clone();
         lock(&self.state).source_compaction.unwrap_or(SourceCompaction {

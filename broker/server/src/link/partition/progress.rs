@@ -24,11 +24,11 @@ impl PartitionCopy {
         let complete_ms = state.complete_ms.or(state.newest_ms).unwrap_or_else(|| steady(self.created_ms));
         let problem = match &state.problem {
             _ if state.is_active && !state.can_commit => {
-                Some("It has too few replicas in sync here.".to_owned())
+                Some("A partition has too few replicas in sync here (min.insync.replicas), so copying waits.".to_owned())
             }
             Some((why, since)) if since.elapsed() >= PROBLEM_SHOWN_AFTER => Some(why.clone()),
             _ if state.unserved_since.is_some_and(|since| since.elapsed() >= UNSERVED_SHOWN_AFTER) => Some(
-                "The source has its next records, but sends none. If they are in its tier, raise remote.fetch.max.wait.ms there.".to_owned(),
+                "The source has more records, but sends none. If they are in its tier, raise remote.fetch.max.wait.ms there.".to_owned(),
             ),
             _ => None,
         };
@@ -54,7 +54,7 @@ impl PartitionCopy {
 }
 
 impl State {
-    /// The copy ends at `end`, and the source has just said that it ends at `source_end`.
+    /// Updates the lag: the copy ends at `end`, and the source has just said that it ends at `source_end`.
     pub(super) fn observe_source_end(&mut self, end: Offset, source_end: Offset) {
         let now = (source_end, steady_ms());
         let earlier = self.pending_end.take_if(|(pending, _)| *pending <= end);

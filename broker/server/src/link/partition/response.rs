@@ -20,13 +20,13 @@ use super::{Cursor, PartitionCopy, steady};
 use crate::link::copier::Copier;
 use crate::link::{markers, rebuilt};
 
-/// A source may seem shorter than its copy while it elects a leader.
+/// How long a source may seem shorter than its copy before the copy fails. That also happens while it elects a leader.
 const SHORTER_LIMIT: Duration = Duration::from_secs(30);
 const TOMBSTONES_MISSED: &str = "The copy was behind for longer than delete.retention.ms while the source was compacted, so it may have keys that \
                                  the source has deleted. Delete the topic here to copy it anew.";
 
 impl PartitionCopy {
-    /// The source does not have the offset of `cursor`, and begins at `start`.
+    /// Handles OFFSET_OUT_OF_RANGE: the source lacks the offset of `cursor`, and its log begins at `start`.
     pub fn out_of_range(&self, cursor: &Cursor, start: Offset) {
         if start <= cursor.offset() {
             return self.source_is_shorter(cursor.end);
@@ -48,7 +48,7 @@ impl PartitionCopy {
         }
     }
 
-    /// The source has sent no records, although it was this partition's turn. The others come first next time.
+    /// Notes that the source has sent no records, although it was this partition's turn. The others come first in the next request.
     pub fn note_empty_response(&self) {
         let (mut state, now) = (lock(&self.state), Instant::now());
         if let Some(cursor) = &mut state.cursor {
@@ -57,7 +57,7 @@ impl PartitionCopy {
         }
     }
 
-    /// Appends what the source has answered to `cursor`. The result resolves when that is durable.
+    /// Appends the batches that the source has sent for `cursor`. The confirmation resolves when they are durable.
     ///
     /// # Errors
     /// If the connection fails.
@@ -99,7 +99,7 @@ impl PartitionCopy {
         is_current
     }
 
-    /// `batches` are those of `new`, with the markers that were added.
+    /// Appends `batches`, which are those of `new` with any added markers, and advances the cursor.
     async fn append(
         &self,
         copier: &Copier,
@@ -115,7 +115,9 @@ impl PartitionCopy {
             }
             let appended = self.partition.append_copied(self.epoch, batches).await;
             durable = appended
-                .inspect_err(|e| self.interrupt(Some(format!("Its records cannot be stored here: {e}."))))
+                .inspect_err(|e| {
+                    self.interrupt(Some(format!("The copied records cannot be stored here: {e}.")))
+                })
                 .ok()?;
         }
         copier.copied_bytes.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed);
@@ -162,12 +164,12 @@ impl PartitionCopy {
         }
         match selected {
             Ok(new) if new.is_verified || cursor.is_verified && data.high_watermark >= cursor.end => return Some(new),
-            // After a restart, its high watermark stays behind for as long as it has too few replicas.
+            // After a restart, the source's high watermark stays behind for as long as it has too few replicas.
             Ok(_) if data.high_watermark < cursor.end => self.interrupt(Some(format!(
                 "In partition {}, the source shows fewer records than the copy has. It has too few replicas in sync, or was truncated.",
                 self.partition.id.partition
             ))),
-            // The response had no room for it.
+            // The response was full before this partition's batch.
             Ok(_) => {}
             Err(e @ Mismatch::Differs(_)) => self.fail(format_args!("{e}: it was truncated or created again"), DIVERGED_ADVICE),
             Err(e @ Mismatch::OldFormat(..)) => self.fail(

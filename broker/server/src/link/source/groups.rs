@@ -15,7 +15,7 @@ use kafka_protocol::protocol::{StrBytes, VersionRange};
 use super::{SourceClient, Topology, topic_name};
 use crate::peer::message::link::GroupOffset;
 
-/// In one request for offsets.
+/// The maximum number of groups in one OffsetFetch request.
 const GROUPS_MAX: usize = 200;
 /// The first versions of OffsetFetch with `require_stable`, and with several groups.
 const STABLE_FROM: i16 = 7;
@@ -24,11 +24,11 @@ const BATCHED_FROM: i16 = 8;
 /// The selected groups.
 #[derive(Default)]
 pub struct Groups {
-    /// By their coordinator.
+    /// The consumer groups, by the id of their coordinator.
     pub of_consumers: BTreeMap<i32, Vec<GroupId>>,
-    /// These have no offsets to copy.
+    /// Share groups have no offsets to copy.
     pub share_groups: Vec<String>,
-    /// Those that have members, or may have: Kafka tells from 2.6 on.
+    /// The groups that have members, or may have: Kafka reports their state only from 2.6 on.
     in_use: BTreeSet<String>,
     /// The source shows only the groups that the link's user may describe.
     pub may_be_incomplete: bool,
@@ -43,7 +43,7 @@ pub struct SourceOffsets {
     pub in_use: BTreeSet<String>,
     pub may_be_incomplete: bool,
     pub committed: BTreeMap<String, Vec<GroupOffset>>,
-    /// Those that were copied, and that the source no longer has, as -1.
+    /// The copied offsets that the source no longer has, each as -1.
     pub deleted: BTreeMap<String, Vec<GroupOffset>>,
     /// Group and topic of the offsets that cannot be read at the moment, such as those of an open transaction.
     pub unstable: Vec<(String, String)>,
@@ -75,7 +75,7 @@ impl SourceOffsets {
     }
 
     fn check(&mut self, group: &str, code: i16) {
-        // It was deleted since it was listed.
+        // A group that is not found was deleted after it was listed.
         if code != 0 && code != ResponseError::GroupIdNotFound.code() {
             self.refused.entry(code).or_default().insert(group.to_owned());
         }
@@ -156,7 +156,7 @@ impl SourceClient {
         Ok(())
     }
 
-    /// The offsets of the selected groups. With `stable`, those that a transaction is about to change are marked instead.
+    /// The offsets of the selected groups. With `stable`, offsets that an open transaction may change are listed as unstable instead.
     pub async fn group_offsets(
         &mut self,
         topology: &Topology,

@@ -28,11 +28,11 @@ use kafka_protocol::protocol::VersionRange;
 pub(super) use self::groups::{Groups, SourceOffsets};
 use crate::config::ClientConfig;
 
-/// For each connection and request.
+/// The time limit of each connection attempt and request.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 const PEEK_BYTES: i32 = 16 << 10;
-/// The first version with the ids of topics, which the source then checks.
+/// The first version of Fetch with topic ids, which the source then checks.
 const FETCH_BY_ID: i16 = 13;
 
 /// Offsets by topic and partition, or why they are unknown.
@@ -62,7 +62,7 @@ pub(super) struct Topology {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Position {
     Start,
-    /// Without the records that are only in the source's tier.
+    /// The start of the log without the records that are only in the source's tier.
     LocalStart,
     End,
     /// The last stable offset.
@@ -76,17 +76,17 @@ pub(super) fn topic_name(name: &str) -> TopicName {
 /// Why a topic or partition of the source cannot be read, with the next step.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum TopicError {
-    #[error("The source refuses it. Allow the link's user {operation} on this topic there.")]
+    #[error("The source denies access to the topic. Allow the link's user {operation} on this topic there.")]
     NotAuthorized { operation: &'static str },
     #[error(
-        "The source does not have it. If it was deleted there, delete it here too, or promote it by force."
+        "The source does not have the topic. If it was deleted there, delete it here too, or promote it by force."
     )]
     Unknown,
     #[error("It was deleted and created again on the source.")]
     Recreated,
     #[error("Partition {0} has no leader on the source.")]
     NoLeader(i32),
-    #[error("Its end is unknown.")]
+    #[error("The end offset of a partition on the source is unknown.")]
     UnknownEnd,
     #[error("The source answers {}. The link tries again.", error_name(error.code()))]
     Other { error: ResponseError },
@@ -109,7 +109,7 @@ pub(super) fn describe_failure(error: &anyhow::Error) -> String {
     format!("The source cannot be read: {error:#}. The link tries again.")
 }
 
-/// The file is read for each new connection, so that credentials can be renewed.
+/// How to connect to the source. The properties file is read for each new connection, so that credentials can be renewed.
 async fn transport(spec: &LinkSpec) -> Result<Arc<dyn Transport>> {
     let Some(path) = spec.source_config.clone() else { return Ok(Arc::new(chronik_client::Plaintext)) };
     let read = move || {
@@ -129,7 +129,7 @@ pub(super) async fn connect(spec: &LinkSpec, address: &str) -> Result<Connection
     Ok(Connection::connect_with(address, TIMEOUT, &*transport(spec).await?).await?)
 }
 
-/// As a consumer without a session, which also reads uncommitted records.
+/// A Fetch request of a consumer without a session, which also reads uncommitted records.
 pub(super) fn fetch_request(topics: Vec<FetchTopic>, bytes_max: i32, wait: Duration) -> FetchRequest {
     FetchRequest::default()
         .with_replica_id(BrokerId(-1))
@@ -145,7 +145,7 @@ pub(super) fn fetch_versions(have_ids: bool) -> VersionRange {
     VersionRange { min: 4, max: FETCH_BY_ID - i16::from(!have_ids) }
 }
 
-/// Asks a leader. Partitions are given by topic, index and leader epoch.
+/// Sends ListOffsets to a leader. Partitions are given by topic, index and leader epoch.
 pub(super) async fn list_offsets(
     connection: &mut Connection,
     mut partitions: Vec<(&str, i32, i32)>,
@@ -268,7 +268,11 @@ impl SourceClient {
     }
 
     async fn broker(&mut self, id: i32) -> Result<&mut Connection> {
-        self.client().await?.listed_broker(id).await?.ok_or_else(|| anyhow!("its broker {id} has gone"))
+        self.client()
+            .await?
+            .listed_broker(id)
+            .await?
+            .ok_or_else(|| anyhow!("its broker {id} is no longer in its metadata"))
     }
 
     fn check_cluster_id(&mut self, found: Option<&str>) -> Result<String> {
@@ -306,7 +310,7 @@ impl SourceClient {
     }
 
     /// Asks a leader where epochs end. Partitions are given by topic, index, that epoch and the current one. Each end comes
-    /// with its epoch, which is an earlier one if the leader does not have that. Empty before Kafka 2.3.
+    /// with its epoch, which is an earlier one if the leader lacks the requested epoch. Empty before Kafka 2.3.
     pub async fn epoch_ends(
         &mut self,
         leader: i32,

@@ -17,9 +17,9 @@ use tokio::time::Instant;
 
 use super::{Offsets, Position, SourceClient, Topology, refusal};
 
-/// In one request for settings.
+/// The maximum number of topics in one DescribeConfigs request.
 const TOPICS_MAX: usize = 500;
-/// The source may log each refusal.
+/// How often a refused request is repeated. The source may log each refusal.
 const ASK_FOR_RIGHTS_EVERY: Duration = Duration::from_secs(30);
 
 impl SourceClient {
@@ -52,7 +52,7 @@ impl SourceClient {
             for (name, topic) in source.topics.iter_mut().filter(|(_, topic)| topic.settings.is_ok()) {
                 topic.settings = found
                     .remove(name)
-                    .unwrap_or_else(|| Err("The source does not return its settings. Copy none, with --settings '', and set its retention here.".to_owned()));
+                    .unwrap_or_else(|| Err("The source does not return its settings. Use --settings '' to copy no settings, and set the topic's retention here.".to_owned()));
                 let compaction = topic.settings.as_deref().ok().and_then(SourceCompaction::of);
                 source.compaction.extend(compaction.map(|it| (name.clone(), it)));
             }
