@@ -327,7 +327,7 @@ async fn until_restored(broker: &Broker, health: &Health) {
     let mut ancestors = image.tier().restore.iter().flat_map(|restore| restore.ancestors());
     if broker.config.restore.from.as_ref().is_some_and(|wanted| !ancestors.any(|id| id == wanted)) {
         tracing::warn!(
-            "chronik.restore.from has no effect: only a new cluster can be restored, and this one has data of its own"
+            "chronik.restore.from has no effect: only a new cluster can be restored, and this cluster already has data"
         );
     }
 }
@@ -396,7 +396,7 @@ fn log_startup_summary(
     }
     if image.brokers().len() > 1 && config.seeds.is_empty() && config.placement_dir.is_none() {
         tracing::warn!(
-            "add the other brokers to controller.quorum.bootstrap.servers: if this one lost its disk, it would found a second cluster"
+            "add the other brokers to controller.quorum.bootstrap.servers: otherwise, if this broker lost its disk, it would create a second cluster"
         );
     }
     if recovered_bytes > 0 {

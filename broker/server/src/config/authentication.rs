@@ -137,7 +137,7 @@ impl<'a> Keys<'a> {
         let scram = ScramMechanism::named(&name);
         ensure!(
             scram.is_some() || name == PLAIN || name == OAUTHBEARER,
-            "remove {name} from {MECHANISMS}: there are only {SUPPORTED}"
+            "remove {name} from {MECHANISMS}: only {SUPPORTED} are supported"
         );
         self.check_class(HANDLER)?;
         let options = self.get(JAAS)?.map(jaas::options).transpose();
@@ -167,7 +167,7 @@ impl<'a> Keys<'a> {
         let url = self.get(KEY_SET)?.with_context(|| format!("set {KEY_SET}: tokens must be signed"))?;
         if url.starts_with("http:") {
             self.warnings.push(format!(
-                "{KEY_SET} does not use HTTPS: whoever can change its answer can act as any user"
+                "{KEY_SET} does not use HTTPS: anyone who can tamper with its response can act as any user"
             ));
         }
         let expected = Expected {

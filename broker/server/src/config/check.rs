@@ -20,7 +20,7 @@ pub fn check_file(file: PathBuf, process: &ProcessContext) -> (String, Result<()
     let mut report = String::new();
     let mut line = |text: String| _ = writeln!(report, "{text}");
     if errors.is_empty() {
-        line(format!("{}: a broker starts with it", file.display()));
+        line(format!("{}: the configuration is valid", file.display()));
         let listeners = config.listeners.iter().map(|l| format!("{}://{}", l.name, l.advertised));
         line(format!("clients connect to: {}", listeners.collect::<Vec<_>>().join(", ")));
         line(format!("data directory: {}", config.data_dir.display()));

@@ -118,7 +118,7 @@ const TABLE: &[(&str, Meaning)] = &[
         "process.roles",
         Unsupported {
             harmless: &["broker", "broker,controller", "controller,broker"],
-            instead: "every broker is its own controller, and there are no others: start brokers only",
+            instead: "there are no dedicated controllers, since brokers have that role, too: start brokers only",
         },
     ),
     (
@@ -149,7 +149,7 @@ const TABLE: &[(&str, Meaning)] = &[
     ),
     (
         "delete.topic.enable",
-        Unsupported { harmless: &["true"], instead: "every client may delete topics; remove the key" },
+        Unsupported { harmless: &["true"], instead: "the deletion of topics cannot be turned off, only restricted with ACLs; remove the key" },
     ),
     (
         "log.cleaner.enable",
@@ -336,7 +336,7 @@ fn one_directory(value: &str) -> Result<String, String> {
     match (directories.next(), directories.count()) {
         (first, 0) => Ok(first.unwrap_or_default().to_string()),
         (_, more) => Err(format!(
-            "names {} directories, but all data is in one; name one, and join the disks below it (LVM, RAID). The write-ahead log may have a disk of its own: chronik.wal.dir",
+            "names {} directories, but all data is in one; name one, and combine the disks into one volume (LVM, RAID). The write-ahead log may have a disk of its own: chronik.wal.dir",
             more + 1
         )),
     }

@@ -240,7 +240,7 @@ static OWN: &[Key] = &[
         "chronik.expected.brokers",
         "1",
         int(1, u16::MAX as i64, |c, n| c.expected_brokers = n as u16),
-        "How many brokers a new cluster is meant to have. Topics that get the default replication factor before these have joined get their other replicas afterwards. Used only by the broker that founds the cluster.",
+        "How many brokers a new cluster is meant to have. Topics that are created with the default replication factor before all brokers have joined get their missing replicas afterwards. Used only by the broker that founds the cluster.",
     ),
     key(
         "broker.rack",
@@ -288,7 +288,7 @@ static OWN: &[Key] = &[
             c.raw.inter_broker = v.to_string();
             Ok(())
         }),
-        "The listener that other brokers connect to in Kafka. Here they connect to chronik.peer.listener. If not set, the first one in listeners.",
+        "In Kafka, the listener that other brokers connect to. In Chronik, they connect to chronik.peer.listener instead. If not set, the first one in listeners.",
     ),
     key(
         "chronik.peer.listener",
@@ -306,7 +306,7 @@ static OWN: &[Key] = &[
             c.raw.peer_advertised = optional_address(v)?;
             Ok(())
         }),
-        "The address at which other brokers reach chronik.peer.listener, if it is another one. Port 0 stands for the port that was bound.",
+        "The address at which other brokers reach chronik.peer.listener, if it differs from the bound address. Port 0 stands for the port that was bound.",
     ),
     key(
         "chronik.peer.tls",
@@ -322,7 +322,7 @@ static OWN: &[Key] = &[
                 }
             },
         },
-        "Mutual TLS between brokers. Only required keeps others out. With allowed, this broker also accepts TLS; with preferred, it also uses it for its own connections.",
+        "Mutual TLS between brokers. Only required rejects connections without TLS. With allowed, this broker also accepts TLS; with preferred, it also uses it for its own connections.",
     ),
     key(
         SEEDS,
@@ -337,25 +337,25 @@ static OWN: &[Key] = &[
         "broker.session.timeout.ms",
         "6000",
         int(0, INT_MAX, |c, n| c.session_timeout_ms = n),
-        "How long the active controller waits for a heartbeat of another broker until others lead its partitions, in milliseconds. If its process has ended, they do so after about a second. Brokers send one every 500 ms, and less than 1000 counts as 1000.",
+        "How long the active controller waits for a heartbeat of a broker before it fences that broker and elects other leaders, in milliseconds. If the process has ended, this takes about a second. Brokers send a heartbeat every 500 ms, and less than 1000 counts as 1000.",
     ),
     key(
         "chronik.disk.stall.timeout.ms",
         "8000",
         int(0, INT_MAX, |c, n| c.disk_stall_timeout_ms = n),
-        "How long one write to the write-ahead log, the metadata log or the disk of the segments may take until the broker is not ready and others take over its partitions, in milliseconds. After five times as long it stops, if they have taken over all. 0: no limit.",
+        "How long one write to the write-ahead log, the metadata log or the disk of the segments may take before the broker reports that it is not ready and other brokers take over its partitions, in milliseconds. After five times as long it stops, if all partitions were taken over. 0: no limit.",
     ),
     key(
         "replica.lag.time.max.ms",
         "10000",
         int(0, i64::MAX, |c, n| c.replica_lag_max_ms = n),
-        "How long a replica may lack records that the leader of its partition has, until it is no longer in sync, in milliseconds. Until then, producers with acks=all wait for it.",
+        "How long a follower may lag behind its leader before it is removed from the in-sync replicas, in milliseconds. Until then, producers with acks=all wait for it.",
     ),
     key(
         "num.replica.fetchers",
         "1",
         int(1, i32::MAX as i64, |c, n| c.replica_fetchers = n.min(FETCHERS_MAX.into()) as u8),
-        "The number of connections on which this broker replicates the partitions of each leader. Raise it if the network limits each connection. At most 16 are used, and one below feature level 11.",
+        "The number of connections on which this broker replicates the partitions of each leader. Raise it if the network limits each connection. At most 16 are used; below feature level 11, only one.",
     ),
     key(
         "authorizer.class.name",
@@ -412,7 +412,7 @@ static OWN: &[Key] = &[
         "quota.window.num",
         "11",
         int(1, INT_MAX, |c, n| c.quota_windows.count = n as u32),
-        "A client that was idle may use the quota of this many windows, less one, at once.",
+        "A client that was idle may use the quota of this many windows, minus one, in a burst.",
     ),
     key(
         "quota.window.size.seconds",
@@ -502,7 +502,7 @@ static OWN: &[Key] = &[
         "chronik.wal.in.flight",
         "auto",
         Field::Auto { min: 1, max: 16, set: |c, n| c.wal_in_flight = n.map(|n| n as usize) },
-        "The number of groups of WAL entries written to the device at the same time. auto begins with one, and follows the flush times and the rates that the broker measures while it runs.",
+        "The number of groups of WAL entries written to the device at the same time. auto begins with one, and adapts to the flush times and the rates that the broker measures while it runs.",
     ),
     key(
         "chronik.wal.file.bytes",

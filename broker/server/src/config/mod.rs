@@ -547,7 +547,7 @@ impl Config {
             let factor = number(&key);
             if factor > 1 && values.set.contains_key(&key) && self.peer_listener.is_none() {
                 self.warnings.push(format!(
-                    "{key}={factor}: topics that need it cannot be created, because this broker is alone (chronik.peer.listener)"
+                    "{key}={factor}: topics with this replication factor cannot be created, because this broker is alone (chronik.peer.listener is not set)"
                 ));
             }
         }

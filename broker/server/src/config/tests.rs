@@ -210,7 +210,7 @@ fn what_chronik_does_not_do_is_refused_with_a_way_out() {
         ("authorizer.class.name", "org.example.Acls", "StandardAuthorizer, or empty"),
         ("max.connections.per.ip.overrides", "h:1", "remove the key"),
         ("listener.name.in.max.connections", "7", "for all listeners"),
-        ("delete.topic.enable", "false", "every client may delete topics"),
+        ("delete.topic.enable", "false", "the deletion of topics cannot be turned off"),
         ("listener.security.protocol.map", "IN:TLS", "the protocols are PLAINTEXT, SSL"),
         ("listeners", "IN://h:1,OUT://0.0.0.0:2", "listener OUT has no security protocol"),
         ("broker.rack", "${dir:/opt:rack}", "write the value itself"),

@@ -44,7 +44,7 @@ pub(super) static KEYS: &[Key] = &[
         text(Settings::ENDPOINT_RULE, |c, v| {
             parsed(v, Settings::parse_endpoint, Settings::ENDPOINT_RULE).map(|it| c.tier.endpoint = it)
         }),
-        "The address of the store, if it is not the cloud's usual one.",
+        "The address of the object store, if it is not the cloud provider's default endpoint.",
     ),
     key(
         "chronik.tier.region",
@@ -97,7 +97,7 @@ pub(super) static KEYS: &[Key] = &[
         "",
         text("a time such as 2026-11-23T15:04:05Z", |c, v| {
             let at_ms = optional(v).map(|v| time::parse(&v)).transpose();
-            at_ms.map(|it| c.restore.at_ms = it).map_err(|why| why.to_string())
+            at_ms.map(|it| c.restore.at_ms = it).map_err(|why| format!("a time ({why})"))
         }),
         "Restores the newest backup at or before this time, which must be within the grace period. The new cluster copies the objects that it needs.",
     ),

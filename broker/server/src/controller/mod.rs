@@ -31,13 +31,13 @@ use crate::quorum::MetadataStore;
 
 #[derive(Debug, thiserror::Error)]
 enum HeartbeatError {
-    #[error("there is none")]
+    #[error("there is no active controller")]
     NoController,
     #[error(transparent)]
     Refused(#[from] ControllerError),
     #[error(transparent)]
     Peer(#[from] crate::peer::PeerError),
-    #[error("an unexpected answer: {0:?}")]
+    #[error("unexpected response: {0:?}")]
     UnexpectedResponse(Box<PeerResponse>),
 }
 
@@ -184,7 +184,9 @@ impl Controller {
         let mut answers = self.answer.subscribe();
         let handed_over = answers.wait_for(|answer| answer.is_some_and(|answer| answer.may_stop));
         if timeout(limit, handed_over).await.is_err() {
-            tracing::warn!("stopping although this broker still leads partitions that others could lead");
+            tracing::warn!(
+                "the transfer of leadership has timed out: stopping although this broker still leads partitions that other brokers could lead"
+            );
         }
     }
 
@@ -308,7 +310,7 @@ impl Controller {
             && self.metadata.resign()
         {
             tracing::warn!(
-                "resigning as the active controller: the other voters run, but do not reach this broker at {}",
+                "resigning as the active controller: the other voters are running, but cannot reach this broker at {}",
                 peers.me().address
             );
         }
@@ -430,7 +432,9 @@ async fn write_broker_changes(controller: Weak<Controller>) {
             match controller.write_broker_changes().await {
                 Ok(()) => {}
                 Err(e) if e.code == ResponseError::NotController => {}
-                Err(e) => tracing::warn!("cannot write what follows from the heartbeats: {e}"),
+                Err(e) => tracing::warn!(
+                    "the active controller cannot write broker fencing and leader changes to the metadata log: {e}"
+                ),
             }
             controller.due.clone()
         };

@@ -211,7 +211,7 @@ impl Connection {
             async move {
                 tokio::select! {
                     () = read_answers(messages, waiting.clone()) => {}
-                    () = replaced => close(&waiting, "it has been started again".to_string()),
+                    () = replaced => close(&waiting, "the broker has restarted".to_string()),
                 }
             }
         });
@@ -280,7 +280,7 @@ impl Drop for PendingRequest<'_> {
         let mut waiting = lock(&self.connection.waiting);
         let is_abandoned = waiting.answers.remove(&self.id).is_some();
         if is_abandoned && waiting.silent_since.is_some_and(|since| since.elapsed() > SILENCE_LIMIT) {
-            waiting.closed.get_or_insert_with(|| "it does not answer any more".to_string());
+            waiting.closed.get_or_insert_with(|| "the broker has stopped responding".to_string());
             waiting.answers.clear();
         }
     }
@@ -321,7 +321,7 @@ async fn read_answers(mut messages: Messages, waiting: Arc<Mutex<Waiting>>) {
                 }
                 waiting.silent_since = (!waiting.answers.is_empty()).then(Instant::now);
             }
-            Ok(None) => break "it is stopping".to_string(),
+            Ok(None) => break "the broker is stopping".to_string(),
             Err(e) => break e.to_string(),
         }
     };

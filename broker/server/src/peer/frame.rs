@@ -36,7 +36,7 @@ pub enum DecodeError {
     Json(#[from] serde_json::Error),
     #[error("{0} unexpected bytes at its end")]
     UnexpectedBytes(usize),
-    #[error("{0} bytes of records, which is not what was announced")]
+    #[error("its {0} bytes of records do not match the announced sizes")]
     RecordBytes(usize),
 }
 

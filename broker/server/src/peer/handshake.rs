@@ -245,7 +245,9 @@ pub async fn connect(
         }
         Reply::Itself => Err(PeerError::Itself { address: address.to_string() }),
         Reply::Welcome { version, .. } if !(VERSIONS.0..=VERSIONS.1).contains(&version) => {
-            let why = format!("it speaks version {version}, but this broker {VERSIONS:?}");
+            let why = format!(
+                "it uses version {version} of the peer protocol, but this broker supports the versions {VERSIONS:?}"
+            );
             Err(refused(why, Reason::Other))
         }
         Reply::Welcome { from, clock_ms, .. } => {
@@ -288,10 +290,12 @@ pub async fn accept(
         }
         let version = versions.1.min(VERSIONS.1);
         let refusal = if version < versions.0.max(VERSIONS.0) {
-            let why = format!("{from} speaks the versions {versions:?}, but {me} {VERSIONS:?}");
+            let why = format!(
+                "{from} supports the versions {versions:?} of the peer protocol, but {me} supports {VERSIONS:?}"
+            );
             Some((why, Reason::Other))
         } else if to.is_some_and(|to| to != me.broker_id) {
-            Some((format!("this is {me}"), Reason::Other))
+            Some((format!("another broker was expected at this address, but this is {me}"), Reason::Other))
         } else {
             let admitted = || peers.services.reason_to_refuse(&from);
             reason_to_refuse(&me, &from).or_else(admitted)

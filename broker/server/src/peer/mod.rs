@@ -73,7 +73,7 @@ pub enum PeerError {
     /// The broker has answered that it cannot serve the request.
     #[error("{address}: {why}")]
     Failed { address: String, why: String },
-    #[error("the answer belongs to another kind of request")]
+    #[error("the response does not match the type of the request")]
     UnexpectedAnswer,
 }
 
@@ -229,7 +229,7 @@ impl Peers {
 
     fn record_reachable(&self, id: BrokerId) {
         if lock(&self.lost).remove(&id).is_some() {
-            tracing::info!("broker {id} is reached again");
+            tracing::info!("broker {id} is reachable again");
         }
     }
 

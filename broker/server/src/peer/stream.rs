@@ -94,7 +94,7 @@ pub fn moved(read: Reader, write: Writer) -> io::Result<(Reader, Writer)> {
             *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
             Ok(encrypted(stream))
         }
-        _ => Err(io::Error::other("the halves of two connections")),
+        _ => Err(io::Error::other("the reader and the writer belong to different connections")),
     }
 }
 

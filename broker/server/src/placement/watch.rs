@@ -222,7 +222,7 @@ impl PlacementWatcher {
         let (config, files) = (self.config.clone(), self.files.clone());
         let kept = tokio::task::spawn_blocking(move || last::store(&config, &files)).await;
         if let Err(e) = kept.map_err(std::io::Error::other).and_then(|stored| stored) {
-            tracing::warn!("cannot keep the placement for the next start: {e}");
+            tracing::warn!("cannot save the advertised listeners and the rack for the next start: {e}");
         }
     }
 }

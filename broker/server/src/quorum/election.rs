@@ -96,7 +96,7 @@ pub async fn run(
             continue;
         }
         if is_successor(&raft, me, leader) {
-            tracing::info!("the active controller no longer votes: voting for a new one");
+            tracing::info!("the active controller is no longer a voter: starting an election");
             if raft.trigger().elect().await.is_err() {
                 return;
             }
@@ -133,7 +133,7 @@ pub async fn run(
             }
         }
         if majority_wants_election(peers.as_ref(), me, &voters, log.last()).await {
-            tracing::info!("no active controller is heard: voting for a new one");
+            tracing::info!("no heartbeat from an active controller: starting an election");
             if raft.trigger().elect().await.is_err() {
                 return;
             }

@@ -88,11 +88,11 @@ impl DiskReport {
 /// Why disks do not belong together.
 #[derive(Debug, Error)]
 pub enum Mismatch {
-    #[error("no disk is named")]
+    #[error("no data directory or report was given")]
     Empty,
-    #[error("the disks belong to different clusters, {0} and {1}. Name those of one cluster")]
+    #[error("the disks belong to different clusters, {0} and {1}. Pass only the disks of one cluster")]
     Clusters(String, String),
-    #[error("broker {0} is named twice. Name only the disk that it used last")]
+    #[error("broker {0} is named twice. Pass only the disk that it used last")]
     Twice(BrokerId),
 }
 

@@ -73,7 +73,7 @@ pub async fn join_cluster(
                     return Err(refused(e.message));
                 }
                 Ok((_, PeerResponse::Controller(Err(e)))) => reasons.push(format!("{seed}: {}", e.message)),
-                Ok(_) => reasons.push(format!("{seed}: an unexpected answer")),
+                Ok(_) => reasons.push(format!("{seed}: unexpected response")),
                 // Where brokers are placed, addresses are reused: a name may still lead to another cluster.
                 Err(PeerError::Refused { why, .. }) if !is_placed && !join.is_restored => {
                     return Err(refused(why));
@@ -84,7 +84,7 @@ pub async fn join_cluster(
         let reasons = reasons.join("; ");
         let why = match is_placed {
             _ if join.is_restored => format!(
-                "this disk is a backup, and waits until the other voters have elected a controller: {reasons}. If they are too few, see `chronik quorum recover`"
+                "this disk is a backup, and waits until the other voters have elected a controller: {reasons}. If a majority of the voters is lost, see `chronik quorum recover`"
             ),
             true => format!("waiting for a cluster to join: {reasons}"),
             false => format!(

@@ -162,7 +162,9 @@ impl Machine {
         let after = self.shared.image().after_batch(&records, leader_id.term, index);
         let (next, changes, applied) = after.map_err(|e| StorageIOError::apply(entry.log_id, &e))?;
         if applied != Applied::Whole {
-            tracing::warn!("metadata log entry {index} is skipped: {applied:?}");
+            tracing::warn!(
+                "metadata log entry {index} is skipped, because it was decided in another term or contradicts the metadata: {applied:?}"
+            );
         }
         // A new level makes a snapshot due: by that, an older version ends at its start, before it takes part in the quorum.
         let is_upgrade = (1..next.feature_level()).contains(&self.shared.image().feature_level());
@@ -218,7 +220,9 @@ async fn write(
         match written.await.map_err(|e| error(&e))? {
             Err(e) if may_wait && e.is_full_disk() => {
                 if !std::mem::replace(&mut is_logged, true) {
-                    tracing::warn!("the metadata log grows until there is space for a snapshot: {e}");
+                    tracing::warn!(
+                        "the disk is full, and the metadata log grows until there is space for a snapshot: {e}"
+                    );
                 }
                 tokio::time::sleep(FULL_DISK_RETRY).await;
             }

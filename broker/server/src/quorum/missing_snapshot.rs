@@ -73,7 +73,7 @@ async fn download(peers: &Arc<Peers>, address: &str, index: u64) -> Result<Vec<u
             _ => {
                 return Err(PeerError::Failed {
                     address: address.to_string(),
-                    why: "an unexpected answer".into(),
+                    why: "unexpected response".into(),
                 });
             }
         }

@@ -89,7 +89,7 @@ pub async fn send(
         PeerResponse::Quorum(response) => Ok(response),
         other => Err(PeerError::Failed {
             address: format!("broker {}", broker_id(to)),
-            why: format!("an unexpected answer: {other:?}"),
+            why: format!("unexpected response: {other:?}"),
         }),
     }
 }
@@ -116,7 +116,7 @@ impl Remote {
         }
         let response = send(peers, self.id, option.hard_ttl(), request).await;
         let response = response.map_err(|e| Unreachable::new(&e))?;
-        let wrong = || NetworkError::new(&io::Error::new(io::ErrorKind::InvalidData, "an unexpected answer"));
+        let wrong = || NetworkError::new(&io::Error::new(io::ErrorKind::InvalidData, "unexpected response"));
         take(response).ok_or_else(|| wrong().into())
     }
 }

@@ -30,14 +30,14 @@ const SKIPPED_TERMS: u64 = 1_000;
 #[derive(Debug, Error)]
 pub enum RecoveryError {
     #[error(
-        "the recovery must begin with the disk of broker {0}, which has the newest metadata. Name that one first, on its machine"
+        "the recovery must begin with the disk of broker {0}, which has the newest metadata. Run the command on the machine of that broker, with its data directory first"
     )]
     NotNewest(BrokerId),
-    #[error("nothing is known of broker {0}. Name its data directory or its report, or add it to --lost")]
+    #[error("nothing is known of broker {0}. Pass its data directory or its report, or add it to --lost")]
     Unaccounted(BrokerId),
-    #[error("broker {0} is in --lost, but its disk is named, too")]
+    #[error("broker {0} is in --lost, but its disk was passed as a survivor, too")]
     NotLost(BrokerId),
-    #[error("broker {0} is not registered with the disk that is named. Leave that disk out")]
+    #[error("broker {0} is not registered with the disk that was passed for it. Leave that disk out")]
     NotRegistered(BrokerId),
     #[error(transparent)]
     Metadata(#[from] ControllerError),

@@ -109,7 +109,10 @@ impl Replication {
                 Ok(Appended::Records) => written.push(id),
                 Ok(Appended::NothingToWaitFor | Appended::Mismatch) => {}
                 Err(why) => {
-                    tracing::warn!(partition = partition.name(), "it cannot be replicated: {why}");
+                    tracing::warn!(
+                        partition = partition.name(),
+                        "the partition cannot be replicated from broker {leader}: {why}"
+                    );
                     behind.add_later(id);
                 }
             }

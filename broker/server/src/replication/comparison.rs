@@ -62,7 +62,7 @@ fn warn_of_missing_brokers(image: &MetadataImage, blocked: &[Waiting<'_>]) {
     tracing::warn!(
         partitions = blocked.len(),
         "partitions with ack=quorum or ack=replicated have no leader until these brokers are back, which may have acknowledged records that the \
-         others lack: {}. `chronik cluster give-up` continues without them",
+         others lack: {}. Start them, or run `chronik cluster give-up` to continue without them and risk losing those records",
         away.join(", ")
     );
 }
@@ -131,10 +131,12 @@ impl Replication {
                 0 => {}
                 partitions => tracing::info!(
                     partitions,
-                    "the replicas with the longest logs lead, since all had crashed"
+                    "all in-sync replicas had crashed: the replicas with the longest logs were elected leaders"
                 ),
             },
-            other => tracing::warn!("the longest logs cannot be elected: {other:?}"),
+            other => {
+                tracing::warn!("the replicas with the longest logs cannot be elected leaders: {other:?}")
+            }
         }
     }
 }

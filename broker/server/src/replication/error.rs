@@ -14,9 +14,9 @@ pub enum ReplicationError {
     #[error("this broker is stopping")]
     Stopping,
     /// The follower has to begin another one.
-    #[error("the session is not known any more")]
+    #[error("the leader does not know this replication session")]
     UnknownSession,
-    #[error("it has no replica")]
+    #[error("the broker has no replica of the partition")]
     NoReplica,
     #[error(transparent)]
     Source(#[from] SourceError),

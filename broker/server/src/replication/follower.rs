@@ -219,7 +219,10 @@ impl Replication {
                     changed.add(id);
                 }
                 Err(why) => {
-                    tracing::warn!(partition = partition.name(), "it cannot be replicated: {why}");
+                    tracing::warn!(
+                        partition = partition.name(),
+                        "the partition cannot be replicated from its leader: {why}"
+                    );
                     stream.number = None;
                     changed.add_later(id);
                 }

@@ -66,14 +66,18 @@ impl Replication {
         let results = match self.metadata.request(request).await {
             Ok(BrokerAnswer::Isrs(results)) => results,
             other => {
-                tracing::warn!("replicas cannot be withdrawn: {other:?}");
+                tracing::warn!(
+                    "replicas of this broker that must not become leaders cannot be withdrawn from the ISR and ELR: {other:?}"
+                );
                 return false;
             }
         };
         for ((partition, withdrawal), result) in due.iter().zip(&results) {
             match result {
                 Ok(()) => partition.withdrawn(withdrawal),
-                Err(why) => tracing::debug!(partition = partition.name(), "it is not withdrawn: {why}"),
+                Err(why) => {
+                    tracing::debug!(partition = partition.name(), "the replica was not withdrawn: {why}")
+                }
             }
         }
         results.iter().all(Result::is_ok)
@@ -108,7 +112,7 @@ impl Replication {
                 Ok(()) if proposal.acks.is_some() => {}
                 Ok(()) => *accepted.entry(&proposal.isr).or_default() += 1,
                 Err(why) => {
-                    tracing::debug!(partition = partition.name(), "its in-sync replicas stay: {why}");
+                    tracing::debug!(partition = partition.name(), "the ISR change was refused: {why}");
                     partition.isr_refused(proposal);
                 }
             }

@@ -214,7 +214,11 @@ impl Replication {
         }
         let batches = read.inspect_err(|why| {
             if !matches!(why, ReadError::Repairing) {
-                tracing::warn!(partition = log.name(), "broker {} gets no records: {why}", follower.0);
+                tracing::warn!(
+                    partition = log.name(),
+                    "cannot read records for the follower on broker {}: {why}",
+                    follower.0
+                );
             }
             if matches!(why, ReadError::Damaged(_)) {
                 log.yield_to(follower.0, from);

@@ -515,7 +515,7 @@ async fn request_registration(
 ) -> Result<BrokerEpoch> {
     match metadata.request_with_retries(&BrokerRequest::Register(registration), seeds).await? {
         BrokerAnswer::Registered(epoch) => Ok(epoch),
-        other => bail!("an unexpected answer of the active controller: {other:?}"),
+        other => bail!("unexpected response from the active controller: {other:?}"),
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) async fn limit(logs: Arc<LogManager>, memory_bytes: usize) {
             warned = Some(Instant::now());
             tracing::warn!(
                 "too many idempotent producers for chronik.producer.memory.bytes={memory_bytes}: partitions keep the {limit} most recent \
-                 ones, and would store a retried batch of another one twice. Reuse producers, or provide more memory"
+                 ones, and would store a retried batch of an evicted producer twice. Reuse producers, or raise the setting"
             );
         }
     }

@@ -69,7 +69,7 @@ pub(super) fn count_start(
     let count = highest.saturating_add(1);
     if is_restored {
         tracing::warn!(
-            "the records on this disk are from before its last start, as in a backup. It leads only partitions without other replicas until it has caught up"
+            "the records on this disk are from before its last start, as in a backup. Until it has caught up, this broker leads only partitions without other replicas"
         );
     }
     let mut is_stored = true;
@@ -99,6 +99,8 @@ pub(super) fn record_clean_stop(config: &Config, incarnation: Uuid) {
     if let Ok(Some(starts)) = Starts::load(&config.data_dir)
         && let Err(e) = (Starts { clean_stop: Some(incarnation), ..starts }).store(&config.data_dir)
     {
-        tracing::warn!("cannot record that the stop was clean: {e}");
+        tracing::warn!(
+            "cannot record the clean shutdown, so the next start counts as one after a crash: {e}"
+        );
     }
 }

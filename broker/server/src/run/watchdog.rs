@@ -63,8 +63,7 @@ impl Watchdog {
             }
             let is_outdated = self.controller.is_outdated();
             if is_outdated && !was_outdated {
-                let why =
-                    "the active controller cannot reach this broker, or its disk does not take the changes";
+                let why = "the active controller cannot reach this broker, or this broker cannot write metadata changes to its disk";
                 self.health.unmet("metadata-caught-up", why);
                 tracing::error!("the metadata is outdated, so clients have to ask other brokers: {why}");
                 // Their requests may wait here for partitions that have other leaders by now.

@@ -20,7 +20,7 @@ impl MetadataStore {
         }
         let newer = image.broker(other.broker_id).filter(|b| Some(b.broker_epoch) > other.broker_epoch);
         let newer = newer.filter(|_| other.broker_epoch.is_some());
-        newer.map(|_| format!("{other} has been started again since, and this is its earlier process"))
+        newer.map(|_| format!("{other} is an outdated process: the broker has been started again, and has registered with a newer epoch"))
     }
 
     /// Whether another broker runs on an old copy of its disk, which may have forgotten votes and entries.

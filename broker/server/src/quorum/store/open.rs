@@ -318,9 +318,9 @@ impl MetadataStore {
                     sleep(RETRY).await;
                 }
             };
-            timeout(LEAD_TIMEOUT, released)
-                .await
-                .map_err(|_| failed("no file of its log could be released"))?;
+            timeout(LEAD_TIMEOUT, released).await.map_err(|_| {
+                failed("the metadata log is short of files, and no snapshot has released one in time")
+            })?;
         }
         self.spawn(members::run(Arc::downgrade(self)));
         Ok(())

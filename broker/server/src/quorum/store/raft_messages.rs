@@ -20,7 +20,10 @@ impl MetadataStore {
         request: QuorumRequest,
     ) -> Result<QuorumResponse, ServiceError> {
         if to != self.me {
-            return Err(ServiceError::refused(format!("broker {} has another disk", broker_id_of(to))));
+            return Err(ServiceError::refused(format!(
+                "the request is for another disk than the one that broker {} runs on",
+                broker_id_of(to)
+            )));
         }
         let raft = &self.raft;
         match request {
@@ -31,7 +34,7 @@ impl MetadataStore {
                     .first()
                     .is_some_and(|first| first.log_id.index != rpc.prev_log_id.next_index()) =>
             {
-                Err(ServiceError::refused("the entries do not follow the one that the request names"))
+                Err(ServiceError::refused("the log entries do not follow the request's previous log id"))
             }
             QuorumRequest::Append(rpc) => {
                 let is_newer = |last: &Option<Vote>| last.is_none_or(|last| last < rpc.vote);

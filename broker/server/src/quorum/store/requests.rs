@@ -62,7 +62,9 @@ impl MetadataStore {
                 self.shared.reached(offset).await;
                 Ok(answer)
             }
-            Ok(other) => Err(not_controller(format!("an unexpected answer: {other:?}"))),
+            Ok(other) => {
+                Err(not_controller(format!("unexpected response from the active controller: {other:?}")))
+            }
             Err(e) => Err(not_controller(e.to_string())),
         }
     }
@@ -99,7 +101,7 @@ impl MetadataStore {
             if let Some(in_doubt) = self.in_doubt.get().filter(|_| !registration.is_restored)
                 && let Some(other) = in_doubt(registration.broker_id)
             {
-                return Err(not_controller(format!("It is not known yet whether broker {other} is there")));
+                return Err(not_controller(format!("It is not known yet whether broker {other} is running")));
             }
         }
         let mut fresh = || TopicId(Uuid::new_v4());
@@ -153,7 +155,7 @@ impl MetadataStore {
         let address = format!("{}:{}", listener.host, listener.port);
         match timeout(VOTERS_LIMIT, peers.ask(&address, PeerRequest::Ping)).await {
             Ok(Ok((found, _))) if found.disk_uuid == join.disk_uuid && found.broker_epoch.is_some() => {
-                let why = format!("{found} runs with the disk of which this one is a copy");
+                let why = format!("this disk is a copy of the disk of {found}, which is still running");
                 Err(ControllerError::new(ResponseError::DuplicateBrokerRegistration, why))
             }
             _ => Ok(()),
@@ -191,7 +193,11 @@ impl MetadataStore {
             let request = BrokerRequest::AllocateProducerIds { broker_id, broker_epoch };
             match self.request(request).await? {
                 BrokerAnswer::ProducerIds(next) => *block = next,
-                other => return Err(not_controller(format!("an unexpected answer: {other:?}"))),
+                other => {
+                    return Err(not_controller(format!(
+                        "unexpected response from the active controller: {other:?}"
+                    )));
+                }
             }
         }
         let id = block.first;
