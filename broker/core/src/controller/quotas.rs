@@ -63,7 +63,10 @@ fn records(quotas: &Quotas, change: &Change) -> Result<Vec<MetadataRecord>, Stri
             None if value.is_none() => {}
             None => {
                 let known: Vec<_> = Kind::VALUES.into_iter().filter(fits).map(Kind::key).collect();
-                return Err(format!("This entity cannot have '{key:.64}', only {}.", known.join(", ")));
+                return Err(format!(
+                    "This entity cannot have the quota '{key:.64}', only {}.",
+                    known.join(", ")
+                ));
             }
         }
     }
@@ -80,7 +83,7 @@ fn entity(parts: &Parts) -> Result<Entity, String> {
             Err(format!("'{name}' is not an IP address. Host names and networks cannot have quotas."))
         }
         [None, None, Some(_)] | [Some(_), _, None] | [_, Some(_), None] => Ok(entity),
-        _ => Err("A quota is for a user, a client id, both of them, or an address alone.".to_owned()),
+        _ => Err("A quota is for a user, a client id, both of them, or an IP address alone.".to_owned()),
     }
 }
 

@@ -49,11 +49,11 @@ pub enum ReplicationError {
     Batch(#[from] BatchError),
     #[error("the leader has sent a batch at offset {found}, but the log continues at {expected}")]
     Offset { found: Offset, expected: Offset },
-    #[error("the leader has sent a batch of epoch {found}, which must be from {min} to {max}")]
+    #[error("the leader has sent a batch with leader epoch {found}, expected {min} to {max}")]
     Epoch { found: LeaderEpoch, min: LeaderEpoch, max: LeaderEpoch },
-    #[error("this broker leads the partition, or is truncating its log")]
+    #[error("cannot append replicated batches: this broker leads the partition, or is truncating its log")]
     NotFollowing,
-    #[error("the partition has another leader, or was promoted")]
+    #[error("the link cannot append: the partition has another leader, or its topic was promoted")]
     NotCopying,
 }
 

@@ -82,16 +82,16 @@ impl AppendError {
 /// disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LogError {
-    #[error("leader epoch {epoch} is not above {latest}")]
+    #[error("stale leader epoch {epoch}: the log has already seen epoch {latest}")]
     StaleEpoch { epoch: LeaderEpoch, latest: LeaderEpoch },
     #[error(transparent)]
     Tail(#[from] TailError),
-    #[error("offset {offset} is outside of {min} to {max}")]
+    #[error("offset {offset} is outside of the valid range {min} to {max}")]
     Offset { offset: Offset, min: Offset, max: Offset },
     /// Only followers truncate their log.
-    #[error("this broker leads the partition in epoch {0}")]
+    #[error("cannot truncate the log: this broker leads the partition in epoch {0}")]
     Leading(LeaderEpoch),
-    #[error("the producers' state ends at offset {producers}, the log at {log_end}")]
+    #[error("the producer state ends at offset {producers}, but the log ends at {log_end}")]
     Producers { producers: Offset, log_end: Offset },
     /// The next checkpoint ends it.
     #[error("the log is being truncated")]

@@ -42,10 +42,12 @@ pub enum Checked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ProducerError {
     /// A newer incarnation of the producer has written.
-    #[error("producer {id} has epoch {current}, the batch has epoch {epoch}")]
+    #[error(
+        "stale producer epoch: the batch of producer {id} has epoch {epoch}, but the current one is {current}"
+    )]
     StaleEpoch { id: ProducerId, epoch: ProducerEpoch, current: ProducerEpoch },
     /// A batch before this one is missing, or this one is older than the batches that are kept.
-    #[error("producer {id} sent sequence {sequence}, expected {expected}")]
+    #[error("out of order sequence number: producer {id} sent sequence {sequence}, expected {expected}")]
     OutOfOrder { id: ProducerId, sequence: i32, expected: i32 },
     /// The batch has the sequence of an earlier one, but is no retry of it.
     #[error(
@@ -61,10 +63,12 @@ pub enum ProducerError {
     #[error("the batch of producer {id} belongs to no ongoing transaction")]
     NotInTransaction { id: ProducerId },
     /// A producer in a transaction sends only transactional batches.
-    #[error("producer {id} is in a transaction, the batch is not")]
+    #[error("producer {id} has an ongoing transaction, but its batch is not transactional")]
     InTransaction { id: ProducerId },
     /// A newer coordinator has ended a transaction of this producer.
-    #[error("the marker for producer {id} has coordinator epoch {epoch}, but {current} is known")]
+    #[error(
+        "stale coordinator epoch: the transaction marker of producer {id} has coordinator epoch {epoch}, but the current one is {current}"
+    )]
     CoordinatorFenced { id: ProducerId, epoch: i32, current: i32 },
 }
 

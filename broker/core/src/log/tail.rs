@@ -39,9 +39,11 @@ impl Run {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TailError {
     /// Offsets are dense, and runs become durable in order.
-    #[error("a run of offsets {base_offset} to {last_offset} cannot follow offset {expected}")]
+    #[error(
+        "flushed offsets {base_offset} to {last_offset} are out of order: expected offset {expected} next"
+    )]
     OutOfOrder { base_offset: Offset, last_offset: Offset, expected: Offset },
-    #[error("offset {0} lies within a batch")]
+    #[error("cannot truncate at offset {0}: it lies within a batch")]
     WithinBatch(Offset),
 }
 

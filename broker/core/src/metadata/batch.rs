@@ -104,7 +104,10 @@ impl MetadataImage {
         let begun = begun.filter(|_| number > 0);
         let mut batches = begun.map_or(Vec::new(), |begun| begun.batches);
         if batches.len() != number {
-            let why = format!("part {number} of a decision comes after {} others", batches.len());
+            let why = format!(
+                "part {number} of a metadata change is out of order: expected part {}",
+                batches.len()
+            );
             return skip(base, None, Applied::Contradictory(why));
         }
         if !is_last {

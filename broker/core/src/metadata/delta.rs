@@ -257,7 +257,10 @@ impl<'a> MetadataDelta<'a> {
 impl MetadataDelta<'_> {
     fn set_cluster_id(&mut self, cluster_id: &str) -> Result<(), MetadataError> {
         if !self.next.cluster_id.is_empty() && *self.next.cluster_id != *cluster_id {
-            return inconsistent(format!("cluster id {cluster_id}, expected {}", self.next.cluster_id));
+            return inconsistent(format!(
+                "the record has cluster id {cluster_id}, expected {}",
+                self.next.cluster_id
+            ));
         }
         self.next.cluster_id = Arc::from(cluster_id);
         Ok(())
@@ -280,7 +283,10 @@ impl MetadataDelta<'_> {
 
     fn set_next_producer_id(&mut self, id: ProducerId) -> Result<(), MetadataError> {
         if id < self.next.next_producer_id {
-            return inconsistent(format!("producer id {id} after {}", self.next.next_producer_id));
+            return inconsistent(format!(
+                "the next producer id {id} is below the current one, {}",
+                self.next.next_producer_id
+            ));
         }
         self.next.next_producer_id = id;
         Ok(())
@@ -292,7 +298,9 @@ impl MetadataDelta<'_> {
     fn set_disk_generation(&mut self, disk_uuid: DiskUuid, generation: u32) -> Result<(), MetadataError> {
         let known = &self.next.disk_generations;
         if known.get(&disk_uuid) > Some(&generation) || known.values().any(|given| *given == generation) {
-            return inconsistent(format!("generation {generation} for disk {disk_uuid}"));
+            return inconsistent(format!(
+                "generation {generation} of disk {disk_uuid} is stale or already in use"
+            ));
         }
         Arc::make_mut(&mut self.next.disk_generations).insert(disk_uuid, generation);
         Ok(())
@@ -320,7 +328,7 @@ impl MetadataDelta<'_> {
             && before.broker_epoch >= *broker_epoch
         {
             return inconsistent(format!(
-                "broker {broker_id} epoch {broker_epoch} after {}",
+                "broker {broker_id} registers with epoch {broker_epoch}, but already has epoch {}",
                 before.broker_epoch
             ));
         }
@@ -508,7 +516,7 @@ impl MetadataDelta<'_> {
             let same_term = *leader_epoch == p.leader_epoch;
             if stale || (same_term && leader.is_some_and(|l| l != p.leader)) {
                 return inconsistent(format!(
-                    "{name}-{partition}: epochs {leader_epoch}/{partition_epoch} after {}/{}",
+                    "{name}-{partition}: a change with leader epoch {leader_epoch} and partition epoch {partition_epoch} cannot follow {} and {}",
                     p.leader_epoch, p.partition_epoch
                 ));
             }
@@ -578,7 +586,7 @@ impl MetadataDelta<'_> {
         match resource {
             ConfigResource::Topic(topic) => {
                 let Some(topic) = self.next.topic(topic) else {
-                    return inconsistent(format!("setting {name} of topic {topic}, which does not exist"));
+                    return inconsistent(format!("cannot set {name}: topic {topic} does not exist"));
                 };
                 self.topics_touched.insert(topic.id);
             }
@@ -671,7 +679,7 @@ impl MetadataDelta<'_> {
         topic: Option<&DeletedTopic>,
     ) -> Result<(), MetadataError> {
         if self.next.topic_by_id(topic_id).is_some() {
-            return inconsistent(format!("topic {topic_id} is not deleted"));
+            return inconsistent(format!("topic {topic_id} is recorded as deleted, but still exists"));
         }
         match topic {
             Some(topic) => self.next.tier.deleted_topics.insert_mut(topic_id, Arc::new(topic.clone())),

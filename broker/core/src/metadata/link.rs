@@ -183,7 +183,7 @@ impl LinkedTopic {
     pub fn refusal(&self) -> String {
         let link = &self.link;
         format!(
-            "The topic is a read-only copy of the link {link}. Change it on the source, or run `chronik link promote {link}`."
+            "The topic is a read-only copy made by the link {link}. Change it on the source, or run `chronik link promote {link}`."
         )
     }
 }

@@ -56,14 +56,16 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FollowError {
     /// Invariant 7. This only happens after data loss, or an unclean election that is not recorded.
-    #[error("the leader's log ends at offset {end}, but everything below {high_watermark} was committed")]
+    #[error(
+        "the leader lacks committed records: its log ends at offset {end}, but everything below {high_watermark} was committed"
+    )]
     LostRecords { end: Offset, high_watermark: Offset },
     /// The high watermark here is only a lower bound of what was committed.
     #[error(
         "after an unclean election, the leader lacks the offsets {end} to {last}, which may have been acknowledged"
     )]
     UncleanElection { end: Offset, last: Offset },
-    #[error("the state that the leader has sent cannot be read: {0}")]
+    #[error("cannot read the producer state and leader epochs that the leader has sent: {0}")]
     State(#[from] SnapshotError),
 }
 

@@ -114,16 +114,16 @@ pub struct Restart {
 /// Why a follower's log cannot be continued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RestartReason {
-    #[error("committed records may be missing in it")]
+    #[error("this replica may lack committed records")]
     Incomplete,
     /// The follower's records from `known_from` on are not the leader's.
-    #[error("the leader no longer knows the epoch of its last record")]
+    #[error("the leader no longer knows the leader epoch of this replica's last record")]
     Unproven { known_from: Offset },
-    #[error("the leader has deleted records that it lacks")]
+    #[error("the leader has deleted records that this replica lacks")]
     Deleted,
-    #[error("the leader has compacted away tombstones or transaction markers that it lacks")]
+    #[error("the leader has compacted away tombstones or transaction markers that this replica lacks")]
     Compacted,
-    #[error("it ends within a batch of the leader")]
+    #[error("this replica's log ends in the middle of one of the leader's batches")]
     WithinBatch,
 }
 

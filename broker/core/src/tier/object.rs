@@ -81,7 +81,9 @@ impl Footer {
         // Pages lead only to earlier objects, so that a search ends.
         let is_in_order = footer.earlier.0.iter().all(|entry| entry.object.end <= id.base);
         if (footer.extent.base, footer.extent.end) != (id.base, id.end) || id.base >= id.end || !is_in_order {
-            return Err(FormatError::Malformed("its footer is that of other offsets".to_string()));
+            return Err(FormatError::Malformed(
+                "the offsets in its footer do not match its name".to_string(),
+            ));
         }
         Ok(footer)
     }

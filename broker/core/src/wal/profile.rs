@@ -150,7 +150,7 @@ pub enum ProfileError {
     UnknownField(String),
     #[error("{field}={value:?}: {why}")]
     BadValue { field: &'static str, value: String, why: String },
-    #[error("WAL profile name {0:?}: letters, digits, '-' and '_' only, at most 64")]
+    #[error("invalid WAL profile name {0:?}: it must have 1 to 64 letters, digits, '-' and '_'")]
     BadName(String),
 }
 

@@ -34,7 +34,7 @@ pub enum BatchError {
     #[error("record {index} has {size} bytes, max.decompressed.message.bytes is {max}")]
     RecordTooLarge { index: i32, size: i32, max: i32 },
     /// More than one batch, or extra bytes. Kafka drops an incomplete batch at the end; we reject it.
-    #[error("{0} bytes follow the one record batch that a partition's produce data may hold")]
+    #[error("a produce request may have only one record batch per partition, but {0} more bytes follow it")]
     TrailingBytes(usize),
     /// Producers must send 0, since the broker assigns offsets.
     #[error("the base offset of a produced batch must be 0, not {0}")]
@@ -62,7 +62,7 @@ pub enum BatchError {
     #[error("a producer may not set the timestamp type LogAppendTime")]
     TimestampType,
     /// A record's timestamp is outside of `message.timestamp.before.max.ms` or `.after.max.ms`.
-    #[error("timestamp {timestamp_ms} is outside of {earliest_ms} to {latest_ms}")]
+    #[error("timestamp {timestamp_ms} is outside of the allowed range {earliest_ms} to {latest_ms}")]
     Timestamp { timestamp_ms: i64, earliest_ms: i64, latest_ms: i64 },
     /// A compacted topic accepts no records without a key.
     #[error("record {0} has no key, and the topic is compacted")]

@@ -18,9 +18,9 @@ const SIZE_LEN: usize = 4;
 /// An invalid frame size. The connection cannot be used after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("a frame of negative size {size}")]
+    #[error("invalid frame size {size}: it is negative")]
     Negative { size: i32 },
-    #[error("a frame of {size} bytes is over socket.request.max.bytes ({max})")]
+    #[error("a request of {size} bytes is larger than socket.request.max.bytes ({max})")]
     TooLarge { size: usize, max: usize },
 }
 

@@ -78,7 +78,7 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         kind: ConfigKind::String,
         check: Check::TopicName,
         default: GroupDefault::Value(""),
-        doc: "The topic for records that this share group has rejected or got too often. Empty: none.",
+        doc: "The dead-letter topic for records that this share group has rejected, or that have reached the delivery count limit. Empty for none.",
     },
     GroupSetting {
         name: "share.assignment.interval.ms",
@@ -107,7 +107,7 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
             min: "group.share.min.delivery.count.limit",
             max: "group.share.max.delivery.count.limit",
         },
-        doc: "How often this share group gets a record before it is archived.",
+        doc: "How many times a record is delivered to this share group before it is archived.",
     },
     GroupSetting {
         name: "share.heartbeat.interval.ms",
@@ -136,7 +136,7 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
             min: "group.share.min.partition.max.record.locks",
             max: "group.share.max.partition.max.record.locks",
         },
-        doc: "How many offsets of a partition this share group may have in flight, from the oldest one that is not done.",
+        doc: "How many offsets of a partition this share group may have in flight, counted from the oldest unfinished record.",
     },
     GroupSetting {
         name: "share.record.lock.duration.ms",

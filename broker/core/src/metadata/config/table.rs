@@ -549,7 +549,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 120] = [
         default: "true",
         update: Update::ReadOnly,
         check: Check::Bool,
-        doc: "Whether partitions go back to their first replica by themselves, when it is in sync.",
+        doc: "Whether leadership returns automatically to the preferred leader of a partition when that replica is in sync.",
     },
     BrokerSetting {
         name: "chronik.compaction.replica.wait.ms",
@@ -557,7 +557,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 120] = [
         default: "86400000",
         update: Update::Dynamic,
         check: Check::Number { min: 0, max: i64::MAX },
-        doc: "How much longer than delete.retention.ms compaction keeps tombstones and transaction markers that a replica has not received, in milliseconds. A replica that has missed one is copied anew.",
+        doc: "How much longer than delete.retention.ms compaction keeps tombstones and transaction markers that a replica has not received, in milliseconds. A replica that has missed one is resynchronized from its leader.",
     },
     BrokerSetting {
         name: "chronik.metrics.lag.series.max",
@@ -581,7 +581,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 120] = [
         default: "104857600",
         update: Update::Dynamic,
         check: POSITIVE_LONG,
-        doc: "How fast a broker copies the replicas that reassignments add to it, unless follower.replication.throttled.rate applies to them.",
+        doc: "The maximum rate at which a broker fetches the replicas that reassignments add to it, in bytes per second, unless follower.replication.throttled.rate applies to them.",
     },
     BrokerSetting {
         name: "chronik.scrub.bytes.per.second",
@@ -869,7 +869,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 120] = [
         default: "5",
         update: Update::ReadOnly,
         check: Check::Number { min: 2, max: 10 },
-        doc: "How often a share group gets a record before it is archived. A group can override it with share.delivery.count.limit.",
+        doc: "How many times a record is delivered to a share group before it is archived. A group can override it with share.delivery.count.limit.",
     },
     BrokerSetting {
         name: "group.share.heartbeat.interval.ms",
@@ -997,7 +997,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 120] = [
         default: "2000",
         update: Update::ReadOnly,
         check: Check::Number { min: 100, max: 10_000 },
-        doc: "How many offsets of a partition a share group may have in flight, from the oldest one that is not done. A group can override it with share.partition.max.record.locks.",
+        doc: "How many offsets of a partition a share group may have in flight, counted from the oldest unfinished record. A group can override it with share.partition.max.record.locks.",
     },
     BrokerSetting {
         name: "group.share.record.lock.duration.ms",

@@ -212,6 +212,6 @@ pub fn check_exists(image: &MetadataImage, setting: &str, value: &str) -> Result
     Err(ConfigError::BadValue {
         name: setting.to_string(),
         value: value.to_string(),
-        why: format!("no such WAL profile; defined are {}", known.join(", ")),
+        why: format!("no such WAL profile; the defined profiles are {}", known.join(", ")),
     })
 }

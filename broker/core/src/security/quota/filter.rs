@@ -53,7 +53,9 @@ impl Filter {
             }
         }
         if let [true, _, true] | [_, true, true] = required {
-            return Err(invalid("Ask for addresses separately from users and client ids.".into()));
+            return Err(invalid(
+                "A filter cannot combine ip with user or client-id. Use separate requests.".into(),
+            ));
         }
         Ok(Filter { required, named: Entity::from_wire(named).map_err(invalid)?, strict })
     }

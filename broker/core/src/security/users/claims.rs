@@ -24,7 +24,10 @@ impl Expected {
         let user = user.ok_or_else(|| format!("the token has no claim {:?}", self.user_claim))?;
         let refuse = |why: &str| Err(format!("the token of {user:?} {why}"));
         if claims["iss"] != self.issuer {
-            return refuse(&format!("is of the issuer {} (sasl.oauthbearer.expected.issuer)", claims["iss"]));
+            return refuse(&format!(
+                "has the unexpected issuer {} (sasl.oauthbearer.expected.issuer)",
+                claims["iss"]
+            ));
         }
         let is_expected = |audience: &Value| self.audiences.iter().any(|expected| audience == expected);
         let is_for_us = match &claims["aud"] {

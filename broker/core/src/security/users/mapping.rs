@@ -18,7 +18,7 @@ impl MappingRules {
     /// # Errors
     /// What is wrong, for users.
     pub fn parse(text: &str) -> Result<MappingRules, String> {
-        const FORM: &str = "must be a list of DEFAULT and RULE:pattern/replacement/, which L or U may follow";
+        const FORM: &str = "must be a list of DEFAULT and RULE:pattern/replacement/, optionally followed by L (lower case) or U (upper case)";
         let (mut rules, mut rest) = (Vec::new(), text.trim());
         while !rest.is_empty() {
             let mut parts = None;

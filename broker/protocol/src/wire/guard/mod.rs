@@ -77,11 +77,11 @@ pub enum GuardError {
 /// What is wrong with a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
-    #[error("needs {needs} bytes of {left}")]
+    #[error("needs {needs} bytes, but only {left} are left")]
     Truncated { needs: usize, left: usize },
     #[error("negative length {0}")]
     NegativeLength(i32),
-    #[error("null, but may not be")]
+    #[error("null, but the field is not nullable")]
     Null,
     #[error("not UTF-8")]
     NotUtf8,
@@ -139,7 +139,10 @@ mod tests {
     #[test]
     fn the_count_that_would_abort_the_process() {
         let refused = metadata_v0(&[0x7f, 0xff, 0xff, 0xff]).unwrap_err();
-        assert_eq!(refused.to_string(), "Metadata.Topics at byte 0: needs 2147483647 bytes of 0");
+        assert_eq!(
+            refused.to_string(),
+            "Metadata.Topics at byte 0: needs 2147483647 bytes, but only 0 are left"
+        );
     }
 
     #[test]
