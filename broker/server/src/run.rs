@@ -265,7 +265,7 @@ async fn serve(
     tracing::info!("stopping");
     health.fail("the broker is stopping");
     let limit = Duration::from_millis(broker.config.shutdown_timeout_ms);
-    // In a cluster, this needs the leaders that are about to change. A single broker waits until its clients are gone.
+    // In a cluster, the tier is flushed while this broker still leads. A single broker flushes it after its clients are gone.
     let (is_alone, flush_limit) = (broker.metadata.image().brokers().len() == 1, FLUSH_LIMIT.min(limit / 3));
     if let Some(tier) = broker.tier.as_ref().filter(|_| !is_alone) {
         tier.flush(flush_limit).await;
@@ -312,7 +312,7 @@ async fn serve(
     Ok(())
 }
 
-/// Waits until a cluster that is being restored has all its topics. Clients could create them before.
+/// Waits until a cluster that is being restored has all its topics. If clients were accepted earlier, they could create them.
 async fn until_restored(broker: &Broker, health: &Health) {
     let mut last = None;
     while let Some(progress) = broker.tier.as_ref().and_then(|tier| tier.restore_progress()) {

@@ -56,11 +56,11 @@ const CLASSES: [&str; 8] = [
 ];
 const SUPPORTED: &str = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER";
 
-/// By the names of the listeners.
+/// The authentication of each listener, by its name.
 #[derive(Clone, Debug, Default)]
 pub struct Authentication {
     pub sasl: BTreeMap<String, Arc<Sasl>>,
-    /// For the protocol SSL.
+    /// The rules that map certificates to users, for listeners with the protocol SSL.
     pub certificates: BTreeMap<String, MappingRules>,
 }
 
@@ -96,7 +96,7 @@ pub(super) fn load(config: &mut Config, values: &mut Values, errors: &mut Vec<Co
 struct Keys<'a> {
     all: &'a BTreeMap<String, String>,
     unused: BTreeSet<&'a String>,
-    /// The last one with which a key is set counts.
+    /// The prefixes under which keys are looked up. The last one under which a key is set wins.
     prefixes: Vec<String>,
     warnings: Vec<String>,
 }

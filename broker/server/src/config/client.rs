@@ -1,4 +1,5 @@
-//! A client's properties, as Kafka's tools take them with `--command-config`, and as links have them for their source. Only those for the connection have an effect.
+//! A client's properties, as Kafka's tools take them with `--command-config`, and cluster links for their source. Only the keys
+//! for the connection have an effect.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -62,7 +63,7 @@ impl ClientConfig {
     }
 }
 
-/// With the keys of Java's clients, or those of librdkafka.
+/// Reads the SASL credentials, from the keys of Java's clients or from those of librdkafka.
 fn login(all: &BTreeMap<String, String>) -> Result<Credentials, String> {
     let options = all.get("sasl.jaas.config").map(|text| jaas::options(text)).transpose();
     let options = options.map_err(|why| format!("sasl.jaas.config {why}"))?.unwrap_or_default();

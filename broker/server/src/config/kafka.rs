@@ -3,7 +3,7 @@
 
 use super::keys::find;
 
-/// What becomes of a key.
+/// How Chronik treats a key of Kafka.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Meaning {
     /// It sets this key, to a value that is made from the given one.
@@ -11,8 +11,8 @@ pub(super) enum Meaning {
     /// It is accepted with any value: it concerns something that Chronik does by itself, or that a single broker does not
     /// have.
     NoEffect,
-    /// It is accepted only with one of these values, or without a value, because they ask for nothing. Otherwise the text
-    /// says what to do.
+    /// It asks for a feature that Chronik lacks, and is accepted only if it is empty or has a `harmless` value. Otherwise
+    /// `instead` says what to do.
     Unsupported { harmless: &'static [&'static str], instead: &'static str },
 }
 
@@ -342,7 +342,7 @@ fn one_directory(value: &str) -> Result<String, String> {
     }
 }
 
-/// Kafka creates a directory in it, too.
+/// Uses a subdirectory of `metadata.log.dir`, as Kafka does.
 fn metadata_directory(value: &str) -> Result<String, String> {
     Ok(if value.trim().is_empty() {
         String::new()

@@ -24,7 +24,7 @@ const BUFFER_BYTES_MIN: u64 = 1 << 20;
 /// A start after a crash replays about as much as the cache holds.
 const BUFFER_BYTES_MAX: u64 = 2 << 30;
 const WAL_SIZE: &str = "chronik.wal.size.bytes";
-/// The segment writer waits with copying for at most a quarter of the write-ahead log.
+/// The segment writer delays writing to segments for at most a quarter of the write-ahead log.
 const WAL_PER_CACHE: u64 = 4;
 /// Unless it is set, the write-ahead log grows to at most this part of its file system.
 const WAL_DISK_PART: u64 = 32;
@@ -43,7 +43,7 @@ pub(super) fn limit(root: &Path) -> Option<u64> {
     let info = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
     let total_kib: Option<u64> =
         info.strip_prefix("MemTotal:").and_then(|rest| rest.split_whitespace().next()?.parse().ok());
-    // Version 1 has a huge number instead of none.
+    // Without a limit, cgroup v1 reports a huge number.
     (limit >> 10 < total_kib.unwrap_or(1 << 50)).then_some(limit)
 }
 

@@ -231,7 +231,7 @@ pub struct ProcessContext {
     pub is_root: bool,
     /// The name that clients may know the machine by.
     pub host_name: Option<String>,
-    /// That of its container, in bytes.
+    /// The memory limit of the container, in bytes.
     pub memory_limit: Option<u64>,
     /// The size of a directory's file system, in bytes.
     pub disk_bytes: Option<fn(&Path) -> Option<u64>>,
@@ -561,7 +561,7 @@ impl Config {
         self.wal_profiles =
             profile::built_in().into_iter().map(|(name, (p, _))| (name.to_string(), p)).collect();
         for (key, (value, _)) in &values.set {
-            // Kafka would replace it. A text would be accepted as it is.
+            // Kafka would replace the placeholder. Here, a key that takes any text would accept it literally.
             if has_placeholder(value) {
                 reject(key, "write the value itself: config.providers have no effect".to_string());
             }

@@ -14,7 +14,7 @@ use crate::time;
 const RESTORE_AT: &str = "chronik.restore.at";
 const RESTORE_CHOICE: &str = "chronik.restore.choice";
 const SYSTEM_ENABLE: &str = "remote.log.storage.system.enable";
-/// Their values may have a password in them if they are wrong.
+/// The keys with URLs. An invalid value may contain a password, so errors hide it.
 const URLS: [&str; 2] = [URL, "chronik.tier.endpoint"];
 
 fn parsed<T>(value: &str, parse: fn(&str) -> Option<T>, rule: &str) -> Result<Option<T>, String> {

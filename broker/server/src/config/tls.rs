@@ -26,7 +26,7 @@ pub struct TlsPorts {
 }
 
 impl TlsPorts {
-    /// Those that are not for Kafka's clients, with their names. They are needed before the metadata is known, so their
+    /// The ports that are not for Kafka's clients, with their names. They are needed before the metadata is known, so their
     /// keys cannot be altered.
     pub fn fixed(&self) -> impl Iterator<Item = (&str, &Arc<Tls>)> {
         let peer = self.peer.iter().map(|peer| (PEER_LISTENER, &peer.tls));

@@ -7,7 +7,7 @@ use chronik_core::wal::profile;
 use super::kafka::{self, Meaning};
 use super::{Config, ConfigError, Key, Source, authentication, find, keys, tls};
 
-/// What was set so far.
+/// The values that the sources have set so far.
 #[derive(Default)]
 pub(super) struct Values {
     /// By the main name of the key.
@@ -18,7 +18,7 @@ pub(super) struct Values {
     pub without_effect: BTreeMap<String, String>,
     /// The `ssl.*` keys, also those of one listener.
     pub tls: BTreeMap<String, String>,
-    /// The same for SASL, and for the users of certificates.
+    /// The keys for SASL and for the users of certificates, also those of one listener.
     pub authentication: BTreeMap<String, String>,
 }
 

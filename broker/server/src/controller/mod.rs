@@ -1,7 +1,7 @@
-//! Heartbeats between brokers, and what follows from them.
+//! Heartbeats of brokers, and the active controller's reactions to them.
 //!
-//! Every broker sends heartbeats to the active controller. That one knows by them who is there ([`Sessions`]), asks those that
-//! are silent, and writes to the metadata what follows: who is fenced, who no longer is, and who leads.
+//! Every broker sends heartbeats to the active controller. The controller tracks which brokers are alive ([`Sessions`]), probes
+//! the silent ones, and writes the consequences to the metadata: fencing, unfencing and new leaders.
 
 mod lease;
 mod probes;
@@ -51,9 +51,9 @@ const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// How long a stopping broker waits until it is fenced.
 const LEAVE_LIMIT: Duration = Duration::from_secs(1);
 
-/// What the active controller knows of the brokers.
+/// The sessions of the brokers, during one term as the active controller.
 struct Term {
-    /// Of the quorum.
+    /// The Raft term.
     number: u64,
     used_ms: i64,
     sessions: Sessions,
@@ -65,9 +65,9 @@ pub struct Controller {
     metadata: Arc<MetadataStore>,
     session_timeout_ms: i64,
     sessions: Mutex<Option<Term>>,
-    /// Something may have to be decided.
+    /// Wakes the task that writes broker changes.
     due: Arc<Notify>,
-    /// What this broker tells others of itself; `None` until it has registered.
+    /// The epoch and the phase that this broker's heartbeats report; `None` until it has registered.
     state: watch::Sender<Option<(BrokerEpoch, Phase)>>,
     /// The last answer of the active controller.
     answer: watch::Sender<Option<HeartbeatAnswer>>,
@@ -138,7 +138,7 @@ impl Controller {
         self.state.send_replace(Some((epoch, Phase::Serving)));
     }
 
-    /// Has others lead this broker's partitions while its disk is full.
+    /// Reports in heartbeats when `is_full` holds, so that leadership is transferred to other brokers while the disk is full.
     pub fn watch_space(&self, is_full: impl Fn() -> bool + Send + Sync + 'static) {
         let _ = self.is_full.set(Box::new(is_full));
     }
@@ -153,7 +153,7 @@ impl Controller {
         self.answer.borrow().is_some_and(|answer| answer.is_outdated)
     }
 
-    /// What keeps this broker from following. Its own metadata may be too old to say so.
+    /// Why this broker cannot replicate, by its own observation. Its metadata may be too old to show that.
     pub fn own_impairment(&self) -> Option<Impairment> {
         let is_stalled = self.disk.borrow().is_stalled();
         is_stalled.then_some(Impairment::Stalled).or(self.is_outdated().then_some(Impairment::Outdated))
@@ -172,8 +172,8 @@ impl Controller {
         }
     }
 
-    /// Has others lead this broker's partitions where they can, for at most `limit`. Without such partitions, nobody is asked:
-    /// the whole cluster may be stopping.
+    /// Transfers the leadership of this broker's partitions, and waits at most `limit` for that. If no partition has another
+    /// in-sync replica, it does not wait: the whole cluster may be stopping.
     pub async fn hand_over(&self, limit: Duration) {
         let image = self.metadata.image();
         let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
@@ -227,7 +227,7 @@ impl Controller {
             false => self.metadata.peers()?.reached_ms(id),
         };
         let mut term = self.sessions();
-        // After a pause of this process, nobody was silent but itself.
+        // After a pause of this process, the sessions begin again: the other brokers only seem to have been silent.
         let lasts = |term: &Term| now_ms - term.used_ms < self.session_timeout_ms / 2;
         if term.as_ref().filter(|term| lasts(term)).map(|term| term.number) != leading {
             let sessions = || Sessions::new(self.session_timeout_ms, now_ms);
@@ -239,7 +239,7 @@ impl Controller {
         Some(act(&mut term.sessions))
     }
 
-    /// Takes the heartbeat of a broker.
+    /// Handles the heartbeat of a broker.
     ///
     /// # Errors
     /// NOT_CONTROLLER, or the reason why the broker has no session.
@@ -257,7 +257,7 @@ impl Controller {
         Ok(answer)
     }
 
-    /// A broker of which it has to be known whether it is there, before this one registers again: see [`Sessions::in_doubt`].
+    /// A broker that must be known to be up or down before `restarted` may register again: see [`Sessions::in_doubt`].
     pub fn in_doubt(&self, restarted: BrokerId) -> Option<BrokerId> {
         let image = self.metadata.image();
         self.with_sessions(|sessions| sessions.in_doubt(&image, restarted, steady_ms())).flatten()
@@ -268,11 +268,11 @@ impl Controller {
         self.with_sessions(|sessions| sessions.feature_level(image, id)).flatten()
     }
 
-    /// Asks brokers whose heartbeats are missing whether they are there. After the death of a process, its port refuses
+    /// Checks whether brokers whose heartbeats are missing still run. After the death of a process, its port refuses
     /// connections at once.
     async fn probe_silent_brokers(&self, peers: &Arc<Peers>) {
         if !self.has_others() {
-            // It does not send heartbeats to itself, either.
+            // A single broker sends no heartbeats, so it would seem silent.
             return;
         }
         let image = self.metadata.image();
@@ -423,8 +423,8 @@ async fn probe_silent_brokers(controller: Weak<Controller>, peers: Arc<Peers>) {
     }
 }
 
-/// Runs until the controller is dropped. Becoming the active controller is no change of the metadata, so it looks for that as
-/// often as heartbeats come.
+/// Runs until the controller is dropped. Becoming the active controller does not change the metadata, so this also
+/// checks once in each heartbeat interval.
 async fn write_broker_changes(controller: Weak<Controller>) {
     loop {
         let due = {

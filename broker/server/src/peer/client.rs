@@ -27,7 +27,7 @@ const HEAD_START: Duration = Duration::from_millis(100);
 /// The time after a failed attempt until the next one; doubled after each further failure.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// A connection on which a request timed out is given up if nothing has arrived for this long.
+/// A connection on which a request timed out is closed if nothing has arrived for this long.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 /// Requests that may wait to be sent.
 const QUEUE: usize = 64;
@@ -42,7 +42,7 @@ pub struct PeerClient {
 #[derive(Default)]
 struct State {
     open: Option<Arc<Connection>>,
-    /// The last attempts since there was a connection: their number, the last error, and when to try again.
+    /// The failed attempts since the last connection: their number, the last error, and when to try again.
     failed: Option<(u32, PeerError, Instant)>,
     /// The broker's process as it was known at the last attempt. A new one is tried without a pause.
     tried: Uuid,
@@ -94,7 +94,7 @@ impl PeerClient {
                 tokio::select! {
                     biased;
                     opened = open_any(&peers, to, channel) => break opened,
-                    // It may be somewhere else now.
+                    // The broker has restarted, and may have another address now.
                     Ok(()) = process.changed() => {}
                 }
             };
@@ -173,7 +173,7 @@ struct Connection {
 #[derive(Default)]
 struct Waiting {
     answers: HashMap<u64, oneshot::Sender<Result<PeerResponse, String>>>,
-    /// When the oldest request was sent to which nothing has arrived since.
+    /// Since when requests have been waiting without any answer arriving.
     silent_since: Option<Instant>,
     /// Why the connection has ended.
     closed: Option<String>,
@@ -268,7 +268,7 @@ impl Connection {
     }
 }
 
-/// Forgets a request that was answered or given up. If it was given up after a long silence, the other side may be gone
+/// Removes a request from the waiting ones when it was answered or abandoned. If it was abandoned after a long silence, the other side may be gone
 /// without having closed the connection.
 struct PendingRequest<'a> {
     connection: &'a Connection,

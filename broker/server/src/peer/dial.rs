@@ -20,7 +20,7 @@ type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, String>>>;
 pub struct Dialer {
     /// Its threads for blocking work look up the names.
     runtime: Handle,
-    /// Those whose result nobody has got yet. If one takes longer than its caller waits, the next caller gets it.
+    /// The lookups whose result nobody has received yet. If one takes longer than its caller waits, the next caller gets it.
     lookups: Mutex<HashMap<String, Lookup>>,
 }
 

@@ -15,7 +15,7 @@ use super::stream::{self, Reader, Writer};
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// The largest message before the other side has introduced itself.
 pub const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
-/// How long a connection may stand still in the middle of a message.
+/// How long a connection may stall in the middle of a message.
 const STALL_LIMIT: Duration = Duration::from_secs(30);
 
 /// Enough for the JSON of most messages.
@@ -42,15 +42,15 @@ pub enum DecodeError {
 
 /// What can be sent on a connection.
 pub trait Message: Serialize + DeserializeOwned {
-    /// Bytes that are too many for JSON.
+    /// Bulk bytes, which are sent after the JSON instead of in it.
     fn attached(&self) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// The message has arrived with these bytes.
+    /// Takes the bytes that have arrived after the JSON.
     ///
     /// # Errors
-    /// When it should have others.
+    /// When the message does not announce these bytes.
     fn attach(&mut self, bytes: Bytes) -> Result<(), DecodeError> {
         if bytes.is_empty() { Ok(()) } else { Err(DecodeError::UnexpectedBytes(bytes.len())) }
     }
@@ -115,7 +115,7 @@ impl Messages {
         Ok((Messages { read, ..self }, write))
     }
 
-    /// To be called after the handshake.
+    /// Raises the size limit of messages. To be called after the handshake.
     pub fn accept_large(&mut self) {
         self.splitter = FrameSplitter::new(MESSAGE_BYTES_MAX);
     }

@@ -33,9 +33,9 @@ pub enum Purpose {
     Replication,
     /// Records for followers that are behind.
     CatchUp,
-    /// What clients have asked for, and other brokers have to do.
+    /// Work that other brokers do for requests of clients.
     Clients,
-    /// A single request, to an address of which only the handshake tells who is there.
+    /// A single request to an address, where only the handshake tells which broker answers.
     Single,
     /// Everything else.
     Control,
@@ -80,7 +80,7 @@ impl Purpose {
         }
     }
 
-    /// Whether it follows the load of the clients.
+    /// Whether its traffic grows with the load of the clients.
     pub fn is_bulk(self) -> bool {
         matches!(self, Purpose::Replication | Purpose::CatchUp | Purpose::Clients)
     }
@@ -149,7 +149,7 @@ enum Reply {
     Welcome {
         version: u16,
         from: Introduction,
-        /// The time there, in milliseconds since 1970.
+        /// The sender's clock, in milliseconds since 1970.
         #[serde(default)]
         clock_ms: Option<i64>,
     },
@@ -195,7 +195,7 @@ pub fn reason_to_refuse(me: &Introduction, other: &Introduction) -> Option<(Stri
     })
 }
 
-/// What is wrong with the clocks of two brokers: `theirs` was read just before `mine`.
+/// A warning if the clocks of two brokers differ. `theirs_ms` was read just before `mine_ms`.
 fn clock_error(other: &Introduction, theirs_ms: i64, mine_ms: i64) -> Option<String> {
     let error_ms = theirs_ms.saturating_sub(mine_ms);
     let minutes = error_ms.saturating_abs().saturating_add(MINUTE_MS / 2) / MINUTE_MS;
@@ -254,7 +254,7 @@ pub async fn connect(
             let wrong = to.filter(|to| *to != from.broker_id);
             let wrong =
                 wrong.map(|to| (format!("broker {to} was expected there, but it is {from}"), Reason::Other));
-            // It is the other one that is excluded then.
+            // Such a reason excludes the other broker, so it must not be taken as one against this broker.
             let admitted = || peers.services.reason_to_refuse(&from).map(|(why, _)| (why, Reason::Other));
             if let Some((why, reason)) = wrong.or_else(|| reason_to_refuse(&me, &from)).or_else(admitted) {
                 return Err(refused(why, reason));
@@ -270,8 +270,8 @@ pub async fn connect(
     }
 }
 
-/// Answers the introduction of another broker. Returns who it is, and what it wants; `None` if it has closed the connection
-/// without a word: it only wanted to know whether this broker is there.
+/// Answers the introduction of another broker. Returns who it is, and its channel; `None` if it has closed the connection
+/// without sending anything, because it only checked whether this broker runs.
 ///
 /// # Errors
 /// The reason why it was refused, which it has been told.

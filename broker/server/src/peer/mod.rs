@@ -80,11 +80,11 @@ pub enum PeerError {
 /// Where a broker may be reached. An address that is wrong does no harm, since the handshake tells who answers.
 #[derive(Clone, Debug, Default)]
 struct Addresses {
-    /// What it said itself when it last connected; tried first.
+    /// The address that the broker gave in its last handshake; tried first.
     met: Option<String>,
-    /// According to the metadata.
+    /// The address in the metadata.
     registered: Option<String>,
-    /// Where it was at its last connection, if `met` is a name. For a while after a broker has moved, as a pod does with each
+    /// The IP address of its last connection, if `met` is a name. For a while after a broker has moved, as a pod does with each
     /// restart, its name leads nowhere or to somebody else.
     seen: Option<SocketAddr>,
     /// [`Introduction::process`] at its last connection.
@@ -95,7 +95,7 @@ struct Addresses {
 struct Route {
     /// What the broker advertises.
     address: String,
-    /// What is connected to: the same, or where it was seen.
+    /// The address to connect to: the advertised one, or the IP address of the last connection.
     target: String,
 }
 
@@ -107,7 +107,7 @@ pub struct Peers {
     dialer: Dialer,
     addresses: Mutex<HashMap<BrokerId, Addresses>>,
     clients: Mutex<HashMap<(BrokerId, Channel), Arc<PeerClient>>>,
-    /// Brokers to which no connection could be opened at last, and why.
+    /// Brokers to which the last attempt to connect has failed, and why.
     lost: Mutex<BTreeMap<BrokerId, PeerError>>,
     /// When the last request of each broker has arrived on the control thread, by [`chronik_storage::clock::steady_ms`].
     reached: Mutex<HashMap<BrokerId, i64>>,
@@ -115,7 +115,7 @@ pub struct Peers {
     departures: watch::Sender<()>,
     /// Why the other brokers will never accept this one again.
     excluded: watch::Sender<Option<String>>,
-    /// The claim of this broker that another one has found to be that of an old disk, and its words.
+    /// The claim of this broker that another one has found to be that of an old disk, and the reason that it gave.
     restored: watch::Sender<Option<(DiskClaim, String)>>,
     services: Services,
     metrics: PeerMetrics,
@@ -140,7 +140,7 @@ impl fmt::Debug for Peers {
 impl Peers {
     /// To be called by a worker. `control` is [the control thread](crate::control).
     pub fn new(me: Introduction, control: Handle, metrics: PeerMetrics, tls: Option<PeerTls>) -> Arc<Peers> {
-        // From the start, so that the first messages are part of every rate.
+        // Creates all counters now, so that the first messages are part of every rate.
         Purpose::ALL.iter().for_each(|purpose| drop(metrics.sent(purpose.name())));
         Arc::new(Peers {
             me: ArcSwap::from_pointee(me),
@@ -166,12 +166,12 @@ impl Peers {
         })
     }
 
-    /// What this broker says of itself.
+    /// This broker's introduction in handshakes.
     pub fn me(&self) -> Arc<Introduction> {
         self.me.load_full()
     }
 
-    /// Changes what this broker says of itself. Open connections are not affected.
+    /// Changes this broker's introduction. Open connections are not affected.
     pub fn introduce(&self, change: impl Fn(&mut Introduction)) {
         self.me.rcu(|me| {
             let mut me = Introduction::clone(me);
@@ -180,7 +180,7 @@ impl Peers {
         });
     }
 
-    /// What this broker answers to others.
+    /// The parts of this broker that answer requests of other brokers.
     pub fn services(&self) -> &Services {
         &self.services
     }
@@ -218,7 +218,7 @@ impl Peers {
         lock(&self.addresses).entry(id).or_default().process.subscribe()
     }
 
-    /// No connection to a broker could be opened. Logged once until there is one again, and when it gives a reason.
+    /// Records that no connection to a broker could be opened. Logs the first failure, and each new reason for a refusal.
     fn record_unreachable(&self, id: BrokerId, why: &PeerError) {
         let before = lock(&self.lost).insert(id, why.clone());
         let is_reason = matches!(why, PeerError::Refused { .. });
@@ -322,7 +322,7 @@ impl Peers {
         met.into_iter().chain(registered).collect()
     }
 
-    /// Its addresses, and then where it was seen, which may be a proxy or on another network than the intended one.
+    /// The broker's addresses, and then the IP address of its last connection, which may be a proxy or on another network than the intended one.
     fn routes_to(&self, id: BrokerId) -> Vec<Route> {
         let seen = lock(&self.addresses).get(&id).and_then(|known| known.met.clone().zip(known.seen));
         let seen = seen.map(|(address, seen)| Route { address, target: seen.to_string() });

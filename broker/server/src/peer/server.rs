@@ -51,8 +51,8 @@ impl Message for Answer {
     }
 }
 
-/// The open connections, and their numbers in the order in which they were accepted. A broker that connects again has given
-/// up its last connection, which may not have noticed.
+/// The open connections, and their numbers in the order in which they were accepted. A broker that connects again has
+/// abandoned its last connection, which may still look open here.
 type Open = HashMap<(BrokerId, DiskUuid, Channel), (u64, AbortHandle)>;
 
 static FAILURES: LineLimit = LineLimit::new();
@@ -101,19 +101,19 @@ async fn connection(
         peers.record_handshake(&caller, SocketAddr::new(from.ip().to_canonical(), port));
     }
     let key = (caller.broker_id, caller.disk_uuid, channel);
-    // Additional fetchers must not leave the quorum without a place.
+    // Additional fetchers must not take the connection slots that the quorum needs.
     if channel.fetcher == 0 {
         place.keep();
     }
     messages.accept_large();
     let runtime = peers.runtime(purpose).clone();
-    // It ends with this task, and this task with it.
+    // The serving task is aborted when this task ends, and this task ends when it does.
     let mut serving = JoinSet::new();
     let start = || {
         (number, serving.spawn_on(serve_requests(peers, messages, write, from, caller, purpose), &runtime))
     };
     match super::lock(open).entry(key) {
-        // After a pause of this process, given up connections may still be waiting.
+        // After a pause of this process, abandoned connections may still be waiting to be accepted.
         Entry::Occupied(newer) if newer.get().0 > number => return Ok(()),
         Entry::Occupied(mut last) => {
             last.get().1.abort();

@@ -38,7 +38,7 @@ impl ServiceError {
     }
 }
 
-/// One [`Part`].
+/// Answers the requests for one [`Part`].
 pub trait Service: Send + Sync {
     fn serve(
         self: Arc<Self>,

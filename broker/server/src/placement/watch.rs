@@ -57,7 +57,7 @@ fn read_file(dir: &Path, file: &'static str) -> Result<String, NotPlaced> {
     }
 }
 
-/// What `dir` has in place of `chronik.expected.brokers`, if anything.
+/// The number in the file `expected-brokers`, which overrides `chronik.expected.brokers`.
 ///
 /// # Errors
 /// When the file cannot be read, or has no such number.

@@ -50,7 +50,7 @@ pub enum DiskWalError {
     Kind(EntryKind),
 }
 
-/// See the module's documentation.
+/// The [`MetaWal`] of a broker, in its metadata directory.
 pub struct DiskWal {
     wal: Wal,
     dir: PathBuf,

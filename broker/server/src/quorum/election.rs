@@ -2,7 +2,7 @@
 //!
 //! openraft draws its timeout once per process, so that two voters could tie for ever, and it deposes a leader that all
 //! others hear. Therefore its own elections are off, and this module asks for one when the leader has been silent for a time
-//! that is drawn anew each time, or as soon as its process has ended, and a majority of the voters agrees.
+//! that is drawn again each time, or as soon as its process has ended, and a majority of the voters agrees.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,13 +28,13 @@ pub const HEARTBEAT_MS: u64 = 400;
 pub const LEASE_MS: u64 = 1_200;
 
 const LEASE: Duration = Duration::from_millis(LEASE_MS);
-/// The most that a voter waits beyond the lease.
+/// The longest random time that a voter waits beyond the lease.
 const SPREAD: Duration = Duration::from_millis(400);
-/// The shortest time that an election may take until the next one. It doubles, since votes have to be written to disks.
+/// The first timeout of an election, after which the next one begins. It doubles, since votes have to be written to disks.
 const ROUND: Duration = Duration::from_millis(200);
 /// How long other voters have to answer whether they hear the leader.
 const ANSWER_LIMIT: Duration = Duration::from_millis(HEARTBEAT_MS);
-/// When to look whether a leader that has closed its connections has ended. Its port may be closed a little later.
+/// The pauses before each check whether a leader that has closed its connections has exited. Its port may be closed a little later.
 const EXIT_CHECK_DELAYS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(30), Duration::from_millis(100)];
 
@@ -49,7 +49,7 @@ fn up_to(most: Duration) -> Duration {
 struct LeaderView {
     /// `None` while there is an election.
     leader: Option<NodeId>,
-    /// The time since the leader's last message, or since this voter has voted; `None` if neither was since its start.
+    /// The time since the leader's last message, or since this voter has voted; `None` if neither has happened since its start.
     silence: Option<Duration>,
 }
 
@@ -65,7 +65,7 @@ impl LeaderView {
         view.await
     }
 
-    /// Whether the leader must not be deposed yet, unless it has ended.
+    /// Whether the leader must not be deposed yet, unless its process has exited.
     fn has_lease(&self) -> bool {
         self.leader.is_some() && self.silence.is_some_and(|silence| silence <= LEASE)
     }
@@ -140,23 +140,23 @@ pub async fn run(
             round = if leader.is_some() { ROUND } else { (round * 2).min(LEASE) } + up_to(ROUND);
             election_timeout = LEASE + up_to(SPREAD);
         }
-        // Not exactly when others ask, either.
+        // A random pause, so that the voters do not all ask again at the same time.
         sleep(ROUND / 2 + up_to(ROUND)).await;
     }
 }
 
-/// Whether this voter has to depose a leader that is no voter any more, which openraft would let go on.
+/// Whether this voter has to depose a leader that is no longer a voter. openraft would let it keep leading.
 fn is_successor(raft: &Raft, me: NodeId, leader: Option<NodeId>) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow();
     let known = committed_voters(&metrics).zip(leader);
-    // After a start, the voters may be those of long ago.
+    // After a start, the known voters may be outdated until an entry of the current term is applied.
     let is_current = metrics.last_applied.is_some_and(|last| last.leader_id.term == metrics.current_term);
     is_current
         && known.is_some_and(|(voters, leader)| !voters.contains(&leader) && voters.first() == Some(&me))
 }
 
-/// Logs who is the active controller, where there is a choice.
+/// Logs each new active controller, if there are several voters.
 pub async fn report(raft: Raft) {
     let mut metrics = raft.metrics();
     let mut known = None;
@@ -176,7 +176,7 @@ pub async fn report(raft: Raft) {
     }
 }
 
-/// Whether the process of this leader has ended, after one of these pauses.
+/// Whether the leader's process has exited. Checks once after each of the `pauses`.
 async fn has_exited(peers: Option<&Arc<Peers>>, leader: Option<NodeId>, pauses: &[Duration]) -> bool {
     let (Some(peers), Some(leader)) = (peers, leader) else { return false };
     for pause in pauses {
@@ -234,7 +234,7 @@ pub async fn may_elect(
     if view.leader == Some(me) || last_log_id < last {
         return false;
     }
-    // All notice the end of a leader at the same time. One of them goes ahead.
+    // All voters notice a leader's exit at the same time. The one with the newest log, then the highest id, goes first.
     let goes_ahead = || (last_log_id, from) > (last, me);
     // openraft would refuse to vote during the lease, unless there is an election.
     !view.has_lease()

@@ -1,4 +1,4 @@
-//! Reads what the disk of a stopped broker knows, without writing to it.
+//! Reads the metadata and the log ends on the disk of a stopped broker, without writing to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -52,24 +52,24 @@ pub enum InspectError {
     Partitions(#[from] OpenError),
 }
 
-/// What a disk knows. As JSON, it can be carried to another machine.
+/// The state of the quorum and of the replicas on one disk. As JSON, it can be carried to another machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DiskReport {
     pub cluster_id: String,
     pub broker_id: BrokerId,
     pub disk_uuid: DiskUuid,
     pub generation: u32,
-    /// The newest term that it has heard of.
+    /// The newest term in its vote or its log.
     pub term: u64,
     pub last_entry: LogId,
-    /// Two sets while they are being changed.
+    /// The voters: one set, or the old and the new one during a change.
     voters: Vec<BTreeSet<NodeId>>,
     pub brokers: BTreeSet<BrokerId>,
     pub replicas: Vec<(TopicIdPartition, LogEnd)>,
     /// The counter of starts in the metadata directory, and those in the directories with records.
     #[serde(default)]
     starts: (Option<u64>, Vec<Starts>),
-    /// What it knows of the starts of all disks.
+    /// The last start of each disk, according to the metadata on this one.
     #[serde(default)]
     last_starts: BTreeMap<DiskUuid, DiskStart>,
 }
@@ -99,7 +99,7 @@ pub enum Mismatch {
 /// Some disks of one cluster.
 pub struct Disks<'a> {
     pub all: BTreeMap<BrokerId, &'a DiskReport>,
-    /// It has every committed entry that another one has. Of equal ones, it is that of the lowest broker id, on every machine.
+    /// The disk that has every committed entry that any other has. The lowest broker id breaks ties, so all machines agree.
     pub newest: &'a DiskReport,
 }
 
@@ -133,13 +133,13 @@ impl<'a> Disks<'a> {
         self.all.values().filter(is_old).map(|disk| disk.broker_id).collect()
     }
 
-    /// The others do not let a backup vote.
+    /// False for a disk that was restored from a backup, which the other members do not let vote.
     fn may_vote(&self, disk: &DiskReport) -> bool {
         let claim = DiskClaim { generation: disk.generation, starts: disk.starts.0 };
         !self.last_start(disk).is_some_and(|last| claim.is_behind(last))
     }
 
-    /// Whether they can elect a controller as they are.
+    /// Whether these disks can elect a controller without a recovery.
     pub fn have_majority(&self) -> bool {
         let present = |voters: &BTreeSet<NodeId>| {
             self.all.values().filter(|d| voters.contains(&d.node_id()) && self.may_vote(d)).count()
@@ -152,7 +152,7 @@ impl<'a> Disks<'a> {
 pub struct StoppedDisk {
     pub dirs: Dirs,
     pub report: DiskReport,
-    /// After all entries of its log: any of them may have been committed.
+    /// The metadata with all entries of the log applied, since any of them may have been committed.
     pub image: Arc<MetadataImage>,
     _lock: Option<DirLock>,
 }

@@ -27,7 +27,7 @@ pub enum JoinError {
     OtherCluster(String),
 }
 
-/// Reads the seeds of this moment, if there are any.
+/// Reads the current seeds, if there are any.
 pub type CurrentSeeds = Box<dyn Fn() -> BoxFuture<'static, Option<Vec<String>>> + Send + Sync>;
 
 /// The peer addresses at which a broker looks for its cluster.
@@ -74,7 +74,7 @@ pub async fn join_cluster(
                 }
                 Ok((_, PeerResponse::Controller(Err(e)))) => reasons.push(format!("{seed}: {}", e.message)),
                 Ok(_) => reasons.push(format!("{seed}: unexpected response")),
-                // Where brokers are placed, addresses are reused: a name may still lead to another cluster.
+                // With placement files, as on Kubernetes, addresses are reused: a name may still lead to another cluster.
                 Err(PeerError::Refused { why, .. }) if !is_placed && !join.is_restored => {
                     return Err(refused(why));
                 }
@@ -99,8 +99,8 @@ pub async fn join_cluster(
     }
 }
 
-/// Checks that a broker that can do without others belongs to the cluster of its seeds, as far as they answer. It would not
-/// notice otherwise.
+/// Checks that a broker that is the only voter belongs to the cluster of those seeds that answer. It starts without other
+/// brokers, so it would not notice otherwise.
 ///
 /// # Errors
 /// When a seed belongs to another cluster.

@@ -23,8 +23,8 @@ use crate::peer::message::raft::{Entry, LogId, StorageError, StoredMembership, T
 /// The first byte of each entry's body: the version of its encoding.
 const BODY_VERSION: u8 = 1;
 
-/// Followers get entries in messages of up to this size, so that each can be answered within a heartbeat. An entry of its
-/// own may be larger.
+/// Followers get entries in messages of up to this size, so that each can be answered within a heartbeat. A single
+/// entry may be larger.
 const SENT_BYTES_MAX: usize = 512 << 10;
 
 /// Why a replayed log is invalid.
@@ -86,7 +86,7 @@ struct State {
     positions: BTreeMap<u64, WalPosition>,
     purged: Option<LogId>,
     vote: Option<Vote>,
-    /// The last start of each disk in the entries, and its index. Even one that is never committed has happened.
+    /// The last start of each disk in the entries, and its index. A start has happened even if its entry is never committed.
     starts: BTreeMap<DiskUuid, (DiskStart, u64)>,
 }
 

@@ -134,7 +134,7 @@ impl Machine {
         self.applied
     }
 
-    /// How far snapshots are durable.
+    /// Watches the last entry that a durable snapshot contains.
     pub fn saved(&self) -> watch::Receiver<Saved> {
         self.saved.subscribe()
     }
@@ -166,7 +166,7 @@ impl Machine {
                 "metadata log entry {index} is skipped, because it was decided in another term or contradicts the metadata: {applied:?}"
             );
         }
-        // A new level makes a snapshot due: by that, an older version ends at its start, before it takes part in the quorum.
+        // A new feature level makes a snapshot due. An older version cannot load it, and exits before it takes part in the quorum.
         let is_upgrade = (1..next.feature_level()).contains(&self.shared.image().feature_level());
         let count = if is_upgrade { QuorumOptions::SNAPSHOT_EVERY } else { records.len() as u64 };
         self.shared.unsaved_records.fetch_add(count, Ordering::Relaxed);
@@ -249,7 +249,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
         let bytes = snapshot::encode(&self.meta, &self.image)
             .map_err(|e| StorageIOError::write_snapshot(Some(self.meta.signature()), &e))?;
-        // The log still has everything.
+        // This may wait for disk space, since the log still has all entries.
         let bytes = write(self.dir.clone(), self.meta.clone(), bytes, true).await?;
         keep_newer(&self.current, &self.saved, &self.meta, &bytes);
         let covered = |unsaved: u64| Some(unsaved.saturating_sub(self.records_covered));

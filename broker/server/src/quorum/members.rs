@@ -58,7 +58,7 @@ async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instan
         member.is_lost = unfit_since.entry(member.id).or_insert_with(Instant::now).elapsed() >= LOST_AFTER;
     }
     if let Some(next) = next_voters(&members, wanted) {
-        // Those that are to vote must answer: with too many that do not, nothing could be changed any more.
+        // The next voters must answer a ping: if a majority of them were unreachable, nothing could be changed any more.
         let mut pings = JoinSet::new();
         for id in members
             .iter()
@@ -122,7 +122,7 @@ impl MetadataStore {
             }
         };
         let mut members: Vec<Member> = membership.nodes().map(member).collect();
-        // If a vote has to leave its rack, it is not that of the active controller.
+        // The active controller comes first, so that it keeps its vote when a rack has too many voters.
         members.sort_by_key(|m| m.id != metrics.id);
         members
     }
@@ -130,7 +130,7 @@ impl MetadataStore {
     /// Adds or removes a voter for an administrator, on the active controller. Returns when that is committed.
     ///
     /// # Errors
-    /// Those of [`choose_voters`]. After REQUEST_TIMED_OUT, the change may still happen.
+    /// The errors of [`choose_voters`]. After REQUEST_TIMED_OUT, the change may still happen.
     pub async fn change_voter(&self, change: VoterChange, limit: Duration) -> Result<(), ControllerError> {
         let timed_out = |why: &str| ControllerError::new(ResponseError::RequestTimedOut, why);
         let choose = |image: &MetadataImage| {
@@ -154,7 +154,7 @@ impl MetadataStore {
     }
 }
 
-/// Whether a broker runs and takes entries. One whose disk hangs still answers, and lacks few entries while little changes.
+/// Whether a broker runs and can write log entries. A broker whose disk hangs still answers, and lacks few entries while little changes.
 fn can_write(broker: &BrokerRegistration) -> bool {
     !broker.fenced && !broker.impairment.is_some_and(Impairment::drains)
 }

@@ -28,7 +28,7 @@ pub struct Network {
     /// `None`: this broker has no peer listener, and therefore no peers.
     pub peers: Option<Arc<Peers>>,
     pub resignation: Arc<Resignation>,
-    /// For [`follow_newer_leaders`].
+    /// Passes the vote of a newer leader to [`follow_newer_leaders`].
     pub newer_leader: watch::Sender<Vote>,
     pub log: LogStore,
 }
@@ -42,7 +42,7 @@ pub struct Remote {
     log: LogStore,
     /// The end of the last message with entries, until it is answered.
     unanswered: Option<LogId>,
-    /// The last candidate of which it has told.
+    /// The vote of the last candidate that this member has reported.
     candidate: Option<Vote>,
 }
 
@@ -62,7 +62,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Tells a deposed leader of its successor as that one's heartbeat would. Runs until the quorum stops.
+/// Tells a deposed leader of its successor, by imitating the successor's heartbeat. Runs until the quorum stops.
 ///
 /// If openraft learns it from the answer of a member, it first ends its task for that member. Should it want to send a snapshot
 /// there before it has stepped down, it stops with a storage error, and the broker with it.
@@ -139,7 +139,7 @@ impl Remote {
                 self.newer_leader.send_replace(vote);
                 Err(Unreachable::new(&io::Error::other("it follows a newer controller")).into())
             }
-            // By the next attempt it has usually won. See `follow_newer_leaders`.
+            // By the next attempt, the candidate has usually won. See `follow_newer_leaders`.
             AppendEntriesResponse::HigherVote(vote)
                 if !vote.is_committed() && self.candidate != Some(vote) =>
             {
@@ -188,7 +188,7 @@ impl RaftNetwork<TypeConfig> for Remote {
                 other => return Ok(other),
             }
         }
-        // Before it is sent: openraft may stop waiting at any moment.
+        // Recorded before sending, because openraft may stop waiting at any moment.
         self.unanswered = last.or(self.unanswered);
         let answer = self.append(rpc, &option).await?;
         if last.is_some() {

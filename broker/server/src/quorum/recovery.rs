@@ -23,7 +23,7 @@ use super::log::{LogError, LogStore};
 use super::snapshot::{self, SnapshotDir, SnapshotError};
 use crate::peer::message::raft::{LogId, Membership, SnapshotMeta, StoredMembership, Vote, Voter};
 
-/// The lost voters may have held elections that no survivor knows of.
+/// The recovery skips this many terms, since the lost voters may have held elections that no survivor knows of.
 const SKIPPED_TERMS: u64 = 1_000;
 
 /// Why a recovery is refused, or has failed.
@@ -53,7 +53,7 @@ pub enum RecoveryError {
     Snapshot(#[from] SnapshotError),
 }
 
-/// A recovery of which nothing is written yet.
+/// A recovery that is computed, but not written yet.
 pub struct RecoveryPlan<'a> {
     disk: &'a StoppedDisk,
     pub outcome: Recovery,

@@ -7,7 +7,7 @@ use chronik_storage::clock::steady_ms;
 
 use super::election::LEASE_MS;
 
-/// Long enough for an election. The first message afterwards tells the controller who has won it.
+/// How long the controller sends nothing: long enough for an election. The first message afterwards tells it who has won.
 const SILENCE_MS: i64 = 3 * LEASE_MS as i64;
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ impl Resignation {
         self.state().began_ms.is_some_and(|began_ms| steady_ms() - began_ms < SILENCE_MS)
     }
 
-    /// Whether other voters should go first in an election. As long as they cannot reach this one, it cannot win anyway: it
+    /// Whether other voters should go first in an election. As long as they cannot reach this voter, it cannot win anyway: it
     /// lacks the entries of its successor.
     pub fn is_recent(&self) -> bool {
         !self.state().backoff.is_over(steady_ms())

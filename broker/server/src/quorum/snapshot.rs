@@ -150,7 +150,7 @@ impl SnapshotDir {
         Ok(dir)
     }
 
-    /// The directory as it is.
+    /// Uses the directory without creating or cleaning it.
     pub fn at(path: &Path) -> SnapshotDir {
         SnapshotDir { path: Some(path.to_path_buf()), ..SnapshotDir::in_memory() }
     }

@@ -1,8 +1,8 @@
-//! What a broker that starts is waiting for, in its log: only if it takes a while, and again now and then.
+//! Decides when a starting broker logs what it is waiting for: only if the wait takes a while, and then at intervals.
 
 use std::time::{Duration, Instant};
 
-/// A shorter wait is not worth a line.
+/// A shorter wait is not logged.
 const FIRST: Duration = Duration::from_secs(1);
 /// The reason is logged again when it has changed, but not more often than this.
 const CHANGED: Duration = Duration::from_secs(10);

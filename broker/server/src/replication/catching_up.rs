@@ -1,4 +1,4 @@
-//! Fetches what the replicas of this broker lack that are not in sync: one request at a time for each leader, on connections
+//! Catches up the replicas of this broker that are not in sync: one request at a time for each leader, on connections
 //! of their own. So gigabytes delay neither the records of replicas that are in sync, nor heartbeats, and a leader that does not
 //! answer delays no other.
 //!
@@ -25,7 +25,7 @@ use crate::peer::{PeerError, PeerRequest, PeerResponse};
 
 /// The partitions in one request. Doubled while the leader answers for all of them, since most have little to fetch.
 const PARTITIONS_MIN: usize = 50;
-/// The limit for that.
+/// The most partitions in one request.
 const PARTITIONS_MAX: usize = 2_000;
 /// How long to wait for the flush of what was fetched, which holds back everything else that is behind.
 const FLUSH_LIMIT: Duration = Duration::from_secs(10);
@@ -121,13 +121,13 @@ impl Replication {
             true => (limits.partitions * 2).min(PARTITIONS_MAX),
             false => PARTITIONS_MIN,
         };
-        // There was no room for them in the answer. Or nobody can answer at the moment.
+        // The remaining partitions did not fit into the answer. Without any answer, they are retried after a pause.
         asked.into_iter().for_each(|id| if is_answered { behind.add(id) } else { behind.add_later(id) });
         let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
         let _ = timeout(FLUSH_LIMIT, flushed).await;
         if can_wait && !written.is_empty() {
             let worked = started.elapsed();
-            // It does not wait for the pauses of other work: a replica must be copied faster than it grows.
+            // It does not wait for the pauses of other work: a replica must catch up faster than its leader's log grows.
             let pause = self.logs.disk.wal.pacer().pause_after(worked, PRESSURE).min(worked);
             limits.write_after = Instant::now() + pause;
         }
@@ -141,7 +141,7 @@ impl Replication {
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
         let request =
             CatchUpRequest { broker_epoch: self.own_epoch()?, fetches, bytes_max: limits.window.asked() };
-        // After a failure, perhaps because the link has become too slow for it, the window begins anew.
+        // After a failure, perhaps because the network has become too slow for it, the window is reset.
         let (mut window, asked) = (std::mem::take(&mut limits.window), Instant::now());
         let PeerResponse::Replicated(answers) =
             self.peers.call(leader, PeerRequest::CatchUp(request)).await?

@@ -13,7 +13,7 @@ pub enum ReplicationError {
     NotRegistered,
     #[error("this broker is stopping")]
     Stopping,
-    /// The follower has to begin another one.
+    /// The follower has to begin a new session.
     #[error("the leader does not know this replication session")]
     UnknownSession,
     #[error("the broker has no replica of the partition")]

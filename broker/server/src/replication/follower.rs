@@ -32,7 +32,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// The most requests under way. More than the leader keeps waiting, so that a flush can be reported at once.
 const REQUESTS_MAX: usize = 4;
 
-/// With the time since its request.
+/// A response, and the time since its request was sent.
 type TimedResponse = (ReplicateResponse, Duration);
 
 #[derive(Default)]
@@ -54,7 +54,7 @@ struct Session {
 /// A partition whose records the leader sends.
 struct Stream {
     epoch: LeaderEpoch,
-    /// The request that asked for them; `None` if it has to be asked for anew.
+    /// The request that asked for them; `None` if it has to be asked for again.
     number: Option<u64>,
 }
 
@@ -90,7 +90,7 @@ impl Replication {
         if level >= FETCHERS_LEVEL { self.fetchers } else { 1 }
     }
 
-    /// Returns when there is nothing to follow, or the partitions have to be divided anew.
+    /// Returns when there is nothing to follow, or the partitions have to be divided among more fetchers.
     async fn keep_up(
         &self,
         leader: BrokerId,
@@ -202,7 +202,7 @@ impl Replication {
 
     fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
         for (id, number, answer) in answers.answers {
-            // Otherwise, it was asked for anew since.
+            // An answer with another number is outdated: the partition was requested again since.
             let stream = session.streams.get_mut(&id).filter(|stream| stream.number == Some(number));
             let (Some(stream), Some(partition)) = (stream, self.logs.get(id)) else { continue };
             let (bytes, next) = (answer.record_bytes(), answer.next());

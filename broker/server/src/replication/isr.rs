@@ -52,7 +52,7 @@ pub async fn run(replication: Arc<Replication>) {
 }
 
 impl Replication {
-    /// Withdraws those of these replicas that have to be. Returns whether none was refused.
+    /// Withdraws the replicas that must not be elected from the ISR and the ELR. Returns whether none was refused.
     async fn withdraw(&self, partitions: &[Arc<Partition>]) -> bool {
         let due: Vec<_> =
             partitions.iter().filter_map(|partition| Some((partition, partition.withdrawal()?))).collect();

@@ -17,7 +17,7 @@ use crate::peer::message::replication::{CatchUpRequest, ReplicateRequest, Replic
 
 /// How long high watermarks wait for records to be sent with.
 const BOUNDS_DELAY: Duration = Duration::from_millis(5);
-/// What a partition may have of an answer at least. Otherwise, they share it.
+/// The smallest share of an answer for one partition. Above that, the partitions share it evenly.
 const SHARE_BYTES_MIN: usize = 64 << 10;
 
 impl Replication {
@@ -143,12 +143,12 @@ impl Replication {
             }
             let open = session.with(|wanted| wanted.open(partition).map(|it| (it.number, it.next, it.state)));
             let Some((number, to, state)) = open? else { continue };
-            // One with many records must not hold back all others.
+            // A partition with many records must not hold back all others.
             let share = (left / (count - index)).max(SHARE_BYTES_MIN);
             let is_new = state == StreamState::New;
             let found = match self.find(session.follower, partition, &to, is_new, share).await {
                 Ok(Some(found)) => found,
-                // This broker may be about to learn that it leads. There will be news then.
+                // This broker may be about to learn that it leads. The partition is marked as changed then.
                 Ok(None) => continue,
                 Err(_) => {
                     changed.add_later(partition);
@@ -249,7 +249,7 @@ impl Replication {
     }
 
     /// Answers a follower that is behind, at once. Partitions that lack the least get their records first, since they can soon be
-    /// in sync, and others perhaps no answer, as those whose throttle is used up.
+    /// in sync, and the others may get no answer. Neither do those whose throttle is used up.
     pub async fn answer_catch_up(
         &self,
         follower: BrokerId,
@@ -288,7 +288,7 @@ impl Replication {
         of_follower.map(|session| lock(&session.wanted).streams.len()).sum()
     }
 
-    /// Followers without news are in sync, too: they would say what they have flushed. Those that are fenced may be dead.
+    /// Counts followers that have nothing to report as in sync, since they would report any flush. Fenced ones may be dead.
     pub fn count_idle_followers(&self) {
         let (mut idle, image) = (Vec::new(), self.metadata.image());
         let is_active = |(id, epoch): (BrokerId, BrokerEpoch)| {

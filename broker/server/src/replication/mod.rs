@@ -56,14 +56,14 @@ pub struct Replication {
     peers: Arc<Peers>,
     /// `replica.lag.time.max.ms`
     lag_max_ms: i64,
-    /// How long a leader lets a follower wait for records. Only a follower that is silent is noticed by this: whatever
-    /// happens is told at once.
+    /// How long a leader lets a follower wait for records. It only serves to notice a silent follower: new
+    /// records are sent at once.
     poll: Duration,
     /// `num.replica.fetchers`
     fetchers: u8,
-    /// By follower, and the index of its fetcher.
+    /// The sessions of followers, by broker and the index of the fetcher.
     sessions: Mutex<BTreeMap<(BrokerId, u8), Arc<Session>>>,
-    /// Replicas that were fenced may be in sync from now on.
+    /// Notified when registrations change, since the replicas of an unfenced broker may join the ISR.
     brokers_changed: Notify,
     throttles: Mutex<Throttles>,
     round_trips: RoundTrips,

@@ -1,4 +1,4 @@
-//! The round trip to each leader, measured only while much is copied from it.
+//! The round trip to each leader, measured only while much is replicated from it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,12 +11,12 @@ use super::lock;
 use crate::peer::{PeerRequest, Peers};
 
 const MEASURE_EVERY: Duration = Duration::from_secs(2);
-/// The fastest one counts: the others have waited for a processor, or opened the connection.
+/// The pings of one measurement. The fastest counts: the others have waited for a processor, or opened the connection.
 const PINGS: usize = 3;
 
 #[derive(Default)]
 struct Measurement {
-    /// When the newest one began.
+    /// When the newest measurement began.
     begun: Option<Instant>,
     /// The last result.
     round_trip: Duration,

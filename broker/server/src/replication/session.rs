@@ -12,11 +12,11 @@ use chronik_storage::partition::replica::fetchers::Fetcher;
 
 use super::error::ReplicationError;
 
-/// How many requests wait for records. With another one, the oldest is answered without.
+/// How many requests wait for records. When another arrives, the oldest is answered without records.
 const WAITING_MAX: u64 = 2;
 const ENDED: u64 = u64::MAX;
 
-/// Its requests are answered in order.
+/// The session of one fetcher. Its requests are answered in order.
 pub struct Session {
     pub id: Uuid,
     pub follower: (BrokerId, BrokerEpoch),
@@ -37,22 +37,22 @@ impl Session {
         if self.order.has_ended() { Err(ReplicationError::UnknownSession) } else { Ok(act(&mut wanted)) }
     }
 
-    /// From now on, it takes none of the changed partitions, which the next session needs.
+    /// Ends the session. From now on, it takes none of the changed partitions, which the next session needs.
     pub fn end(&self) {
         let _ = self.with(|_| self.order.answered.store(ENDED, Ordering::SeqCst));
         self.changed.wake();
     }
 }
 
-/// What the follower wants.
+/// The partitions that the follower wants, and what it has been sent of them.
 #[derive(Default)]
 pub struct Subscription {
     pub streams: HashMap<TopicIdPartition, Stream>,
     /// The partitions of which it may not know the high watermark or the start of the log.
     pub moved: HashSet<TopicIdPartition>,
-    /// When it was last heard of.
+    /// When the follower's last request arrived.
     pub last_ms: i64,
-    /// The records in one answer, by its last request. A larger batch comes alone.
+    /// The most bytes of records in one answer, according to the last request. A larger batch comes alone.
     pub answer_bytes: usize,
 }
 
@@ -124,6 +124,6 @@ pub enum StreamState {
     /// The follower's log must be compared with this one first.
     New,
     Flowing,
-    /// The logs differ. The follower asks anew when it has truncated its own.
+    /// The logs differ. The follower asks again when it has truncated its own.
     Over,
 }

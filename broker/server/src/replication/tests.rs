@@ -406,7 +406,7 @@ async fn a_deletion_is_acknowledged_when_all_in_sync_replicas_have_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_copied_anew_hands_over_first() {
+async fn a_leader_that_is_resynchronized_hands_over_first() {
     let (members, id) = replicated_with(3_600_000, 2).await;
     let old = members[2].partition(id);
     append(&old, "a", Until::Committed).await.unwrap();

@@ -1,4 +1,4 @@
-//! Puts renewed certificates and altered keys to use.
+//! Reloads TLS when certificate files are renewed, or `ssl.*` settings are altered.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -27,7 +27,7 @@ pub async fn watch_listeners(broker: &Arc<Broker>) {
     }
 }
 
-/// Reads the files of one listener again and again. Runs until dropped.
+/// Reloads the files of one listener every second. Runs until dropped.
 pub async fn watch(
     listener: String,
     tls: Arc<Tls>,

@@ -60,7 +60,7 @@ impl DiskProbe {
         std::thread::Builder::new().name("disk-probe".to_string()).spawn(move || {
             while let Some(progress) = weak.upgrade() {
                 progress.busy_since(Some(Instant::now()));
-                // An error is a response, too. Those who need the disk deal with it.
+                // An error shows that the disk does not hang. The code that needs the disk handles its own errors.
                 if let Err(e) = write_block(&path) {
                     tracing::debug!("cannot write {}: {e}", path.display());
                 }
@@ -84,7 +84,7 @@ impl DiskProbe {
     }
 }
 
-/// In place, so that the flush needs no commit of the file system's journal.
+/// Overwrites the block in place, so that the flush needs no commit of the file system's journal.
 fn write_block(path: &Path) -> io::Result<()> {
     let file = File::options().write(true).create(true).truncate(false).open(path)?;
     file.write_all_at(&[0; 4096], 0)?;

@@ -56,7 +56,7 @@ const QUEUE_RECORDS: u64 = 1_000_000;
 pub(super) struct Process {
     pub started_at: SystemTime,
     pub workers: Arc<Workers>,
-    /// The connections of other brokers that its limit of open files allows.
+    /// How many connections from other brokers the limit of open files allows.
     pub peer_connections: usize,
 }
 
@@ -388,7 +388,7 @@ impl Startup<'_> {
         }
         if let Some(peers) = peers {
             peers.introduce(|me| me.broker_epoch = Some(broker_epoch));
-            // Any of them may need this broker next, while its name still leads to where it was before.
+            // Tell all running brokers the current address, since this broker's name may still resolve to its previous one.
             let running =
                 metadata.image().brokers().values().filter(|b| !b.fenced).map(|b| b.broker_id).collect();
             peers.control().spawn(peers.clone().greet(running, &[]));

@@ -23,8 +23,8 @@ pub(super) async fn expire(logs: Arc<LogManager>, broker: Arc<Broker>) {
     let interval =
         Duration::from_millis(setting_ms(setting!("producer.id.expiration.check.interval.ms")).into());
     loop {
-        // Not at once: recovery knows producers only by the timestamps of their records, which may be old. Those that are
-        // still active write again until the first check.
+        // Sleep first: recovery knows producers only by the timestamps of their records, which may be old. Producers that
+        // are still active write again before the first check.
         let expiration = Duration::from_millis(u64::from(expiration_ms()));
         tokio::time::sleep(interval.min(expiration.max(Duration::from_secs(1)))).await;
         logs.expire_producers(&logs.clock().now(), i64::from(expiration_ms()));

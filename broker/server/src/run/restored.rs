@@ -17,7 +17,7 @@ use crate::health::Health;
 use crate::peer::Peers;
 use crate::quorum::{Seeds, join_cluster};
 
-/// What other brokers check this disk by.
+/// The generation and the number of starts, by which other brokers check whether this disk is a backup.
 pub(super) fn claim(config: &Config, data: &DirIdentity) -> Result<DiskClaim> {
     let starts = Starts::load(&config.metadata_dir)?.map(|starts| starts.count);
     Ok(DiskClaim { generation: data.generation, starts })
@@ -51,7 +51,7 @@ pub(super) async fn rejoin(
     Ok(())
 }
 
-/// Raises the counter in all directories. `last` must be from current metadata, or an old disk could come to look current.
+/// Raises the counter of starts in all directories. `last` must be from current metadata, or an old disk could come to look current.
 /// Returns what to register with: the start, unless a disk is too full to record it, and whether the records are old.
 pub(super) fn count_start(
     config: &Config,
@@ -79,7 +79,7 @@ pub(super) fn count_start(
     Ok((is_stored.then_some(DiskStart { generation, count, process }), is_restored))
 }
 
-/// The controller has taken this broker out of every ISR, so its records are as good as those of any other follower.
+/// To be called once the controller has taken this broker out of every ISR: it is an ordinary follower from then on.
 pub(super) fn clear_restored_mark(config: &Config) -> Result<()> {
     for dir in [&config.data_dir, &config.wal_dir, &config.metadata_dir] {
         if let Some(starts) = Starts::load(dir)? {
@@ -94,7 +94,7 @@ pub(super) fn clean_stop(config: &Config) -> Result<Option<Uuid>> {
     Ok(Starts::load(&config.data_dir)?.and_then(|starts| starts.clean_stop))
 }
 
-/// Without this, the next start counts as one after a crash, which is safe.
+/// Records a clean shutdown. Without it, the next start counts as one after a crash, which is safe.
 pub(super) fn record_clean_stop(config: &Config, incarnation: Uuid) {
     if let Ok(Some(starts)) = Starts::load(&config.data_dir)
         && let Err(e) = (Starts { clean_stop: Some(incarnation), ..starts }).store(&config.data_dir)

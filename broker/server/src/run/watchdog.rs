@@ -14,7 +14,7 @@ use crate::net::listener::Connections;
 use crate::quorum::DiskWal;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The most that one interval counts. While the process is paused, its writes only seem to take long.
+/// The most that the age of a write may grow in one interval. While the process is paused, its writes only seem to take long.
 const STEP_MAX_MS: i64 = 1_000;
 /// The broker stops after this many times `chronik.disk.stall.timeout.ms`, if others have taken over.
 const STOP_FACTOR: i64 = 5;

@@ -1,4 +1,4 @@
-//! What brokers ask each other for links.
+//! Requests between brokers for cluster links.
 
 use std::collections::BTreeMap;
 
@@ -63,10 +63,10 @@ pub struct PartitionProgress {
     pub problem: Option<String>,
 }
 
-/// What the active controller has found when it last looked at a source.
+/// The problems that the active controller found when it last looked at a source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControllerReport {
-    /// As it was then.
+    /// The link as it was at that time.
     pub link: Link,
     pub problems: Vec<String>,
     pub topic_problems: BTreeMap<String, String>,

@@ -33,7 +33,7 @@ use super::{Channel, Part, Purpose};
 /// A request to another broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
-    /// Asks only whether the broker is there.
+    /// Checks only whether the broker answers.
     Ping,
     /// For a member of the metadata quorum.
     Quorum { to: NodeId, request: Box<QuorumRequest> },
@@ -59,7 +59,7 @@ pub enum PeerRequest {
     Repair(RepairRequest),
     /// Asks for the logs of partitions that have no leader in these epochs. From feature level 7 on.
     LogReports(Vec<(TopicIdPartition, LeaderEpoch)>),
-    /// A group coordinator asks a leader what follows committed offsets. From feature level 6 on.
+    /// A group coordinator asks a leader about the records after committed offsets, for the consumer lag. From feature level 6 on.
     Unread(Vec<UnreadRequest>),
     /// Asks for the broker's part of the status page. From feature level 6 on.
     Report,
@@ -72,9 +72,9 @@ pub enum PeerRequest {
         #[serde(default)]
         flush: bool,
     },
-    /// From feature level 9 on.
+    /// For cluster links. From feature level 9 on.
     Link(LinkRequest),
-    /// From feature level 10 on.
+    /// For share groups. From feature level 10 on.
     Share(ShareRequest),
     /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent at any feature level, on a connection of its
     /// own, which an older version closes: the broker that asks could not start otherwise.
@@ -84,7 +84,7 @@ pub enum PeerRequest {
 /// The answer to a [`PeerRequest`].
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum PeerResponse {
-    /// There is nothing to tell.
+    /// Success, without a result.
     Done,
     Quorum(QuorumResponse),
     /// The controller's answer, and the offset of the metadata at which it is true.

@@ -16,12 +16,12 @@ pub struct UploadLag {
     pub ms: u64,
     /// The offset of the metadata that has the commits of all other records.
     pub offset: u64,
-    /// If the request has asked for it. `ms` then leaves out the topics whose lag is unknown. Older brokers do not send it.
+    /// The lag of each topic, if the request has asked for it. `ms` then leaves out the topics whose lag is unknown. Older brokers do not send it.
     #[serde(default)]
     pub by_topic: Option<TopicLags>,
 }
 
-/// The tier by one broker's own settings, which may differ from the others'.
+/// The upload lag of each topic, according to one broker's own tier settings, which may differ from those of other brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicLags {
     pub has_store: bool,
@@ -33,7 +33,7 @@ pub struct TopicLags {
     pub recovery_point_age_ms: Option<u64>,
 }
 
-/// Asks what follows a committed offset.
+/// Asks about the unread records after a committed offset.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UnreadRequest {
     pub position: (TopicIdPartition, Offset),

@@ -22,7 +22,7 @@ pub enum QuorumRequest {
         data: Blob,
         done: bool,
     },
-    /// Whether a member may start an election whose log ends with this entry. Asked first, so that one that has only lost its
+    /// Whether a member may start an election whose log ends with this entry. Asked first, so that a member that has only lost its
     /// own connection does not depose a leader that all others hear.
     MayElect {
         from: NodeId,

@@ -13,20 +13,20 @@ use crate::peer::frame::DecodeError;
 pub struct ReplicateRequest {
     /// A random number. The leader remembers what was asked in it, until the follower begins another one.
     pub session: Uuid,
-    /// Of the request, from 0 on. The answers come in the same order.
+    /// The number of the request in its session, from 0 on. The answers come in the same order.
     pub number: u64,
     /// The follower's incarnation.
     pub broker_epoch: BrokerEpoch,
-    /// Each has its own sessions. There are several only from feature level 11 on.
+    /// The replica fetcher that sends the request. Each has its own sessions. There are several only from feature level 11 on.
     #[serde(default, skip_serializing_if = "Fetcher::is_only_one")]
     pub fetcher: Fetcher,
     /// Partitions of which the leader shall send the records, from here on.
     pub fetches: Vec<(TopicIdPartition, Fetch)>,
-    /// What has been flushed since the last request of those that were sent.
+    /// The partitions in which the follower has flushed more since its last request.
     pub flushed: Vec<(TopicIdPartition, Fetch)>,
     /// Partitions of which the leader shall send nothing more.
     pub dropped: Vec<TopicIdPartition>,
-    /// Whether the leader may send records now. Otherwise, too many are being flushed.
+    /// Whether the leader may send records now. False while the follower has too many unflushed records.
     pub has_room: bool,
     /// The follower's window, if it is not the smallest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,7 +51,7 @@ pub struct CatchUpRequest {
     pub bytes_max: Option<usize>,
 }
 
-/// What the leader sends.
+/// The leader's response to a [`ReplicateRequest`] or a [`CatchUpRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateResponse {
     /// By partition, with the number of the request that asked for its records.

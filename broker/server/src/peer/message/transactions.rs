@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 /// The requests of many transactions, which travel together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionBatch {
-    /// Another one after each failure, when nobody knows which requests and answers were lost.
+    /// A new session begins after each failure, when nobody knows which requests and answers were lost.
     pub session: Uuid,
     /// Whether the session begins with this batch.
     pub is_first: bool,
-    /// With the numbers that their answers will have.
+    /// The requests, with the numbers that their answers will have.
     pub requests: Vec<(u64, TransactionRequest)>,
 }
 
-/// The answers that are there, by the numbers of their requests.
+/// The answers that are ready, by the numbers of their requests.
 pub type TransactionAnswers = Vec<(u64, TransactionAnswer)>;
 
 /// Partitions by the name of their topic.

@@ -53,7 +53,7 @@ impl MetadataStore {
             let decided = decide(&image);
             let writes = decided.as_ref().is_ok_and(|(records, _)| !records.is_empty());
             if !writes && self.peers.is_some() {
-                // One that was cut off may not know yet that others have decided since.
+                // A controller that was cut off may not know yet that others have decided since.
                 self.confirm().await?;
             }
             let (records, outcome) = decided?;
@@ -71,7 +71,7 @@ impl MetadataStore {
                     self.maybe_snapshot().await;
                     return Ok((outcome, offset));
                 }
-                // By then everything before it was applied.
+                // Decide again: all entries before the skipped batch have been applied by now.
                 Applied::Overtaken => {}
                 Applied::Contradictory(why) => {
                     return Err(ControllerError::new(ResponseError::UnknownServerError, why));
@@ -112,7 +112,7 @@ impl MetadataStore {
     }
 
     /// Writes the batches of a decision. Keeps the lock until they are applied, even if the caller is cancelled, and no longer,
-    /// even if the caller is slow. Returns what has become of the decision, and its offset.
+    /// even if the caller is slow. Returns whether the decision was applied, and its offset.
     async fn write(
         &self,
         mut deciding: OwnedMutexGuard<Option<u64>>,
@@ -172,7 +172,7 @@ impl MetadataStore {
 async fn write_abandoned(raft: &Raft, term: u64) {
     let mut metrics = raft.metrics();
     if metrics.wait_for(|metrics| metrics.current_term > term).await.is_err() {
-        // The quorum has stopped, which the write will say.
+        // The quorum has stopped, so the write returns an error itself.
         std::future::pending::<()>().await;
     }
     sleep(ANSWER_DELAY).await;

@@ -38,12 +38,12 @@ impl MetadataStore {
 pub(in crate::quorum) fn is_replaced(image: &MetadataImage, id: BrokerId, disk: DiskUuid) -> bool {
     let generation = |disk| image.disk_generations().get(&disk);
     let now = image.broker(id).map(|broker| broker.disk_uuid).filter(|now| *now != disk);
-    // One that has joined later may still take its place.
+    // A disk that has joined later than the registered one may still take its place.
     let is_older = || now.is_some_and(|now| generation(disk).is_some() && generation(now) > generation(disk));
     image.is_retired(disk) || is_older()
 }
 
-/// Whether a member's disk was restored from a backup, and is another member since.
+/// Whether a member's disk was restored from a backup, and has joined as a new member since.
 pub(in crate::quorum) fn is_former(image: &MetadataImage, id: NodeId, voter: &Voter) -> bool {
     image.is_former_generation(voter.disk_uuid, generation(id))
 }

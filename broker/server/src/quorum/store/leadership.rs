@@ -33,7 +33,7 @@ impl MetadataStore {
         (sender.term > metrics.current_term).then_some(sender.node_id)
     }
 
-    /// Lets the other voters elect another controller, unless this one has done so too recently. Returns whether it does.
+    /// Lets the other voters elect another controller, unless this broker has resigned too recently. Returns whether it resigns.
     pub fn resign(&self) -> bool {
         self.resignation.begin()
     }
@@ -50,7 +50,7 @@ impl MetadataStore {
         let mut metrics = self.raft.metrics();
         let other = |leader: NodeId| broker_id_of(leader) != known;
         if metrics.wait_for(|m| m.current_leader.is_some_and(other)).await.is_err() {
-            // The quorum has stopped, and there will not be another.
+            // The quorum has stopped, so this broker will not learn of another controller.
             std::future::pending().await
         }
     }
@@ -95,7 +95,7 @@ impl MetadataStore {
             let quorum = quorum_at(metrics, committed);
             !leads(metrics) || quorum.caught_up == quorum.voters
         });
-        // Those that take longer are not caught up.
+        // Voters that take longer do not count as caught up.
         drop(timeout(CATCH_UP_LIMIT, settled).await);
         quorum_at(&metrics.borrow(), committed)
     }

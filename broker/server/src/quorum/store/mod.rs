@@ -69,8 +69,8 @@ pub struct QuorumOptions {
 impl QuorumOptions {
     /// The default for [`QuorumOptions::snapshot_every`].
     pub const SNAPSHOT_EVERY: u64 = 10_000;
-    /// This part of [`QuorumOptions::snapshot_every`] is kept behind a snapshot, so that a follower that lags a little does
-    /// not need the whole snapshot.
+    /// [`QuorumOptions::snapshot_every`] divided by this is the number of entries kept behind a snapshot, so that a follower
+    /// that lags a little does not need the whole snapshot.
     const KEPT_DIVISOR: u64 = 50;
 }
 
@@ -118,7 +118,7 @@ pub struct MetadataStore {
     me: NodeId,
     log: LogStore,
     pub(super) peers: Option<Arc<Peers>>,
-    /// Where the quorum runs.
+    /// The runtime on which the quorum runs.
     control: Handle,
     /// Held while a change is decided, written and applied, so that each change sees the result of the one before. Contains
     /// the term of which this broker has applied all earlier entries, if it leads.
@@ -140,7 +140,7 @@ fn not_controller(why: impl Into<String>) -> ControllerError {
     ControllerError::new(ResponseError::NotController, why)
 }
 
-/// This broker does not lead, or not any more; `leader` may.
+/// The error of a broker that is not the active controller. It names `leader`, if that is known.
 fn redirect_to(leader: Option<NodeId>) -> ControllerError {
     match leader.map(broker_id_of) {
         Some(leader) => not_controller(format!("The active controller is broker {leader}")),
@@ -148,7 +148,7 @@ fn redirect_to(leader: Option<NodeId>) -> ControllerError {
     }
 }
 
-/// Another broker will be the active controller.
+/// The error of a stopping broker. It is NOT_CONTROLLER, so that the caller asks the next controller.
 fn stopping() -> ControllerError {
     not_controller("This broker is stopping")
 }
@@ -167,13 +167,13 @@ impl MetadataStore {
     pub fn subscribe(&self, publisher: Publisher) -> Arc<MetadataImage> {
         let subscriber = Handle::current();
         self.shared.subscribe(Box::new(move |image, changes| {
-            // The tasks that it starts belong to the subscriber, and not beside the quorum.
+            // Tasks that the publisher spawns must run on the subscriber's runtime, not on the quorum's.
             let _context = subscriber.enter();
             publisher(image, changes);
         }))
     }
 
-    /// Where the quorum runs, for what clients must not delay either.
+    /// The runtime of the quorum, for other tasks that clients must not delay.
     pub fn control(&self) -> &Handle {
         &self.control
     }

@@ -132,7 +132,7 @@ impl MetadataStore {
         }
         if let Some(peers) = options.peers.as_ref().filter(|_| is_alone && !founds) {
             check_seeds(peers, &options.seeds).await?;
-            // It would lead without asking anybody whether its disk is current.
+            // The only voter needs nobody to be elected, so it must ask the others whether its disk is current.
             let _ = timeout(ANNOUNCE, peers.announce(&[])).await;
             if peers.is_restored() {
                 return Err(QuorumError::Excluded(peers.excluded().await));
@@ -164,7 +164,7 @@ impl MetadataStore {
             log: log.clone(),
         };
         let control = options.peers.as_ref().map_or_else(Handle::current, |peers| peers.control().clone());
-        // All of its tasks run where this one does.
+        // openraft spawns all its tasks on the runtime that creates it.
         let raft = control.spawn(Raft::new(me, config, network, log.clone(), machine));
         let raft = raft.await.map_err(failed)?.map_err(failed)?;
         let store = Arc::new(MetadataStore {
@@ -259,7 +259,7 @@ impl MetadataStore {
     /// Like [`MetadataStore::request`], for a broker that starts: waits for an active controller as long as it takes.
     ///
     /// # Errors
-    /// The controller's, and when this broker can never have its answer.
+    /// When the controller refuses the request, the quorum has failed, or the cluster has excluded this broker.
     pub async fn request_with_retries(
         &self,
         request: &BrokerRequest,

@@ -20,8 +20,8 @@ impl MetadataStore {
     /// Asks the active controller, which may be this broker. Returns once the answer is true of this broker's own image, too.
     ///
     /// # Errors
-    /// The controller's, or NOT_CONTROLLER if none has answered within half a minute. Then the request may have had its
-    /// effect.
+    /// The controller's error, or NOT_CONTROLLER if no controller has answered within half a minute. Then the request may have
+    /// had its effect.
     pub async fn request(&self, request: BrokerRequest) -> Result<BrokerAnswer, ControllerError> {
         if self.peers.is_none() {
             return self.ask_controller(&request).await;
@@ -81,11 +81,11 @@ impl MetadataStore {
     /// Decides on the request of a broker, on the active controller only. Returns the offset at which the answer is true, too.
     async fn decide(&self, request: &BrokerRequest) -> Result<(BrokerAnswer, u64), ControllerError> {
         if *request == BrokerRequest::CatchUp {
-            // The controller of an earlier start, which is alone, would wait for others without a word.
+            // A controller from before a restart that has no majority would otherwise wait for the others without logging why.
             self.confirm().await?;
         }
         if let BrokerRequest::Join(join) = request {
-            // Whoever joins needs this broker's disk. If it founds the cluster, it must be sure to go on with that.
+            // A broker that joins depends on this broker's disk, so the founding of the cluster must be recorded there first.
             if self.peers.as_ref().is_some_and(|peers| peers.me().cluster_id.is_none()) {
                 return Err(not_controller("The cluster is still being founded"));
             }
@@ -95,7 +95,7 @@ impl MetadataStore {
             }
         }
         if let BrokerRequest::Register(registration) = request {
-            // Two may have joined at the same time.
+            // Two brokers with the same id may have joined at the same time.
             self.check_not_running(registration.broker_id, registration.disk_uuid).await?;
             // A restored disk goes first, or the others could leave it as the last one in sync.
             if let Some(in_doubt) = self.in_doubt.get().filter(|_| !registration.is_restored)
@@ -147,7 +147,7 @@ impl MetadataStore {
         }
     }
 
-    /// Checks that the broker of which a backup wants to join does not run itself.
+    /// Checks that the original broker is not running, when a restored copy of its disk wants to join.
     async fn check_original_stopped(&self, join: &Join) -> Result<(), ControllerError> {
         let image = self.image();
         let listener = image.broker(join.broker_id).and_then(|broker| broker.listener(PEER_LISTENER));
