@@ -1,4 +1,4 @@
-//! How old a stored time is, on a clock that steps.
+//! Computes the age of stored times, although the system clock may step.
 //!
 //! Stored times are those of the system clock. It may be set back or ahead by any amount, while the broker runs or
 //! while it is stopped, so the difference between two of its times means little. One rule holds for everything that
@@ -6,15 +6,14 @@
 //!
 //! **A stored time is as old as the broker has run since the clock showed it.**
 //!
-//! So a step makes nothing older, and neither does the time in which the broker was stopped or its machine suspended:
-//! nobody could use the broker meanwhile. And whatever the clock shows, a period ends once the broker has run for so
-//! long, over any number of restarts. For this the broker stores its [`Span`]s. Where they leave a doubt, the time counts
-//! as younger.
+//! So neither a step nor the time in which the broker was stopped or its machine suspended makes anything older: nobody
+//! could use the broker meanwhile. Whatever the clock shows, a period ends once the broker has run for that long, over
+//! any number of restarts. For this, the broker stores its [`Span`]s. In case of doubt, a time counts as younger.
 //!
-//! This holds for the times of this machine only. Coordinators replace those that other brokers have stored: see
+//! This holds for the times of this machine only. Coordinators replace the times that other brokers have stored: see
 //! [`crate::terms::Terms`].
 //!
-//! Deadlines within one life of the process need no stored time: see [`Now::steady_ms`]. The timestamps of records come
+//! Deadlines within one run of the process need no stored time: see [`Now::steady_ms`]. The timestamps of records come
 //! from their producers, and are compared with the clock itself: see [`Now::confirmed_ms`].
 
 pub mod testing;
@@ -27,16 +26,16 @@ use crate::plant;
 
 /// The longest time between two moments at which the broker stores its spans, as long as the clock does not step.
 pub const STORE_EVERY_MS: u64 = 60_000;
-/// For how long after the end of a stored span a killed broker may have gone on.
+/// How long a killed broker may have kept running after the end of its last stored span.
 const UNSTORED_MS: i64 = 2 * STORE_EVERY_MS as i64;
 /// Smaller deviations are not steps: the two clocks are not read at the same moment.
 const STEP_MIN_MS: i64 = 1_000;
 /// How long the broker must have run after a step ahead until [`Now::confirmed_ms`] follows it.
 const CONFIRMED_AFTER_MS: i64 = 3_600_000;
-/// More spans are not stored: then the two with the smallest step between them become one.
+/// The most spans that are stored. Above this limit, the two with the smallest step between them are merged.
 const SPANS_MAX: usize = 100;
 
-/// A time in which the broker ran and the clock did not step, in ms since 1970 by that clock.
+/// A period in which the broker ran and the clock did not step, in ms since 1970 by that clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     pub from_ms: i64,
@@ -48,7 +47,7 @@ impl Span {
         self.to_ms.saturating_sub(self.from_ms)
     }
 
-    /// One span as long as both. What it contains does not become older by that.
+    /// Merges two spans into one with their combined length. No time within them becomes older by this.
     fn joined(self, next: Span) -> Span {
         let len_ms = self.len_ms().saturating_add(next.len_ms());
         let to_ms = self.from_ms.saturating_add(len_ms).min(next.to_ms);
@@ -63,12 +62,12 @@ pub struct Clock {
     /// When the current span began, by both clocks.
     from_ms: i64,
     from_steady_ms: i64,
-    /// The last call of [`Clock::now`].
+    /// The steady clock at the last call of [`Clock::now`].
     seen_steady_ms: i64,
 }
 
 impl Clock {
-    /// Starts with the spans of earlier lives, oldest first. `clock_ms` is the system clock; `steady_ms` is a clock that
+    /// Starts with the spans of earlier runs, oldest first. `clock_ms` is the system clock; `steady_ms` is a clock that
     /// never steps, and stands still while the machine is suspended.
     pub fn start(earlier: Vec<Span>, clock_ms: i64, steady_ms: i64) -> Clock {
         let mut clock = Clock {
@@ -91,7 +90,7 @@ impl Clock {
         self.earlier = spans.into();
     }
 
-    /// The current time. The second value is set if the clock has stepped since the last call: by how much.
+    /// The current time. If the clock has stepped since the last call, the second value is the size of the step.
     pub fn now(&mut self, clock_ms: i64, steady_ms: i64) -> (Now, Option<i64>) {
         let expected_ms = self.from_ms.saturating_add(steady_ms - self.from_steady_ms);
         let step_ms = clock_ms.saturating_sub(expected_ms);
@@ -110,12 +109,12 @@ impl Clock {
     }
 }
 
-/// The current time, and how the clock came there.
+/// The current time, with the history of the clock's steps.
 #[derive(Clone, Debug)]
 pub struct Now {
     /// The system clock, in ms since 1970: for times that are stored or returned to clients.
     pub clock_ms: i64,
-    /// Advances steadily while the process runs: for its deadlines. Has no meaning in another process.
+    /// A monotonic clock, for deadlines within this process. It has no meaning in another process.
     pub steady_ms: i64,
     /// When the current span began, by the system clock.
     from_ms: i64,
@@ -131,7 +130,7 @@ impl From<i64> for Now {
 }
 
 impl Now {
-    /// All spans, oldest first: to be stored, and passed to [`Clock::start`] in the next life.
+    /// All spans, oldest first: to be stored, and passed to [`Clock::start`] at the next start.
     pub fn spans(&self) -> Vec<Span> {
         let mut spans = self.earlier.to_vec();
         spans.push(self.span());
@@ -150,8 +149,8 @@ impl Now {
 
     /// How long the broker has run since the clock showed this time. Never negative.
     ///
-    /// A time that the clock has shown twice counts as the later one. One that no span contains was stored by a program
-    /// that did not store its spans: only what was seen since counts.
+    /// A time that the clock has shown twice counts as the later occurrence. A time that no span contains was stored by
+    /// a version without spans: only the spans recorded since then count.
     pub fn age_ms(&self, stored_ms: i64) -> i64 {
         plant!(ClockBelieved => return self.clock_ms.saturating_sub(stored_ms));
         let mut later_ms: i64 = 0;
@@ -175,7 +174,7 @@ impl Now {
         before_a_kill.or(between_spans).unwrap_or(later_ms)
     }
 
-    /// Whether a stored deadline is over, which was `period_ms` ahead when it was set.
+    /// Whether a stored deadline has passed. It was `period_ms` in the future when it was set.
     pub fn is_over(&self, deadline_ms: i64, period_ms: i64) -> bool {
         let period_ms = period_ms.max(1);
         self.age_ms(deadline_ms.saturating_sub(period_ms)) >= period_ms

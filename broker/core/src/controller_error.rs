@@ -1,4 +1,5 @@
-//! Why the controller rejects a request.
+//! Why the controller rejects a request. Other crates use [`crate::controller::ControllerError`]; it is defined outside
+//! of that module so that [`crate::security`] can use it without a circular dependency.
 
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ impl ControllerError {
     }
 }
 
-/// Errors between brokers have Kafka's numbers.
+/// Serializes an error as its Kafka error code, for messages between brokers.
 mod number {
     use kafka_protocol::error::{ParseResponseErrorCode, ResponseError};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,8 +1,8 @@
-//! What was removed because its time was over, for one line in the log.
+//! Summarizes expired things, such as offsets or transactional ids, in one log line.
 
 use std::fmt;
 
-/// Things of one kind: their number, and the names of the first.
+/// Expired things of one kind: their number, and the names of the first few.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expired {
     /// What they are and what has happened to them, without a number: "committed offsets expired".
@@ -12,7 +12,7 @@ pub struct Expired {
 }
 
 impl Expired {
-    /// The number of names.
+    /// The most names that are listed.
     const NAMED: usize = 5;
 
     pub fn new(what: &'static str) -> Expired {

@@ -1,4 +1,4 @@
-//! Feature levels: from which one on brokers may store and send what.
+//! The feature levels, and the metadata records, formats and peer requests that each of them allows.
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
 pub const FEATURE_LEVEL: u16 = 11;
@@ -24,8 +24,8 @@ pub const MAINTENANCE_LEVEL: u16 = 3;
 /// and every `SecurityProtocol` may occur. Below it, all listeners are recorded as `Plaintext`.
 pub const SECURITY_LEVEL: u16 = 4;
 
-/// From this feature level on, the metadata records unclean elections and how often each disk was started, and brokers give
-/// away work that they cannot do.
+/// From this feature level on, the metadata records unclean elections and how often each disk was started, and impaired
+/// brokers transfer their leaderships.
 pub const INTEGRITY_LEVEL: u16 = 5;
 
 /// From this feature level on, `MetadataRecord::SafeDefaults` and `MetadataRecord::WantedReplicas` may occur, and
@@ -60,7 +60,7 @@ pub const LINK_DETAILS_LEVEL: u16 = 11;
 /// From this feature level on, share coordinators remind other brokers of waiting dead letters.
 pub const REMINDERS_LEVEL: u16 = 11;
 
-/// A follower may have several replication sessions with one leader (`num.replica.fetchers`).
+/// From this feature level on, a follower may have several replication sessions with one leader (`num.replica.fetchers`).
 pub const FETCHERS_LEVEL: u16 = 11;
 
 /// From this feature level on, the stored state of producers has the checksums of their last batches.

@@ -1,4 +1,4 @@
-//! The inside of the program `chronik`, not a stable interface: its decisions about data, without I/O.
+//! Internals of the program `chronik`, not a stable interface: its decisions about data, without I/O.
 //!
 //! No tokio, no files, no sockets, no clock, no randomness: time (`now_us`, `now_ms`, `Now`) and random values are
 //! arguments, and a state machine returns what is to be done instead of doing it.

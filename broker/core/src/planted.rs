@@ -80,7 +80,7 @@ bugs! {
     TruncatedByHighWatermark,
     /// Duplicates are answered when the original is durable, although it may not be committed.
     DuplicatesNotCommitted,
-    /// A marker is given up when its partition's leader changes.
+    /// A marker is abandoned when its partition's leader changes.
     MarkerGivenUp,
     /// A leader counts what an earlier incarnation of a follower has flushed.
     StaleIncarnationInSync,
@@ -96,7 +96,7 @@ bugs! {
     DeletionNotReplicated,
     /// A replica that begins after deleted records does not know their producers.
     StartStateDropped,
-    /// A replica that is copied from a compacted log has wrong epoch starts.
+    /// A replica that is resynchronized from a compacted log has wrong epoch starts.
     EpochStartsNotSent,
     /// A leader forgets the epochs of deleted records, and accepts any follower that has them.
     DeletedEpochsForgotten,
@@ -146,7 +146,7 @@ bugs! {
     SpanningAbortsForgotten,
     /// After `chronik quorum recover`, transactional ids keep their producer ids, with epochs that are too low.
     RecoveredProducerIdsKept,
-    /// After a promotion, a new producer is taken for the copied one with the same id.
+    /// After a promotion, a new producer is mistaken for the copied one with the same id.
     CopiedProducersCount,
     /// After a promotion by force, the copied transactions stay open.
     CopiedTransactionsStayOpen,

@@ -1,5 +1,5 @@
-//! The scrub: which closed segments are read and verified next, and how fast. Decisions only; the shell
-//! reads.
+//! The scrub: which closed segments are read and verified next, and how fast. This module only decides;
+//! `chronik-storage` reads.
 //!
 //! Every byte must be verified once per interval. Segments verified longest ago come first, and become due
 //! after half of the interval, which leaves time to spread the reads evenly. The rate is the lowest that
@@ -102,14 +102,14 @@ fn per_second(bytes: u64, within_ms: i64) -> u64 {
 /// The batches that another replica has in place of a damaged part of a segment.
 #[derive(Clone, Debug)]
 pub struct Patch {
-    /// The offsets from the first one on that the other replica lacks.
+    /// The rest of the damaged range, from the first offset that the other replica has not provided.
     missing: Range<Offset>,
     damaged_bytes: u64,
     bytes: u64,
 }
 
 impl Patch {
-    /// For a part of this size, of which these offsets are not deleted yet.
+    /// Starts a patch for a damaged part of `damaged_bytes`. `offsets` are its offsets that are not deleted yet.
     pub fn new(offsets: Range<Offset>, damaged_bytes: u64) -> Patch {
         Patch { missing: offsets, damaged_bytes, bytes: 0 }
     }

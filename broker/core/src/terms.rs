@@ -1,14 +1,14 @@
-//! By whose clock the times in a coordinator's partition were stored.
+//! Tracks which broker's clock has produced the times stored in a coordinator's partition.
 //!
-//! The history of one machine's clock ([`crate::clock`]) says nothing about a time of another one, which may be wrong by any
-//! amount. But all that a leader has written is older than the next leader epoch, and every broker sees in the metadata when
-//! that begins. So a time of another broker is replaced by that moment on this broker's clock. A period starts again when the
-//! broker that began it stops being the coordinator, and at no later failover or restart.
+//! The history of one machine's clock ([`crate::clock`]) says nothing about the times of another machine, which may be
+//! wrong by any amount. But all that a leader has written is older than the next leader epoch, and every broker sees in
+//! the metadata when that begins. So a time of another broker is replaced by that moment on this broker's clock. A
+//! period starts again when the broker that began it stops being the coordinator, and at no later failover or restart.
 
 use chronik_protocol::ids::{BrokerId, LeaderEpoch};
 use serde::{Deserialize, Serialize};
 
-/// More are not kept: then the one that leaves the smallest gap is forgotten.
+/// The most terms that are kept. Above this limit, the term whose removal leaves the smallest gap is forgotten.
 const TERMS_MAX: usize = 24;
 
 /// A leader epoch, its leader, and when this broker first saw it, in ms since 1970 by its own clock.
@@ -20,7 +20,7 @@ struct Term(LeaderEpoch, BrokerId, i64);
 pub struct Terms(Vec<Term>);
 
 impl Terms {
-    /// Notes the current leader. Returns whether that was news.
+    /// Notes the current leader. Returns whether this term is new.
     pub fn see(&mut self, epoch: LeaderEpoch, leader: BrokerId, now_ms: i64) -> bool {
         let terms = &mut self.0;
         if terms.iter().any(|Term(known, by, _)| (*known, *by) == (epoch, leader)) {

@@ -114,7 +114,7 @@ pub fn decompress(attributes: i16, data: &Bytes) -> io::Result<Bytes> {
     decompress_up_to(DECOMPRESSED_BYTES_MAX, attributes, data)
 }
 
-/// The same with another limit.
+/// Like [`decompress`], with a limit of `max` bytes.
 ///
 /// # Errors
 /// `InvalidData` for an unknown codec or invalid input, `FileTooLarge` if there are more than `max` bytes.

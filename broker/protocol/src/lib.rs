@@ -1,4 +1,4 @@
-//! The inside of the program `chronik`, not a stable interface: Kafka's identifiers, requests and record batches.
+//! Internals of the program `chronik`, not a stable interface: Kafka's identifiers, requests and record batches.
 
 pub mod compression;
 pub mod ids;

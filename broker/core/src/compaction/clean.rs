@@ -2,9 +2,9 @@
 //!
 //! - The newest record of each key is kept. Records without a key are removed: a compacted topic accepts
 //!   none, but they may date from before the topic was compacted.
-//! - A tombstone (a record without a value) is kept for `delete.retention.ms` after a cleaner first saw it,
-//!   so that a consumer that reads the log from its start cannot miss it. The cleaner of another replica does not count: this
-//!   log may still have had the deleted value since.
+//! - A tombstone (a record without a value) is kept for `delete.retention.ms` after a cleaner first saw it, so that a
+//!   consumer that reads the log from its start cannot miss it. Another replica's cleaner does not start that period,
+//!   because this log may have kept the deleted value for longer.
 //! - Records of aborted transactions are removed, and do not supersede other records of their key. A
 //!   transaction's marker is kept until all of its records are removed, and then for `delete.retention.ms`,
 //!   like a tombstone. Other control batches are kept unchanged.
@@ -23,13 +23,13 @@ use super::transactions::Transactions;
 use crate::clock::Now;
 use crate::log::PartitionLog;
 
-/// The tombstones and markers that other replicas still need. One that misses any has to be copied anew.
+/// The tombstones and markers that other replicas still need. A replica that misses one must be resynchronized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// Those from here on stay `wait_ms` longer, for replicas that are away.
+    /// Tombstones and markers from this offset on are kept `wait_ms` longer, for replicas that are offline.
     pub from: Offset,
     pub wait_ms: i64,
-    /// Those from here on stay in any case, for a copy that is in progress.
+    /// Tombstones and markers from this offset on are always kept, for a replica that is catching up.
     pub always_from: Offset,
 }
 
@@ -37,7 +37,7 @@ impl Hold {
     /// For a partition without other replicas.
     pub const NOTHING: Hold = Hold { from: Offset::MAX, wait_ms: 0, always_from: Offset::MAX };
 
-    /// For this log. `needed_from` is what its leader knows of copies in progress.
+    /// The hold for `log`. `needed_from` is the first offset that followers which are catching up still need.
     pub fn of(log: &PartitionLog, wait_ms: i64, needed_from: Offset) -> Hold {
         let always_from = if log.copy_of().is_some() { 0 } else { needed_from };
         Hold { from: log.held_from(), wait_ms, always_from }
@@ -49,7 +49,7 @@ pub struct Pass<'a> {
     pub keys: &'a KeyOffsets,
     /// The offset up to which `keys` is complete. Nothing is known about keys from here on.
     pub keys_end: Offset,
-    /// How far earlier passes over this log have got.
+    /// Earlier passes have cleaned the log below this offset.
     pub cleaned_to: Offset,
     pub now: Now,
     /// `delete.retention.ms`.
@@ -128,8 +128,8 @@ impl Pass<'_> {
         Ok(Cleaned::Rewritten(rewriter))
     }
 
-    /// Whether `delete.retention.ms` has passed since a cleaner first saw this tombstone or marker. The batch has the end of
-    /// the period that applied then, and a shorter one does not bring it forward.
+    /// Whether `delete.retention.ms` has passed since a cleaner first saw this tombstone or marker. The batch stores
+    /// the deadline that applied then, so lowering the setting does not bring it forward.
     fn is_over(&self, header: &BatchHeader, horizon_ms: i64) -> bool {
         let wait_ms = if header.next_offset() > self.hold.from { self.hold.wait_ms } else { 0 };
         let until_ms = horizon_ms.saturating_add(wait_ms);

@@ -44,7 +44,7 @@ pub struct KeyOffsets {
 }
 
 impl KeyOffsets {
-    /// Room for as many keys as `bytes_max` hold (`log.cleaner.dedupe.buffer.size`), and for one at least.
+    /// Holds as many keys as fit into `bytes_max` (`log.cleaner.dedupe.buffer.size`), and at least one.
     pub fn new(bytes_max: usize, seed: u64) -> KeyOffsets {
         KeyOffsets { offsets: HashMap::default(), keys_max: (bytes_max / BYTES_PER_KEY).max(1), seed }
     }

@@ -1,5 +1,5 @@
-//! Compaction: which part of a log is worth cleaning, and which records are kept. Decisions only; the shell
-//! reads, compresses and writes.
+//! Compaction: which part of a log is worth cleaning, and which records are kept. This module only decides; the cleaner
+//! in `chronik-storage` reads, compresses and writes.
 //!
 //! A log has a clean part at the front, followed by a dirty one. A pass collects the newest offset of every
 //! key in the dirty part ([`KeyOffsets`]), as far as memory allows, and then rewrites all segments up to

@@ -1,4 +1,4 @@
-//! The controller's decisions on requests to create and delete rules. The cluster must have
+//! Turns CreateAcls and DeleteAcls requests into metadata records. The cluster must have
 //! [`crate::feature_level::SECURITY_LEVEL`].
 
 use std::collections::BTreeSet;
@@ -9,15 +9,15 @@ use crate::controller::ControllerError;
 use crate::metadata::{MetadataImage, MetadataRecord};
 use crate::security::acl::{Acl, CLUSTER_NAME, Filter, Hosts, ResourceType};
 
-/// The most rules that one request may change, as in Kafka.
+/// The most ACLs that one request may change, as in Kafka.
 const RULES_MAX: usize = 10_000;
-/// The most bytes of their names, principals and hosts, which limits the entries of the metadata log.
+/// The most bytes of names, principals and hosts in one request. This limits the size of entries in the metadata log.
 const TEXT_BYTES_MAX: usize = 2 << 20;
 
 /// The records, and a result for each element of the request.
 type Decided<T> = Result<(Vec<MetadataRecord>, Vec<T>), ControllerError>;
 
-/// Creates the valid rules, together. One that exists is no error.
+/// Creates all valid ACLs atomically. An ACL that already exists is not an error.
 ///
 /// # Errors
 /// If there are too many.
@@ -28,7 +28,7 @@ pub fn create_acls(image: &MetadataImage, acls: &[Acl]) -> Decided<Result<(), Co
     Ok((records(new.map(|(acl, _)| acl), true), results))
 }
 
-/// Deletes the rules that the filters select, together, and returns them by filter.
+/// Atomically deletes the ACLs that the filters select, and returns them for each filter.
 ///
 /// # Errors
 /// If there are too many.

@@ -38,7 +38,8 @@ impl<'a> Counts<'a> {
         (self.by_topic.get(&(topic, id)).copied().unwrap_or(0), self.total.get(&id).copied().unwrap_or(0))
     }
 
-    /// How much more even a shift makes the topic, and the total. Zero if two brokers only swap their counts.
+    /// How much a shift improves the balance of the topic, and of all topics together. Zero if two brokers only swap
+    /// their counts.
     fn gain(&self, topic: &'a str, from: BrokerId, to: BrokerId) -> (i64, i64) {
         let (from, to) = (self.of(topic, from), self.of(topic, to));
         (from.0 - to.0 - 1, from.1 - to.1 - 1)
@@ -49,7 +50,7 @@ impl<'a> Counts<'a> {
 #[derive(Debug)]
 pub struct Layout<'a> {
     hosts: BTreeMap<BrokerId, Host>,
-    /// Those that take no replicas now, but are expected to.
+    /// Brokers that take no replicas now, but are expected to return.
     absent: BTreeSet<BrokerId>,
     replicas: Counts<'a>,
 }
@@ -67,13 +68,13 @@ impl<'a> Layout<'a> {
         Layout { hosts, absent: BTreeSet::new(), replicas }
     }
 
-    /// Names the brokers that are only away, as for a restart. Nothing is planned that would be in more racks with them: replicas
-    /// stay where they are put.
+    /// Names the brokers that are temporarily down, as for a restart. No placement is planned that would span more
+    /// racks with them, because replicas are not moved again later.
     pub fn expecting(self, absent: impl IntoIterator<Item = BrokerId>) -> Layout<'a> {
         Layout { absent: absent.into_iter().collect(), ..self }
     }
 
-    /// The absent broker that one more replica, or one instead of `leaving`, has to wait for.
+    /// The absent broker to wait for before adding a replica, or before replacing the one on `leaving`.
     pub fn awaited(&self, replicas: &[BrokerId], leaving: Option<BrokerId>) -> Option<BrokerId> {
         let in_rack = |id: &BrokerId| self.in_rack(*id, replicas, leaving);
         let best = self.absent.iter().copied().filter(|id| !replicas.contains(id)).min_by_key(in_rack)?;
@@ -144,10 +145,10 @@ impl<'a> Layout<'a> {
         Some(replicas)
     }
 
-    /// Moves replicas of these partitions until no single move makes them more even. Those of brokers that are not registered
-    /// any more move first. Each move improves the counts in a fixed order, so this ends.
+    /// Moves replicas of these partitions until no single move makes them more even. Replicas on brokers that are no
+    /// longer registered move first. Each move improves the counts in a fixed order, so this ends.
     pub fn spread_replicas(&mut self, partitions: &mut [(&'a str, Vec<BrokerId>)]) {
-        // Moves for the total come last: those for the topics may make them unnecessary.
+        // Moves that balance the total come last, because those that balance the topics may make them unnecessary.
         for least_total_gain in [i64::MAX, 0] {
             repeat(partitions, |topic, replicas| {
                 let moves = replicas.iter().filter_map(|from| {

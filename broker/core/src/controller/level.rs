@@ -1,4 +1,4 @@
-//! The feature level that an action needs.
+//! Checks that the cluster has the feature level that an action needs.
 
 use kafka_protocol::error::ResponseError;
 
@@ -8,10 +8,10 @@ use crate::metadata::MetadataImage;
 /// The level's name among Kafka's features (KIP-584).
 pub const FEATURE_NAME: &str = "chronik.version";
 
-/// Checks that the cluster has the level for an `action`, which begins the message.
+/// Checks that the cluster has at least `level`. `action` is the start of the error message.
 ///
 /// # Errors
-/// UNSUPPORTED_VERSION, with the next step.
+/// UNSUPPORTED_VERSION, with a message that says how to raise the level.
 pub fn require_level(image: &MetadataImage, level: u16, action: &str) -> Result<(), ControllerError> {
     let current = image.feature_level();
     if current >= level {

@@ -1,4 +1,5 @@
-//! What the controller shares with brokers and tools. Its decisions are in `chronik-controller`.
+//! The parts of the controller that brokers and tools use, too: its errors, the reports of brokers, the placement of
+//! replicas, and changes of ACLs, quotas and users. All other decisions are in `chronik-controller`.
 
 pub mod acls;
 mod layout;

@@ -1,4 +1,4 @@
-//! The controller's decisions on AlterClientQuotas. The cluster must have [`crate::feature_level::SECURITY_LEVEL`].
+//! Turns AlterClientQuotas requests into metadata records. The cluster must have [`crate::feature_level::SECURITY_LEVEL`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

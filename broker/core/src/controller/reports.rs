@@ -13,9 +13,10 @@ pub struct IsrChange {
     /// The epochs of the state that the leader wants to change.
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
-    /// Each with the epoch of the broker that has caught up: its next incarnation may have lost something (KIP-903).
+    /// The proposed members, each with the broker epoch in which it has caught up: a later incarnation may have lost
+    /// records (KIP-903).
     pub isr: Vec<(BrokerId, BrokerEpoch)>,
-    /// Only with an unchanged ISR.
+    /// A change of the acknowledgement rule. Only proposed with an unchanged ISR.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acks: Option<AckChange>,
 }
@@ -25,28 +26,28 @@ pub struct IsrChange {
 pub struct AckChange {
     /// The rule from now on.
     pub rule: AckRule,
-    /// Whether these records are committed, so that the ELR has flushed them, too.
+    /// Whether the records that were acknowledged earlier are committed, so that the ELR has flushed them, too.
     pub are_committed: bool,
 }
 
-/// A replica that its broker withdraws.
+/// A broker's request to remove its replica from the ISR and ELR, because the replica may lack committed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Withdrawal {
     pub partition: TopicIdPartition,
-    /// The epoch that the broker knows. In any other, the request is late.
+    /// The leader epoch that the broker knows. In any other epoch, the request is stale.
     pub leader_epoch: LeaderEpoch,
     /// From a leader: the follower that has committed records which the leader lacks.
     pub successor: Option<(BrokerId, BrokerEpoch)>,
 }
 
-/// The flushed log of a replica that follows nobody.
+/// Describes the flushed log of a replica whose partition has no leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogReport {
     pub broker_id: BrokerId,
     pub broker_epoch: BrokerEpoch,
     pub log_start: Offset,
     pub end: Offset,
-    /// Its leader epochs, beginning with that of the last record that it knows to be committed.
+    /// The log's leader epochs, starting at the epoch of the last record that is known to be committed.
     pub epochs: Vec<EpochStart>,
 }
 
@@ -63,13 +64,13 @@ impl LogReport {
         self.epochs.iter().rfind(|entry| entry.start_offset < offset).map(|entry| entry.epoch)
     }
 
-    /// Whether the other log is a beginning of this one.
+    /// Whether the other log is a prefix of this log.
     pub fn contains(&self, other: &LogReport) -> bool {
         other.end <= self.end && self.epoch_before(other.end) == other.epoch_before(other.end)
     }
 }
 
-/// How far the log of a replica goes.
+/// Where the log of a replica ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnd {
     /// Committed records may be missing before its end.

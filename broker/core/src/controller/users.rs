@@ -1,4 +1,4 @@
-//! Sets and deletes credentials (KIP-554).
+//! Turns AlterUserScramCredentials requests into metadata records (KIP-554).
 
 use std::collections::BTreeMap;
 
@@ -19,9 +19,9 @@ const SALT_BYTES_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     pub user: String,
-    /// `None`: an unknown one.
+    /// `None` if the client has named an unknown mechanism.
     pub mechanism: Option<ScramMechanism>,
-    /// `None` deletes it.
+    /// `None` deletes the credential.
     pub credential: Option<Credential>,
 }
 
@@ -29,7 +29,7 @@ pub struct Change {
 pub type UserResults = BTreeMap<String, Result<(), ControllerError>>;
 
 impl Change {
-    /// Checks what does not depend on the cluster.
+    /// Validates the change without looking at the metadata.
     ///
     /// # Errors
     /// Kafka's error for it.
@@ -54,7 +54,7 @@ impl Change {
         }
     }
 
-    /// The record that carries it out.
+    /// The metadata record that makes this change.
     ///
     /// # Errors
     /// Kafka's error for it.

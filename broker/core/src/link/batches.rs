@@ -25,14 +25,14 @@ pub struct NewBatches {
     pub bytes: Bytes,
     /// The headers of the first and the last of them.
     pub ends: Option<[BatchHeader; 2]>,
-    /// Whether the source has shown that it has the copy's last batch, or has compacted it away.
+    /// Whether the source was seen to have the copy's last batch, or to have compacted it away.
     pub is_verified: bool,
     /// Whether compaction has removed records among them, or directly before them.
     pub is_compacted: bool,
 }
 
-/// Selects the batches that follow a copy which ends at `end` with the batch `last`. To be compared with that one, they must have
-/// been fetched from before `end`.
+/// Selects the batches that follow a copy which ends at `end` with the batch `last`. For the comparison with `last`,
+/// the fetch must have started before `end`.
 ///
 /// # Errors
 /// See [`Mismatch`]. Valid batches before the error are returned first.

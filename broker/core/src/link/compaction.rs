@@ -40,7 +40,7 @@ impl TombstoneRetention {
         *self == TombstoneRetention::default()
     }
 
-    /// After the source has shown these settings. The previous ones may have applied until now.
+    /// The state after reading these settings from the source. The previous settings may have applied until now.
     pub fn observe(self, compaction: SourceCompaction, now_ms: i64) -> TombstoneRetention {
         let retention_ms = compaction.is_enabled.then_some(compaction.delete_retention_ms);
         if retention_ms == self.retention_ms {

@@ -11,7 +11,8 @@ use chronik_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP, patc
 
 use super::batches::is_placeholder;
 
-/// The producers among `open`, whose transactions are open at `end`, that lack an offset before their next batch, or the outcome in it.
+/// `open` are the producers with an open transaction at `end`. Returns those whose marker compaction may have removed:
+/// offsets are missing before their next batch, or that batch is an emptied marker.
 pub fn producers_with_gap(
     batches: &[u8],
     mut end: Offset,
@@ -31,7 +32,8 @@ pub fn producers_with_gap(
     found
 }
 
-/// `batches`, which follow `end`, with `aborts` at the first free offsets, and the number of aborts that are left for later batches.
+/// Inserts `aborts` at the first free offsets of `batches`, which follow `end`. Returns the result, and the number of
+/// aborts that are left for later batches.
 ///
 /// An abort that finds no free offset before its producer's next batch replaces that batch if it is a marker. Otherwise the result
 /// is `None`.

@@ -12,24 +12,24 @@ use crate::security::quota::{Entity, Kind, Rate};
 #[derive(Clone, Debug, Default)]
 pub struct Source {
     pub topics: BTreeMap<String, SourceTopic>,
-    /// By topic, also where no settings are copied.
+    /// The compaction settings by topic, including topics whose settings are not copied.
     pub compaction: BTreeMap<String, SourceCompaction>,
     /// Why ACLs or quotas cannot be read.
     pub problems: Vec<String>,
-    /// Also those that are not selected. `None` if they were not read.
+    /// All ACLs of the source, including those that the link does not select. `None` if they were not read.
     pub acls: Option<BTreeSet<Acl>>,
     pub quotas: Option<BTreeMap<(Entity, Kind), Rate>>,
 }
 
 #[derive(Clone, Debug)]
 pub struct SourceTopic {
-    /// `None` before Kafka 2.8.
+    /// The topic id; `None` if the source is older than Kafka 2.8.
     pub id: Option<Uuid>,
     /// 0 if the source cannot describe it.
     pub partitions: usize,
     /// For a topic that is not copied yet: see [`crate::metadata::link::LinkedTopic::source_starts`].
     pub starts: Vec<Offset>,
-    /// Or why they cannot be read.
+    /// The topic's settings, or why they cannot be read.
     pub settings: Result<Vec<SourceSetting>, String>,
 }
 
@@ -37,15 +37,15 @@ pub struct SourceTopic {
 pub struct SourceSetting {
     pub name: String,
     pub value: String,
-    /// It is set on the topic, and no default of the brokers.
+    /// Whether it is set on the topic itself, and not inherited from the brokers.
     pub is_own: bool,
 }
 
 /// What a link cannot copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// What needs attention, by topic.
+    /// Problems that need attention, by topic.
     pub problems: BTreeMap<String, String>,
-    /// What is left out, and is no reason to wait.
+    /// Notes about things that are skipped. They do not hold up the link.
     pub notes: Vec<String>,
 }

@@ -9,11 +9,11 @@ use crate::pattern;
 use crate::security::acl::{Acl, Permission};
 
 const NAME_LENGTH_MAX: usize = 253;
-/// Of all texts of a link together.
+/// The maximum size of all addresses and filters of a link together.
 const TEXT_BYTES_MAX: usize = 64 << 10;
 const THROTTLE_MIN: u64 = 1024;
-/// How the names of vendors' own topics begin. Their brokers keep writing to them, which would hold up a promotion. Those of
-/// Schema Registry, Connect and ksqlDB have users' data, and are not among them.
+/// The name prefixes of vendors' internal topics. Their brokers keep writing to them, which would hold up a promotion.
+/// The topics of Schema Registry, Connect and ksqlDB hold users' data, and are not listed.
 const VENDOR_TOPICS: [&str; 16] = [
     "__amazon_msk_canary",
     "__confluent.support.",
@@ -85,7 +85,7 @@ impl Default for LinkSpec {
 #[derive(Clone, Debug)]
 pub struct Filters {
     topics: [Regex; 2],
-    /// Those of [`VENDOR_TOPICS`] that the filter does not name.
+    /// The prefixes in [`VENDOR_TOPICS`] that the filter does not name.
     vendor_topics: Vec<&'static str>,
     groups: [Regex; 2],
     settings: [Regex; 2],
@@ -179,7 +179,7 @@ impl LinkSpec {
         self.source.split(',').map(str::trim)
     }
 
-    /// Whether both reach the source in the same way.
+    /// Whether both specs have the same source addresses and client properties.
     pub fn connects_like(&self, other: &LinkSpec) -> bool {
         (&self.source, &self.source_config) == (&other.source, &other.source_config)
     }
@@ -213,7 +213,8 @@ impl Filters {
         self.has_setting(name) && !is_cluster_specific(name)
     }
 
-    /// Without the rules that deny everybody something, the selected ones would allow more than on the source.
+    /// Whether the link copies this ACL. ACLs that deny `User:*` are always included: without them, the selected ACLs
+    /// would allow more than on the source.
     pub fn has_acl(&self, acl: &Acl) -> bool {
         let denies_all = acl.permission == Permission::Deny && acl.principal == "User:*";
         self.has_acls && (denies_all || self.acls.is_match(&acl.principal))

@@ -84,7 +84,7 @@ pub struct LinkStatus {
 }
 
 impl LinkStatus {
-    /// All that needs attention. What several topics have in common is said once.
+    /// The problems of the link and its topics. A problem that several topics share is listed once.
     pub fn all_problems(&self) -> impl Iterator<Item = String> {
         let of_topics =
             self.by_text(|topic| topic.problem.as_ref().filter(|why| !self.problems.contains(why)));

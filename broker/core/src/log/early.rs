@@ -1,11 +1,11 @@
-//! How far a leader has acknowledged beyond its high watermark (ADR 0012). Only producers and consumers notice this: all that the
-//! log decides, such as truncation, deletion, compaction and the end of transactions, goes by the high watermark.
+//! How far a leader has acknowledged beyond its high watermark (ADR 0012). Only producers and consumers notice this.
+//! Truncation, deletion, compaction and the end of transactions all use the high watermark.
 
 use chronik_protocol::ids::Offset;
 
 use super::partition_log::PartitionLog;
 
-/// Up to where the other replicas allow to acknowledge.
+/// The offsets up to which the followers' progress allows early acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EarlyLimit {
     /// Where the leader's epoch begins. As in Raft, earlier records are safe only together with one of this epoch.
@@ -24,7 +24,7 @@ pub(super) struct Early {
 }
 
 impl PartitionLog {
-    /// `None` if only committed records are acknowledged from now on.
+    /// Sets the limit for early acknowledgements; `None` if only committed records are acknowledged from now on.
     pub fn set_early_limit(&mut self, limit: Option<EarlyLimit>) {
         self.early.limit = limit;
         self.advance_early();

@@ -5,8 +5,8 @@
 //!
 //! 1. The follower stops appending, and writes a `Truncate` entry to the WAL. When that is durable, so is everything that
 //!    was written before it. The log in memory is cut.
-//! 2. What remains is copied into segments. A checkpoint then says where the segments end, and that earlier entries of
-//!    this partition in the WAL do not count.
+//! 2. The remaining records are written to segments. A checkpoint then says where the segments end, and that earlier
+//!    entries of this partition in the WAL do not count.
 //! 3. When that checkpoint is durable, the segment files are cut, and the log can be appended to again.
 //!
 //! A log that cannot be continued is replaced in the same way, by an empty one with the leader's [`StartState`].
@@ -38,7 +38,7 @@ pub struct Replicated {
     pub leader_epoch: LeaderEpoch,
     pub records: u32,
     pub max_timestamp: i64,
-    /// Where the batches are in the leader's answer.
+    /// Where the batches are in the leader's response.
     pub bytes: Range<usize>,
 }
 
@@ -62,9 +62,9 @@ pub enum ReplicationError {
 pub(super) struct Truncation {
     /// Earlier entries of the partition in the WAL do not count any more.
     at: WalPosition,
-    /// Where the log ended after it.
+    /// The log end after the truncation.
     end: Offset,
-    /// Nothing of the old log remains.
+    /// Whether the whole log was replaced by an empty one.
     replaces: bool,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Truncation {
 pub struct StartState {
     pub epochs: Vec<EpochStart>,
     pub removals: Removals,
-    /// A snapshot of the producers; empty for none. Sent apart from the rest.
+    /// A snapshot of the producers; empty for none. It is sent as raw bytes, outside of the serialized message.
     #[serde(skip)]
     pub producers: Bytes,
 }
@@ -110,8 +110,8 @@ impl PartitionLog {
         self.leader_epochs().epoch_for(self.log_end().checked_sub(1)?)
     }
 
-    /// Appends whole batches that the leader has sent from the end of this log on. The state of their producers follows;
-    /// whether they were accepted is for the leader to decide.
+    /// Appends whole batches that the leader has sent from the end of this log on. The producer state is updated
+    /// without checks, since the leader has already accepted the batches.
     ///
     /// # Errors
     /// See [`ReplicationError`]; nothing has changed then.
@@ -176,7 +176,7 @@ impl PartitionLog {
         StartState { producers: producers.encode(feature_level).into(), ..state }
     }
 
-    /// Has the next `Truncate` entry for `offset` replace this log by an empty one with this state.
+    /// Makes the next `Truncate` entry for `offset` replace this log by an empty one with this state.
     ///
     /// # Errors
     /// When the state cannot be read; nothing has changed then.
@@ -204,7 +204,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Has the next `Truncate` entry for offset 0 remove everything.
+    /// Makes the next `Truncate` entry for offset 0 remove everything.
     pub(super) fn replace_by_nothing(&mut self) {
         self.replacement = Some(Box::new(self.empty_at(0)));
     }
@@ -257,19 +257,19 @@ impl PartitionLog {
         self.assert_order();
     }
 
-    /// Whether committed records may be missing in this log, because of damage. It must not be in sync, and as a follower it
-    /// begins anew.
+    /// Whether committed records may be missing in this log, because of damage. It must not be in sync, and as a
+    /// follower it is resynchronized.
     pub fn is_incomplete(&self) -> bool {
         self.incomplete
     }
 
-    /// Committed records may be missing, although other replicas have them.
+    /// Marks the log as incomplete: committed records may be missing, although other replicas have them.
     pub fn set_incomplete(&mut self) {
         self.incomplete = true;
     }
 
-    /// Makes the log incomplete while its broker runs. The leader may count what it has reported, so it is kept until the
-    /// controller has begun another leader epoch, in which this replica cannot be elected.
+    /// Makes the log incomplete while its broker runs. The leader may still count the offsets that it has reported, so
+    /// the log is kept until the controller has begun another leader epoch, in which this replica cannot be elected.
     pub fn withdraw(&mut self) {
         (self.incomplete, self.withdrawn_in, self.replacement) = (true, Some(self.epoch), None);
     }

@@ -12,7 +12,7 @@ use super::codec::{Reader, SnapshotError, Writer};
 use crate::plant;
 
 const VERSION: u16 = 1;
-/// How many epochs are kept whose records are all deleted. They prove that a replica that was away has the same history.
+/// How many epochs are kept after all their records were deleted. They prove that a returning replica has the same history.
 const DELETED_KEPT: usize = 32;
 
 /// The first offset written under an epoch.
@@ -83,15 +83,16 @@ impl LeaderEpochs {
         self.entries.retain(|entry| entry.start_offset < log_end);
     }
 
-    /// The log now starts at `log_start`: removes the oldest epochs before it. The one in effect there keeps its start, which is
-    /// the start of a batch, unlike that of the log perhaps.
+    /// The log now starts at `log_start`: removes the oldest epochs before it. The epoch in effect at `log_start` keeps
+    /// its start offset, which is a batch boundary, while `log_start` may not be one.
     pub fn truncate_from_start(&mut self, log_start: Offset) {
         let after = self.entries.partition_point(|entry| entry.start_offset <= log_start);
         plant!(DeletedEpochsForgotten => return drop(self.entries.drain(..after.saturating_sub(1))));
         self.entries.drain(..after.saturating_sub(1 + DELETED_KEPT));
     }
 
-    /// If `epoch` is older than all that is known, although the log had records before: where the known history begins.
+    /// The offset at which the known epochs begin, if `epoch` is older than all of them and the log had records before
+    /// that offset.
     pub fn forgotten_until(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let first = self.entries.first().filter(|first| first.epoch > epoch && first.start_offset > 0)?;
         plant!(DeletedEpochsForgotten => return None);
@@ -124,7 +125,8 @@ impl LeaderEpochs {
         marked.into()
     }
 
-    /// Batches from a disk, with the epochs of this list. The checksum of a batch does not cover its epoch; that of the list does.
+    /// Corrects the leader epochs of batches that were read from a disk. A batch's checksum does not cover its epoch,
+    /// but this list has a checksum.
     pub fn correct(&self, batches: Bytes) -> Bytes {
         let mut corrected: Option<Vec<u8>> = None;
         for (header, range) in Batches::new(&batches, Crc::Skip).map_while(Result::ok) {

@@ -1,7 +1,7 @@
 //! A log that a link fills with the batches of another cluster, until it is promoted.
 //!
-//! Both clusters count their producers from 0. So after the promotion, only the batches from the first own epoch on say anything
-//! about a producer. Otherwise new records would be taken for duplicates of copied ones.
+//! Both clusters count their producers from 0. So after the promotion, only the batches written by this cluster's
+//! clients count for the producer state. Otherwise new records would be mistaken for duplicates of copied ones.
 
 use bytes::Bytes;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
@@ -11,7 +11,7 @@ use super::following::{Replicated, ReplicationError};
 use super::partition_log::{AppendError, PartitionLog};
 use crate::plant;
 
-/// A cluster that has had a link gives out only ids from here on.
+/// A cluster that has had a link assigns only producer ids from this one on.
 pub const LINKED_PRODUCER_IDS: ProducerId = ProducerId(1 << 44);
 
 /// The coordinator epoch of markers that end copied transactions here. No coordinator has it.
@@ -22,7 +22,7 @@ pub(super) const NO_COORDINATOR: i32 = -1;
 pub enum Writers {
     Clients,
     Link,
-    /// A link has written the earlier epochs.
+    /// Clients, from this epoch on. A link has written the earlier epochs.
     ClientsSince(LeaderEpoch),
 }
 
@@ -41,7 +41,7 @@ impl PartitionLog {
         }
     }
 
-    /// Earlier batches were copied from another cluster.
+    /// The first offset written by this cluster's clients. Earlier batches were copied from another cluster.
     pub(super) fn own_start(&self) -> Offset {
         let Writers::ClientsSince(first) = self.writers else { return 0 };
         let epochs = self.leader_epochs.entries();
@@ -53,7 +53,8 @@ impl PartitionLog {
         self.writers == Writers::Link && self.leading() == Some(epoch)
     }
 
-    /// The leader's twin of [`PartitionLog::replicate`], for checked batches with this `epoch`. Returns them as they are to be written.
+    /// The leader's counterpart of [`PartitionLog::replicate`], for checked batches with this `epoch`. Returns them as
+    /// they are to be written.
     ///
     /// # Errors
     /// See [`ReplicationError`]; nothing has changed then.

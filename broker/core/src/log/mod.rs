@@ -1,7 +1,7 @@
 //! A partition's log: which offsets exist, which of them are durable and visible, and where their records are.
 //!
-//! This module only decides. The records are in memory ([`tail`]), in the write-ahead log, or in segments; the shell
-//! reads them from where [`PartitionLog`] says.
+//! This module only decides. The records are in memory ([`tail`]), in the write-ahead log, or in segments;
+//! `chronik-storage` reads them from where [`PartitionLog`] says.
 
 mod codec;
 mod early;

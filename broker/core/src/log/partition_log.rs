@@ -21,24 +21,24 @@ use crate::clock::Now;
 use crate::log::tiered::state::TierState;
 use crate::plant;
 
-/// The result of recovery. All of it is durable: recovered data was flushed again before.
+/// The result of recovery. All of it is durable, because recovery flushes the data again.
 #[derive(Clone, Debug)]
 pub struct Recovered {
     pub log_start: Offset,
     /// Everything below this offset is in synced segments.
     pub segment_end: Offset,
-    /// For a single replica the log's end, otherwise the last one in a checkpoint.
+    /// For a single replica the log's end, otherwise the high watermark of the last checkpoint.
     pub high_watermark: Offset,
     pub has_other_replicas: bool,
     /// See [`PartitionLog::truncated_at`].
     pub truncated_at: WalPosition,
     pub log_end: Offset,
     pub leader_epochs: LeaderEpochs,
-    /// The state at `log_end`.
+    /// The producer state at `log_end`.
     pub producers: ProducerStateMap,
     /// The transactions up to `log_end`.
     pub transactions: EndedTransactions,
-    /// For the batches from the high watermark on.
+    /// The undo entries for the batches from the high watermark on.
     pub undo: UndoLog,
     pub removals: Removals,
     /// The runs from `segment_end` or earlier up to `log_end`.
@@ -93,7 +93,7 @@ pub enum LogError {
     Leading(LeaderEpoch),
     #[error("the producer state ends at offset {producers}, but the log ends at {log_end}")]
     Producers { producers: Offset, log_end: Offset },
-    /// The next checkpoint ends it.
+    /// The truncation is complete with the next checkpoint.
     #[error("the log is being truncated")]
     Truncating,
 }
@@ -137,7 +137,7 @@ pub struct PartitionLog {
     pub(super) log_start: Offset,
     pub(super) segment_end: Offset,
     pub(super) high_watermark: Offset,
-    /// What the other replicas allow to commit; see [`PartitionLog::set_commit_limit`].
+    /// The offset up to which the other replicas allow a commit; see [`PartitionLog::set_commit_limit`].
     pub(super) commit_limit: Offset,
     pub(super) early: Early,
     has_other_replicas: bool,
@@ -159,10 +159,10 @@ pub struct PartitionLog {
     pub(super) incomplete: bool,
     /// See [`PartitionLog::withdraw`].
     pub(super) withdrawn_in: Option<LeaderEpoch>,
-    /// What takes the place of this log when its `Truncate` entry is durable.
+    /// The empty log that replaces this one when its `Truncate` entry is durable.
     pub(super) replacement: Option<Box<Replacement>>,
     pub(super) truncation: Option<Truncation>,
-    /// That of the last truncation that is in a checkpoint.
+    /// The WAL position of the last truncation that is in a checkpoint.
     pub(super) truncated_at: WalPosition,
     pub(super) tier: Option<Arc<TierState>>,
     pub(super) writers: Writers,
@@ -312,7 +312,7 @@ impl PartitionLog {
         &self.transactions
     }
 
-    /// What takes uncommitted batches out of the producers' state again.
+    /// The undo log, which removes uncommitted batches from the producer state in a truncation.
     pub fn undo(&self) -> &UndoLog {
         &self.undo
     }
@@ -363,8 +363,8 @@ impl PartitionLog {
         self.wal_only_runs().next().map(|run| run.span.position)
     }
 
-    /// The producers' state at the end of the segments, and that end. `written` is the state up to which the segment
-    /// writer has got. It lacks records that were deleted before they reached a segment.
+    /// The producers' state at the end of the segments, and that end. `written` is the segment writer's state, which
+    /// lacks records that were deleted before they reached a segment.
     pub fn copied_producers(&self, written: ProducerStateMap) -> (ProducerStateMap, Offset) {
         let producers = match written.end_offset() >= self.segment_end {
             true => written,
@@ -407,7 +407,7 @@ impl PartitionLog {
         }
         self.leader_epochs.assign(epoch, self.log_end);
         (self.epoch, self.leads) = (epoch, true);
-        // From now on, the others copy this log as it is.
+        // From now on, the followers replicate this log as it is.
         (self.incomplete, self.withdrawn_in, self.replacement) = (false, None, None);
         self.removals.exact_from = self.removals.exact_from.min(self.log_end);
         self.assert_order();
@@ -459,7 +459,7 @@ impl PartitionLog {
     /// Checks whether [`PartitionLog::append`] would accept this batch now, as far as its producer is concerned.
     ///
     /// # Errors
-    /// Those of the append.
+    /// The errors of [`PartitionLog::append`].
     pub fn check_append(&self, batch: &BatchSummary) -> Result<(), AppendError> {
         self.writable_epoch()?;
         self.check_producer(batch)?;
@@ -478,15 +478,15 @@ impl PartitionLog {
         Ok(Advanced { durable_end: self.durable_end(), high_watermark: self.high_watermark })
     }
 
-    /// Says up to where the other replicas allow to commit (invariants 3 and 4). At the leader, this is the lowest end
-    /// offset that the other in-sync replicas have flushed; at a follower, the leader's high watermark. What is also
-    /// flushed here is then committed. The high watermark never decreases, whatever the limit.
+    /// Sets the offset up to which the other replicas allow a commit (invariants 3 and 4). At the leader, this is the
+    /// lowest end offset that the other in-sync replicas have flushed; at a follower, the leader's high watermark. What
+    /// is also flushed here is then committed. The high watermark never decreases, whatever the limit.
     pub fn set_commit_limit(&mut self, limit: Offset) {
         (self.commit_limit, self.has_other_replicas) = (limit, true);
         self.advance_high_watermark();
     }
 
-    /// Whether it takes other replicas to commit.
+    /// Whether a commit depends on other replicas.
     pub fn has_other_replicas(&self) -> bool {
         self.has_other_replicas
     }
@@ -540,7 +540,7 @@ impl PartitionLog {
     pub fn advance_log_start(&mut self, offset: Offset) -> Result<(), LogError> {
         check_offset_in(offset, 0, self.high_watermark)?;
         self.log_start = self.log_start.max(offset);
-        // Deleted records need not be copied to a segment, so they do not keep WAL files either.
+        // Deleted records need not be written to a segment, so they do not keep WAL files either.
         self.segment_end = self.segment_end.max(self.log_start);
         self.tail.drop_below(self.log_start, self.segment_end);
         self.leader_epochs.truncate_from_start(self.log_start);

@@ -1,6 +1,7 @@
 //! Divides the memory for producer state among a broker's partitions.
 
-/// What a producer costs in one partition: about 300 bytes in the log's state, and as much in the copies for segments and checkpoints.
+/// The memory for one producer in one partition: about 300 bytes in the log's state, and as much in the copies for
+/// segments and checkpoints.
 const ENTRY_BYTES: usize = 1 << 10;
 /// No partition is limited to fewer producers.
 pub const PRODUCERS_MIN: usize = 1_000;
@@ -18,8 +19,8 @@ impl ProducerBudget {
         ProducerBudget(bytes / ENTRY_BYTES)
     }
 
-    /// The limit for each partition, given their numbers of producers; `None` if all fit. Only the largest lose any, and an eighth of the
-    /// budget becomes free.
+    /// The limit for each partition, given their numbers of producers; `None` if all fit. Only the partitions with the
+    /// most producers lose any, and an eighth of the budget becomes free.
     pub fn limit(self, mut counts: Vec<usize>) -> Option<usize> {
         if counts.iter().sum::<usize>() <= self.0 {
             return None;

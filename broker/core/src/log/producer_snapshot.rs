@@ -11,7 +11,7 @@ use crate::feature_level::BATCH_CHECKSUMS_LEVEL;
 /// Version 1 had no transactions, version 2 no checksums of batches. The [`UndoLog`](super::UndoLog) has the same versions.
 pub(super) const VERSION: u16 = 3;
 
-/// The oldest version that has all of `batches`, as far as the feature level allows.
+/// The oldest format version that can store all fields of `batches`, as far as the feature level allows.
 pub(super) fn version_for<'a>(feature_level: u16, mut batches: impl Iterator<Item = &'a Batch>) -> u16 {
     if feature_level >= BATCH_CHECKSUMS_LEVEL && batches.any(|batch| batch.crc.0.is_some()) {
         VERSION

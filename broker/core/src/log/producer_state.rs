@@ -49,12 +49,12 @@ pub enum ProducerError {
     /// A batch before this one is missing, or this one is older than the batches that are kept.
     #[error("out of order sequence number: producer {id} sent sequence {sequence}, expected {expected}")]
     OutOfOrder { id: ProducerId, sequence: i32, expected: i32 },
-    /// The batch has the sequence of an earlier one, but is no retry of it.
+    /// The batch has the sequence of an earlier batch, but is not a retry of it.
     #[error(
         "producer id {id} is in use by two producers; restart the one that has moved from another cluster"
     )]
     SharedId { id: ProducerId },
-    /// The batch has the sequence of an earlier one that is gone, and the id may be shared.
+    /// The batch has the sequence of an earlier batch that is deleted or compacted, and two producers may share the id.
     #[error(
         "producer id {id} may be in use by two producers, and the earlier batch with this sequence is deleted or compacted; this batch is not stored, unless it is a retry of that one. If this repeats, restart the producer"
     )]
@@ -100,8 +100,8 @@ pub(super) struct Batch {
     pub crc: KnownCrc,
 }
 
-/// The checksum of a batch. The leader has it as it was sent, others as it is stored, and older snapshots lack it. So it does not
-/// count when states are compared.
+/// The checksum of a batch. The leader knows that of the batch as sent, followers that of the batch as stored, and
+/// older snapshots have none. So it is ignored when states are compared.
 #[derive(Clone, Copy, Debug, Default, Eq)]
 pub struct KnownCrc(pub Option<u32>);
 
@@ -171,13 +171,13 @@ impl Producer {
 
 /// The producers of one partition, up to [`ProducerStateMap::end_offset`].
 ///
-/// [`check`](Self::check) decides whether a batch is accepted, [`apply`](Self::apply) records what was appended;
-/// during recovery and on followers, only the latter is used. Memory is bounded: with more than `max_producers`,
-/// those that have been silent for longest are removed as if they had expired; their next batch is accepted with any
-/// sequence. Producers in a transaction are kept: the coordinators limit their number.
+/// [`check`](Self::check) decides whether a batch is accepted, [`apply`](Self::apply) records what was appended; during
+/// recovery and on followers, only the latter is used. Memory is bounded: with more than `max_producers`, the producers
+/// that have been idle for longest are removed as if they had expired; their next batch is accepted with any sequence.
+/// Producers in a transaction are kept: the coordinators limit their number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerStateMap {
-    /// A persistent tree, so that a copy costs nothing, and later only what changes.
+    /// A persistent tree, so that a clone is free, and later changes cost memory only for what differs.
     pub(super) producers: RedBlackTreeMapSync<ProducerId, Producer>,
     /// The producers of ongoing transactions, by first offset.
     ongoing: BTreeMap<Offset, ProducerId>,
@@ -247,7 +247,7 @@ impl ProducerStateMap {
         self.producers.iter().filter(|(id, producer)| holds(id, producer)).map(|(id, _)| *id).collect()
     }
 
-    /// Returns how many it has removed.
+    /// Removes the producers that match, and returns their number.
     fn remove_where(&mut self, holds: impl Fn(&ProducerId, &Producer) -> bool) -> usize {
         self.ids_where(holds).iter().filter(|id| self.producers.remove_mut(id)).count()
     }
@@ -458,7 +458,8 @@ impl ProducerStateMap {
         ProducerStateMap::new(offset, self.max_producers)
     }
 
-    /// Reads another broker's snapshot, with the same limit. Its producers expire from `now_ms` on: its times are of another clock.
+    /// Reads another broker's snapshot, with the same limit. Its producers expire from `now_ms` on: the stored times
+    /// come from that broker's clock.
     pub(super) fn decode_foreign(
         &self,
         bytes: &[u8],
@@ -514,8 +515,9 @@ impl ProducerStateMap {
         self
     }
 
-    /// Gives each producer a transaction whose next marker is known only in a `later` state: a log does not remember where committed ones
-    /// began. Only for a log that writes their markers before any other batch. A marker without a transaction has no effect.
+    /// Opens a transaction for each producer whose next marker is known only in a `later` state, because a log does not
+    /// remember where committed transactions began. Only for a log that writes these markers before any other batch. A
+    /// marker without a transaction has no effect.
     pub fn awaiting_markers(mut self, later: &ProducerStateMap) -> ProducerStateMap {
         let end = self.end_offset;
         for (id, known) in later.producers.iter().filter(|(_, it)| it.marker_offset >= end) {
@@ -568,7 +570,7 @@ impl ProducerStateMap {
 }
 
 impl Producer {
-    /// What the batches from `start` on say about it, if anything.
+    /// The producer's state according to its batches from `start` on; `None` if it has none there.
     fn since(&self, start: Offset) -> Option<Cow<'_, Producer>> {
         let has_marker = self.marker_offset >= start && self.coordinator_epoch != NO_COORDINATOR;
         let is_own = |batch: &Batch| batch.base_offset >= start;

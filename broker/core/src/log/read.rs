@@ -31,7 +31,7 @@ pub enum ReadUpTo {
     HighWatermark,
     /// Consumers with `isolation.level=read_committed`.
     LastStableOffset,
-    /// Replicas that catch up: everything that is flushed on this broker.
+    /// Followers that catch up: everything that is flushed on this broker.
     DurableEnd,
     /// In-sync replicas: also what is being flushed.
     SealedEnd,

@@ -1,7 +1,7 @@
 //! A partition on this broker: its log, and the requests that wait for it.
 //!
-//! This decides what happens when something has become durable: who is answered, what is still to be copied into
-//! segments, and which part of the write-ahead log is no longer needed. Broker and simulator do the I/O around it.
+//! This decides what happens when something has become durable: which requests are answered, what must still be written
+//! to segments, and which part of the write-ahead log is no longer needed. Broker and simulator do the I/O around it.
 
 use std::collections::VecDeque;
 
@@ -20,9 +20,9 @@ use crate::wal::format::{EntryKind, Item};
 pub enum Until {
     /// The records are flushed on this broker (`acks=1`).
     Durable,
-    /// They are below the high watermark: no later leader is without them. With one replica, this is the same moment.
+    /// The records are below the high watermark, so every later leader has them. With one replica, this equals `Durable`.
     Committed,
-    /// They are committed, or [acknowledged early](PartitionLog::acknowledged_end).
+    /// The records are committed, or [acknowledged early](PartitionLog::acknowledged_end).
     Acknowledged,
 }
 
@@ -40,12 +40,12 @@ pub enum Closed {
 /// The effect of an entry that has become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// There are records to copy into segments, and consumers may have something to read.
+    /// There are records to write to segments, and consumers may have something to read.
     Records,
     /// The log starts later. After the next checkpoint, files with deleted records can be removed.
     LogStart,
-    /// The log was cut ([`following`](super::following)). Segments end no later than the log now, and what remains must
-    /// be copied into them for a checkpoint, before anything is appended.
+    /// The log was cut ([`following`](super::following)). Segments end no later than the log now, and the remaining
+    /// records must be written to them for a checkpoint, before anything is appended.
     Truncated,
     None,
 }
@@ -60,7 +60,7 @@ struct Written<W> {
     duplicates: Vec<(Until, W)>,
 }
 
-/// See the module's documentation. `W` is a request that waits. Dropped unanswered, it has failed.
+/// See the module's documentation. `W` is a waiting request. Dropping it without a response makes it fail.
 ///
 /// Requests only wait while this broker leads, and only a broker that does not lead truncates its log. So none is
 /// answered for a record that somebody else has written at the same offset.
@@ -73,7 +73,7 @@ pub struct Replica<W> {
     /// Requests for batches that are durable, but not committed yet, by the last offset of the batch. With one replica
     /// there are none.
     uncommitted: VecDeque<(Offset, W)>,
-    /// The same for [`Until::Acknowledged`], whether the batches are durable or not.
+    /// Requests that wait for [`Until::Acknowledged`], by the last offset of the batch, whether that is durable or not.
     unacknowledged: VecDeque<(Offset, W)>,
     /// The log starts that are not durable yet, in order.
     deletions: VecDeque<Offset>,
@@ -108,7 +108,7 @@ impl<W> Replica<W> {
         self.closed.as_ref()
     }
 
-    /// Whether it may follow a leader. A damaged log does so to be replaced.
+    /// Whether it may follow a leader. A damaged log does so in order to be resynchronized.
     pub fn can_follow(&self) -> bool {
         match &self.closed {
             None => true,
@@ -126,12 +126,12 @@ impl<W> Replica<W> {
         self.committed_bytes
     }
 
-    /// Durable bytes that are not in a segment yet, and have to be copied there.
+    /// The durable bytes that are only in the WAL, and must still be written to a segment.
     pub fn uncopied_bytes(&self) -> u64 {
         self.uncopied_bytes
     }
 
-    /// Recalculates it, since a deletion may have removed some of what was copied, or was to be copied.
+    /// Recounts the bytes that are only in the WAL, since a deletion may have removed some of them.
     fn count_wal_only_bytes(&mut self) {
         self.uncopied_bytes = match self.is_deleted() {
             true => 0,
@@ -219,7 +219,7 @@ impl<W> Replica<W> {
         let newest = self.written.back().filter(|newest| newest.last_offset == last_offset);
         let at = match newest {
             Some(_) => self.written.len() - 1,
-            // What a follower has written at once ends with the last of its batches.
+            // A follower writes several batches as one entry, which has the last offset of the last batch.
             None => self.written.partition_point(|written| written.last_offset < last_offset),
         };
         match self.written.get_mut(at) {
@@ -257,7 +257,7 @@ impl<W> Replica<W> {
         self.deleters.push((offset, waiter));
     }
 
-    /// Says, at the leader, the lowest log start of the other in-sync replicas, and answers the deletions that this commits.
+    /// On the leader, sets the lowest log start of the other in-sync replicas, and answers the deletions that this commits.
     pub fn set_start_limit(&mut self, limit: Offset, answer: impl FnMut(W)) {
         self.start_limit = Some(limit);
         self.answer_deleters(answer);
@@ -311,7 +311,7 @@ impl<W> Replica<W> {
         let done = match item.kind {
             EntryKind::Append => self.records_durable(item, position, bytes, answer),
             EntryKind::LogStart => self.log_start_durable(item.first, answer),
-            // Otherwise another leader was elected meanwhile, which decides anew.
+            // Otherwise another leader was elected meanwhile, and the log is compared with that leader's.
             EntryKind::Truncate if item.leader_epoch == self.log.epoch() && self.log.leading().is_none() => {
                 self.truncated(item.first, position)
             }
@@ -374,13 +374,14 @@ impl<W> Replica<W> {
         Ok(waiting)
     }
 
-    /// Says up to where the other replicas allow to commit ([`PartitionLog::set_commit_limit`]), and answers the requests
-    /// whose records are committed now. Returns whether there are any such records.
+    /// Sets the offset up to which the other replicas allow a commit ([`PartitionLog::set_commit_limit`]), and answers
+    /// the requests whose records are committed now. Returns whether there are any such records.
     pub fn set_commit_limit(&mut self, limit: Offset, answer: impl FnMut(W)) -> bool {
         self.advance(|log| log.set_commit_limit(limit), answer)
     }
 
-    /// The same for [`PartitionLog::set_early_limit`]. Returns whether consumers have more to read.
+    /// Calls [`PartitionLog::set_early_limit`], and answers the requests that can be acknowledged now. Returns whether
+    /// consumers have more to read.
     pub fn set_early_limit(&mut self, limit: Option<EarlyLimit>, answer: impl FnMut(W)) -> bool {
         (limit.is_some() || self.log.acknowledges_early())
             && self.advance(|log| log.set_early_limit(limit), answer)
@@ -394,7 +395,7 @@ impl<W> Replica<W> {
         self.log.high_watermark() > committed || self.log.readable_end() > readable
     }
 
-    /// The readable end may have advanced, from `before`.
+    /// Counts the bytes that have become readable since the readable end was at `before`.
     fn count_readable(&mut self, before: Offset) {
         let end = self.log.readable_end();
         let runs = self.log.runs_from(before).chain(self.log.sealed_from(before));
@@ -420,7 +421,7 @@ impl<W> Replica<W> {
         self.start_limit = None;
         let uncommitted =
             self.uncommitted.drain(..).chain(self.unacknowledged.drain(..)).map(|(_, waiter)| waiter);
-        // What is being written becomes durable all the same.
+        // Batches that are being written still become durable, so only their waiters are removed.
         let written = self.written.iter_mut().flat_map(|written| {
             written.waiter.take().into_iter().chain(written.duplicates.drain(..)).map(|(_, waiter)| waiter)
         });
@@ -474,7 +475,7 @@ impl<W> Replica<W> {
         self.unacknowledged.clear();
         self.deletions.clear();
         self.deleters.clear();
-        // What a deleted partition has in the write-ahead log is never copied.
+        // The records of a deleted partition are never written to segments.
         self.count_wal_only_bytes();
     }
 }

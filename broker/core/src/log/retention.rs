@@ -36,14 +36,14 @@ impl Stretch {
 }
 
 /// The sections of a log to which retention applies: its segments, oldest first, then what is only in the write-ahead
-/// log, up to the high watermark. The segments may reach further than the log knows, if copying its runs has failed
+/// log, up to the high watermark. The segments may reach further than the log knows, if the segment writer has failed
 /// halfway.
 pub fn stretches(segments: impl IntoIterator<Item = Stretch>, log: &PartitionLog) -> Vec<Stretch> {
     let limit = log.high_watermark();
     let mut stretches: Vec<Stretch> = segments.into_iter().take_while(|s| s.end_offset <= limit).collect();
     let copied = stretches.last().map_or(0, |last| last.end_offset);
     let tail = log.tail();
-    // The log may start, and so the part that is still to be copied, within a run.
+    // The log, and with it the part that is not in segments yet, may start within a run.
     let uncopied = tail.from(copied.max(log.segment_end()).max(tail.start()));
     let in_wal = uncopied.filter(|run| run.base_offset >= copied);
     stretches.extend(in_wal.take_while(|run| run.next_offset() <= limit).map(|run| Stretch {
@@ -59,8 +59,8 @@ pub fn stretches(segments: impl IntoIterator<Item = Stretch>, log: &PartitionLog
 /// The offset up to which a log can be deleted, if at all. `stretches` is the log from its oldest section up to the
 /// high watermark: uncommitted records are not considered.
 ///
-/// `now_ms` is the [confirmed](crate::clock::Now::confirmed_ms) clock, so that one that is ahead for a while deletes
-/// nothing. A record with a timestamp in the future keeps all that follows it, as in Kafka.
+/// `now_ms` is the [confirmed](crate::clock::Now::confirmed_ms) clock, so that a system clock that is ahead for a while
+/// deletes nothing. A record with a timestamp in the future keeps all that follows it, as in Kafka.
 pub fn deletable(retention: &Retention, stretches: &[Stretch], now_ms: i64) -> Option<Offset> {
     let is_expired = |s: &&Stretch| retention.max_age_ms.is_some_and(|age| s.is_older_than(age, now_ms));
     let expired = stretches.iter().take_while(is_expired).count();

@@ -1,4 +1,5 @@
-//! Records that are on their way to the device. In-sync followers get them now, so that all replicas flush at the same time.
+//! *Sealed* records: those that were submitted to the device, and are not durable yet. In-sync followers get them now,
+//! so that all replicas flush at the same time.
 //!
 //! A leader that dies may lose such records although followers have them. That does no harm: nothing is committed before the
 //! leader has flushed it, too, and after each start of a leader there is a new epoch, by which the followers find out.
@@ -14,12 +15,12 @@ use chronik_protocol::record_batch::NO_TIMESTAMP;
 use super::partition_log::PartitionLog;
 use super::tail::{Run, WalSpan};
 
-/// Runs in the order of their offsets. They begin at the durable end, unless this broker began to note them in between.
+/// Runs in the order of their offsets. They begin at the durable end, unless this broker started to track them later.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sealed(VecDeque<Run>);
 
 impl Sealed {
-    /// Everything up to `end` is durable.
+    /// Drops the runs below `end`, which are durable now.
     pub fn durable(&mut self, end: Offset) {
         while self.0.pop_front_if(|run| run.last_offset < end).is_some() {}
     }
@@ -47,7 +48,7 @@ impl PartitionLog {
             self.sealed.0.push_back(Run {
                 base_offset,
                 last_offset: self.log_end - 1,
-                // It is never read from there.
+                // A dummy position: the run is only ever read from memory.
                 span: WalSpan { position: WalPosition(0), len: batch.len() as u32 },
                 max_timestamp: NO_TIMESTAMP,
                 bytes: Some(batch),

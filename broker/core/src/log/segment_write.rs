@@ -1,5 +1,4 @@
-//! Copies durable runs from the write-ahead log into segments. Records may be appended and deleted between any two of
-//! them.
+//! Writes durable runs from the write-ahead log to segments. Records may be appended and deleted between any two runs.
 
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
@@ -7,14 +6,14 @@ use chronik_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
 use super::producer_state::ProducerStateMap;
 use super::tail::Run;
 
-/// The progress of copying one partition.
+/// The segment writer's progress in one partition.
 #[derive(Clone, Debug)]
 pub struct CopyProgress {
-    /// The state up to `next`.
+    /// The producer state up to `next`.
     producers: ProducerStateMap,
     next: Offset,
-    /// An earlier attempt, which failed after rolling a segment, has synced batches up to this offset, which the log
-    /// does not know yet.
+    /// An earlier attempt failed after rolling a segment, and has synced batches up to this offset. The log does not
+    /// know that yet.
     synced_end: Offset,
 }
 
@@ -22,7 +21,7 @@ pub struct CopyProgress {
 #[derive(Clone, Debug)]
 pub struct CopiedBatches {
     pub bytes: Vec<u8>,
-    /// `None` while there are no bytes.
+    /// The base offset of the first run; `None` while there are no bytes.
     pub first: Option<Offset>,
     /// The latest timestamp of the first run.
     pub first_timestamp: i64,

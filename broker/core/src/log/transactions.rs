@@ -40,7 +40,7 @@ pub struct Ended {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndedTransactions {
     aborted: VecDeque<AbortedTransaction>,
-    /// Committed and aborted ones whose marker may still be truncated, or is not committed yet.
+    /// Committed and aborted transactions whose marker may still be truncated, or is not committed yet.
     recent: VecDeque<Ended>,
     removals: u64,
 }
@@ -58,24 +58,24 @@ impl EndedTransactions {
         all
     }
 
-    /// Adds the ones of a checkpoint whose markers were not committed yet.
+    /// Adds the transactions of a checkpoint whose markers were not committed yet.
     pub fn with_uncommitted(mut self, ended: impl IntoIterator<Item = Ended>) -> EndedTransactions {
         self.recent.extend(ended);
         self
     }
 
-    /// All whose marker is from `high_watermark` on and below `end`.
+    /// All transactions whose marker is from `high_watermark` on and below `end`.
     pub fn uncommitted_below(&self, high_watermark: Offset, end: Offset) -> impl Iterator<Item = Ended> {
         let markers = high_watermark..end;
         self.recent.iter().filter(move |ended| markers.contains(&ended.transaction.last_offset)).copied()
     }
 
-    /// All aborted ones whose marker is below `end`.
+    /// All aborted transactions whose marker is below `end`.
     pub fn aborted_below(&self, end: Offset) -> impl Iterator<Item = AbortedTransaction> {
         self.aborted.iter().take_while(move |t| t.last_offset < end).copied()
     }
 
-    /// Those with records between `from` and `to`, which readers of that range must skip.
+    /// The aborted transactions with records between `from` and `to`, which readers of that range must skip.
     pub fn aborted_between(&self, from: Offset, to: Offset) -> Vec<AbortedTransaction> {
         let at = self.aborted.partition_point(|t| t.last_offset < from);
         let mut found = Vec::new();
@@ -111,7 +111,7 @@ impl EndedTransactions {
         ended.take_while(|t| t.last_offset >= high_watermark).map(|t| t.first_offset).min()
     }
 
-    /// The recent ones whose marker is at `offset` or later.
+    /// The recent transactions whose marker is at `offset` or later.
     pub(super) fn since(&self, offset: Offset) -> impl Iterator<Item = &Ended> {
         self.recent.iter().rev().take_while(move |ended| ended.transaction.last_offset >= offset)
     }

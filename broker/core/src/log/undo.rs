@@ -1,4 +1,5 @@
-//! What uncommitted batches have displaced in the state of their producers, so that a truncation restores it exactly.
+//! Records what each uncommitted batch has changed in the producer state, so that a truncation can restore that state
+//! exactly.
 
 use std::collections::VecDeque;
 
@@ -11,16 +12,16 @@ use super::producer_snapshot::{
 };
 use super::producer_state::{BATCHES_KEPT, Batch, Producer, ProducerStateMap};
 
-/// A client has five batches in flight. This limits the memory for those that do not wait for their commit.
+/// A client normally has at most five batches in flight. This limits the memory for clients that do not wait for commits.
 const ENTRIES_MAX: usize = 16_384;
 /// The memory that an idle partition keeps, in entries.
 const CAPACITY_KEPT: usize = 64;
 
-/// A producer before one of its batches.
+/// The state of a producer before one of its batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Before {
     Unknown,
-    /// It had the same epoch and marker. With five batches, the oldest one was displaced.
+    /// The producer had the same epoch and marker. If it had five batches, this is the oldest one, which was displaced.
     Continued(Option<Batch>),
     Whole(Box<Producer>),
 }
@@ -78,7 +79,7 @@ impl UndoLog {
         }
     }
 
-    /// The batches below `offset` are committed.
+    /// Drops the entries below `offset`, whose batches are committed.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         while self.0.pop_front_if(|(at, ..)| *at < offset).is_some() {}
         if self.0.is_empty() {
@@ -91,7 +92,7 @@ impl UndoLog {
         UndoLog(self.0.iter().take_while(|(offset, ..)| *offset < end).cloned().collect())
     }
 
-    /// Empty if there is nothing to undo.
+    /// Encodes the entries; the result is empty if there are none.
     pub fn encode(&self, feature_level: u16) -> Vec<u8> {
         if self.0.is_empty() {
             return Vec::new();

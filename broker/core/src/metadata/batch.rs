@@ -30,14 +30,14 @@ pub fn batches(term: u64, records: &[MetadataRecord]) -> Vec<Vec<MetadataRecord>
     parts.enumerate().map(batch).collect()
 }
 
-/// What has become of a committed batch, the same on every broker.
+/// The outcome of applying a committed batch. It is the same on every broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// Or it will be, with the last part of its decision.
+    /// The batch was applied, or will be together with the last part of its decision.
     Whole,
-    /// It was decided in another term.
+    /// The batch was skipped, because it was decided in another term.
     Overtaken,
-    /// It contradicts the metadata.
+    /// The batch was skipped, because it contradicts the metadata.
     Contradictory(String),
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Unfinished {
 }
 
 impl Unfinished {
-    /// The records for a snapshot, and back.
+    /// The records to store in a snapshot. [`Unfinished::from_records`] is the reverse.
     pub fn records(&self) -> impl Iterator<Item = &MetadataRecord> {
         self.batches.iter().flat_map(|batch| batch.iter())
     }
@@ -96,7 +96,7 @@ impl MetadataImage {
         if decided_in.is_some_and(|decided| decided != term) {
             return skip(base, None, Applied::Overtaken);
         }
-        // Any other batch than the next part means that the controller has given up what it had begun.
+        // Any other batch than the next part means that the controller has abandoned the unfinished decision.
         let (number, is_last) = match records.get(1) {
             Some(MetadataRecord::Part { number, is_last }) => (*number, *is_last),
             _ => (0, true),

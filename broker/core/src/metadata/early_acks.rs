@@ -1,5 +1,5 @@
-//! What the metadata records about *early acknowledgements*: those that a leader gives before all in-sync replicas have flushed
-//! the record (ADR 0012).
+//! The metadata about *early acknowledgements*, which a leader sends before all in-sync replicas have flushed the
+//! record (ADR 0012).
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use crate::internal_topics::INTERNAL_TOPICS;
 use crate::plant;
 use crate::wal::profile::AckMode;
 
-/// Who has flushed a record when `acks=all` is answered. All in-sync replicas have received it. A greater rule promises less.
+/// Which replicas have flushed a record when `acks=all` is answered. All in-sync replicas have received it. A greater
+/// rule guarantees less.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AckRule {
     /// All in-sync replicas.
@@ -20,7 +21,7 @@ pub enum AckRule {
     Durable,
     /// A majority of the replicas.
     Quorum,
-    /// Nobody yet.
+    /// None yet.
     Replicated,
 }
 
@@ -28,9 +29,9 @@ pub enum AckRule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kept {
     Everything,
-    /// Its process has ended without a clean stop.
+    /// Only the flushed records: its broker has not stopped cleanly.
     Flushed,
-    /// Its disk is lost or damaged, or was given up.
+    /// Its disk is lost or damaged, or the replica was discarded.
     Nothing,
 }
 
@@ -48,7 +49,7 @@ pub struct EarlyAcks {
 impl AckRule {
     /// The rule that the leader of this partition should use.
     pub fn wanted(topic: &str, config: &TopicConfig, p: &PartitionImage) -> AckRule {
-        // A move changes what a majority is.
+        // A reassignment changes what a majority is.
         if INTERNAL_TOPICS.contains(&topic) || config.limits_unflushed || p.reassignment.is_some() {
             return AckRule::Durable;
         }
@@ -77,7 +78,7 @@ impl EarlyAcks {
 }
 
 impl PartitionImage {
-    /// More than half of the replicas, without those that a move is adding.
+    /// More than half of the replicas, without those that a reassignment is adding.
     pub fn majority(&self) -> usize {
         self.original().len() / 2 + 1
     }
@@ -96,7 +97,7 @@ impl PartitionImage {
     pub fn are_enough_to_compare(&self, is_among: impl Fn(BrokerId) -> bool) -> bool {
         let former = || self.early_acks.former_with_records();
         let mut needed = match self.early_acks.rule {
-            // One more than may lack a record.
+            // One more than the number of replicas that may lack a record.
             AckRule::Quorum => (self.early_acks.former.len() + 1).saturating_sub(self.majority()),
             AckRule::Durable | AckRule::Replicated => usize::MAX,
         };

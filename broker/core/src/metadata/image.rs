@@ -80,7 +80,7 @@ pub struct PartitionImage {
     pub early_acks: EarlyAcks,
     /// [`NO_LEADER`] if no replica can lead.
     pub leader: BrokerId,
-    /// While there is no leader: the [last one](MetadataRecord::LastLeader).
+    /// While there is no leader: the [last leader](MetadataRecord::LastLeader).
     pub last_leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
@@ -95,7 +95,8 @@ impl PartitionImage {
         self.isr.len() >= self.effective_min_isr(min)
     }
 
-    /// Replicas that are being added do not count: the partition must stay available while they are copied.
+    /// The number of replicas that must be in sync. Replicas that are being added do not count: the partition must stay
+    /// available while they catch up.
     fn effective_min_isr(&self, min: Option<i32>) -> usize {
         let replicas = self.original().len();
         let min = min.map_or(default_min_in_sync(replicas), |min| usize::try_from(min).unwrap_or(1));
@@ -143,7 +144,7 @@ pub struct TopicImage {
     pub is_internal: bool,
     /// See [`MetadataRecord::KafkaPlacement`].
     pub kafka_placement: bool,
-    /// If a link has created it.
+    /// Set if a link has created the topic.
     pub link: Option<Arc<LinkedTopic>>,
     /// The effective configuration on this broker: the topic's own settings, then the broker's, then the defaults.
     pub config: Arc<TopicConfig>,

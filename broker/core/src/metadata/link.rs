@@ -16,7 +16,7 @@ use crate::log::Writers;
 use crate::security::acl::Acl;
 use crate::security::quota::{Entity, Kind};
 
-/// The end of a failure that no retry can mend. Stored failures are recognized by it.
+/// The last sentence of a failure that no retry can fix. Stored failures are recognized by this text, so it must not change.
 pub const DIVERGED_ADVICE: &str =
     "Delete the topic here to copy it anew, or promote it by force to keep what it has.";
 const WARNING_BYTES_MAX: usize = 600;
@@ -27,7 +27,7 @@ const MORE_WARNINGS: &str = "The brokers' logs have more.";
 #[serde(deny_unknown_fields)]
 pub struct Link {
     pub spec: LinkSpec,
-    /// Another cluster at the same address is not copied.
+    /// The id of the source. If another cluster appears at the same address, it is not copied.
     pub source_cluster_id: String,
     pub state: State,
 }
@@ -37,7 +37,7 @@ pub struct Link {
 #[serde(deny_unknown_fields)]
 pub struct LinkedTopic {
     pub link: String,
-    /// Its id on the source; `None` before Kafka 2.8.
+    /// The topic id on the source; `None` if that is older than Kafka 2.8.
     pub source_id: Option<Uuid>,
     pub created_ms: i64,
     pub state: State,
@@ -50,10 +50,10 @@ pub struct LinkedTopic {
     /// By partition: the source may delete the records before this offset without waiting for the first copy. `Offset::MAX` if it is
     /// unknown, and 0 if it is missing.
     pub source_starts: Vec<Offset>,
-    /// Once it is promoted, by partition: the source's records from here on deserve a warning. After a forced promotion, it is
-    /// empty until the leaders have told where the copy ended.
+    /// Once it is promoted, by partition: records on the source from this offset on were not copied, and cause a
+    /// warning. After a forced promotion, it is empty until the leaders have reported where the copy ended.
     pub source_ends: Vec<Offset>,
-    /// While it is being promoted: when that is cancelled.
+    /// During a promotion: the time at which it is cancelled, in ms since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_ms: Option<i64>,
     /// By partition: the newest leader epoch of the source in which records may have been copied, or -1.
@@ -74,7 +74,8 @@ pub enum Copied {
     /// The link removes only its own ACLs and quotas.
     Acl(Acl),
     Quota(Entity, Kind),
-    /// An ACL or a quota of this cluster's own that was removed. The source may have it from a link in the other direction.
+    /// An ACL or quota that was created and then removed on this cluster. The source may have it from a link in the
+    /// other direction.
     Removed(Box<Copied>),
 }
 
@@ -101,7 +102,7 @@ impl LinksImage {
         }
     }
 
-    /// Has no effect without the link.
+    /// Adds an item to those that a link has copied, or removes it. Has no effect if the link does not exist.
     pub(super) fn set_copied(&mut self, link: &str, item: Copied, exists: bool) {
         let items = self.copied.get(link).cloned().unwrap_or_default();
         let items = if exists { items.insert(item) } else { items.remove(&item) };
@@ -140,7 +141,7 @@ impl LinkedTopic {
         MetadataRecord::LinkedTopic { topic_id, state: Box::new(self) }
     }
 
-    /// Promoted, with these epochs unless it is promoted already.
+    /// The state after a promotion. `epochs` become its `own_epochs`, unless it is promoted already.
     pub fn promoted(&self, epochs: impl Iterator<Item = LeaderEpoch>) -> LinkedTopic {
         let own_epochs =
             if self.state == State::Promoted { self.own_epochs.clone() } else { epochs.collect() };
@@ -162,7 +163,7 @@ impl LinkedTopic {
         self.failure.as_ref().is_some_and(|why| why.ends_with(DIVERGED_ADVICE))
     }
 
-    /// With one more warning, unless it has that or too many.
+    /// Adds a warning, unless the topic already has it or has too many.
     pub fn with_warning(self, why: &str) -> LinkedTopic {
         let warning = match &self.warning {
             None => why.to_owned(),
@@ -172,7 +173,8 @@ impl LinkedTopic {
         LinkedTopic { warning: Some(warning), ..self }
     }
 
-    /// With the aborts of the transactions that begin at `starts`. Earlier ones in that partition have ended, and are forgotten.
+    /// Records the aborts of the transactions that begin at `starts`. Earlier transactions in that partition have
+    /// ended, and are forgotten.
     pub fn with_aborts(mut self, partition: i32, starts: &BTreeSet<Offset>) -> LinkedTopic {
         self.aborts.retain(|(of, start)| *of != partition || Some(start) >= starts.first());
         self.aborts.extend(starts.iter().map(|start| (partition, *start)));
@@ -189,7 +191,7 @@ impl LinkedTopic {
 }
 
 impl TopicImage {
-    /// Its state in its link, as long as that keeps it read-only.
+    /// The topic's state in its link, until it is promoted. Meanwhile, the topic is read-only.
     pub fn active_link(&self) -> Option<&LinkedTopic> {
         self.link.as_deref().filter(|linked| linked.state != State::Promoted)
     }
@@ -209,7 +211,7 @@ impl MetadataImage {
         &self.links
     }
 
-    /// An ACL or a quota was added or removed.
+    /// Updates the links' [`Copied::Removed`] entries after an ACL or a quota was added or removed.
     pub(super) fn track_removal(&mut self, item: impl Fn() -> Copied, exists: bool) {
         let links = self.links.links.clone();
         if self.feature_level() < LINK_DETAILS_LEVEL

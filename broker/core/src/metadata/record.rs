@@ -78,11 +78,11 @@ pub struct LogDir {
     pub cordoned: bool,
 }
 
-/// How far a broker is taken out of service. This lasts over its restarts.
+/// Whether a broker is being drained or decommissioned. This persists across its restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Maintenance {
-    /// It leads, and is in sync, only where a partition needs it.
+    /// The broker is a leader or in the ISR only where a partition needs it.
     pub draining: bool,
     /// Its replicas and its vote move to other brokers.
     pub decommissioning: bool,
@@ -95,12 +95,12 @@ pub enum Impairment {
     Full,
     /// A write to its disk does not finish.
     Stalled,
-    /// It does not get the changes of the metadata.
+    /// It does not receive metadata updates.
     Outdated,
 }
 
 impl Impairment {
-    /// Whether the broker leads, and is in sync, only where a partition needs it.
+    /// Whether the broker is drained: it is a leader or in the ISR only where a partition needs it.
     pub fn drains(self) -> bool {
         self != Impairment::Full
     }
@@ -118,15 +118,15 @@ impl Impairment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DiskStart {
-    /// Of the disk as a member of the quorum.
+    /// The generation of the disk as a member of the metadata quorum.
     pub generation: u32,
     /// The counter that the broker has flushed before it registered.
     pub count: u64,
-    /// The process that has raised the counter. It has introduced itself to others with the one before.
+    /// The process that has raised the counter. It has used the previous value in its handshakes with peers.
     pub process: Uuid,
 }
 
-/// The right to take brokers out of service, which one operation has at a time.
+/// The disruption lease: the right to take brokers out of service, which only one operation holds at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Lease {
@@ -136,7 +136,7 @@ pub struct Lease {
     pub cluster_uid: String,
     pub operation_id: String,
     pub ttl_ms: i64,
-    /// The metadata offset of the last renewal, with which its time begins again.
+    /// The metadata offset of the last renewal, from which `ttl_ms` counts.
     pub renewed_at: u64,
 }
 
@@ -169,12 +169,12 @@ pub enum MetadataRecord {
         is_last: bool,
     },
     /// A disk may take part in the metadata quorum, with a generation that no other disk ever gets. From
-    /// [`INTEGRITY_LEVEL`] on, a disk that was restored from a backup gets a greater one.
+    /// [`crate::feature_level::INTEGRITY_LEVEL`] on, a disk that was restored from a backup gets a greater one.
     DiskGeneration {
         disk_uuid: DiskUuid,
         generation: u32,
     },
-    /// The last start on a disk. From [`INTEGRITY_LEVEL`] on.
+    /// The last start on a disk. From [`crate::feature_level::INTEGRITY_LEVEL`] on.
     DiskStart {
         disk_uuid: DiskUuid,
         start: DiskStart,
@@ -192,8 +192,8 @@ pub enum MetadataRecord {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rack: Option<String>,
     },
-    /// The broker is about to be fenced, or to register again, and has so many partitions that this takes several batches.
-    /// It joins no ISR any more, and becomes no leader, so that nothing undoes the first of them.
+    /// The broker is about to be fenced, or to register again, and has so many partitions that this takes several
+    /// batches. It joins no ISR any more, and becomes no leader, so that nothing undoes the earlier batches.
     BeginFencing {
         broker_id: BrokerId,
         broker_epoch: BrokerEpoch,
@@ -222,18 +222,19 @@ pub enum MetadataRecord {
         broker_id: BrokerId,
         broker_epoch: BrokerEpoch,
     },
-    /// Completes a registration.
+    /// The data directory of a broker. It completes a registration.
     LogDir {
         broker_id: BrokerId,
         broker_epoch: BrokerEpoch,
         dir: LogDir,
     },
-    /// A broker is taken out of service, or put back.
+    /// A broker is taken out of service, or returned to it.
     Maintenance {
         broker_id: BrokerId,
         state: Maintenance,
     },
-    /// A running broker cannot do all of its work; `None`: it can again. From [`INTEGRITY_LEVEL`] on.
+    /// A running broker cannot do all of its work; `None`: it has recovered. From
+    /// [`crate::feature_level::INTEGRITY_LEVEL`] on.
     Impairment {
         broker_id: BrokerId,
         broker_epoch: BrokerEpoch,
@@ -256,8 +257,8 @@ pub enum MetadataRecord {
         name: String,
         topic_id: TopicId,
     },
-    /// Group and transactional ids belong to the same partitions of this internal topic as in Kafka. Without
-    /// this record, those with a negative hash belong to others: see `partition_of_id` of the coordinators.
+    /// Group and transactional ids belong to the same partitions of this internal topic as in Kafka. Without this
+    /// record, ids with a negative hash belong to other partitions: see `partition_of_id` of the coordinators.
     KafkaPlacement {
         topic_id: TopicId,
     },
@@ -317,7 +318,8 @@ pub enum MetadataRecord {
         partition: i32,
         leader_epoch: LeaderEpoch,
     },
-    /// The broker that led a partition before it had no leader. Only in snapshots, from [`SAFE_DEFAULTS_LEVEL`] on.
+    /// The broker that led a partition before it had no leader. Only in snapshots, from
+    /// [`crate::feature_level::SAFE_DEFAULTS_LEVEL`] on.
     LastLeader {
         topic_id: TopicId,
         partition: i32,
@@ -340,7 +342,7 @@ pub enum MetadataRecord {
         broker_epoch: BrokerEpoch,
         next_producer_id: ProducerId,
     },
-    /// Adds an access rule, or removes it.
+    /// Adds an ACL, or removes it.
     Acl {
         acl: Acl,
         exists: bool,
@@ -368,13 +370,13 @@ pub enum MetadataRecord {
         topic_id: TopicId,
         topic: Option<Box<DeletedTopic>>,
     },
-    /// Written when a cluster is founded as a copy of another, and again when it has all topics.
+    /// Written when a cluster is founded by a restore from another, and again when it has all topics.
     Restore(Restore),
     /// A partition was restored with the records below `end`.
     RestoredEnd {
         partition: TopicIdPartition,
         end: Offset,
-        /// Its ends in the restores that the source descends from, the newest first.
+        /// The partition's ends in the earlier restores that the source descends from, newest first.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         earlier: Vec<Offset>,
     },

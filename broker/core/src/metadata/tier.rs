@@ -12,12 +12,12 @@ use super::record::MetadataRecord;
 use crate::plant;
 use crate::tier::TierState;
 
-/// Tells this cluster from another one with the same id, which must not use the same store.
+/// Distinguishes this cluster from another one with the same id, which must not use the same store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TierOwner {
     pub id: Uuid,
-    /// The store has an object of this name.
+    /// Whether the store has the owner object with this id.
     pub is_stored: bool,
     /// After `chronik quorum recover`: the offset of the surviving metadata, until it was compared with the newest backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -26,13 +26,14 @@ pub struct TierOwner {
     pub history: Option<BackupHistory>,
 }
 
-/// Tells the backups of this metadata from those of a copy that has continued without it. It is renewed before each backup.
+/// Distinguishes the backups of this metadata from those of a copy of the disks that has run separately. It is renewed
+/// before each backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupHistory {
-    /// Backups up to this offset of the metadata are known to be its own.
+    /// Backups up to this offset of the metadata are known to be this metadata's own.
     pub verified_offset: u64,
-    /// Later ones have this random token in their keys.
+    /// Later backups have this random token in their keys.
     pub token: Uuid,
 }
 
@@ -70,15 +71,15 @@ pub struct DeletedTopic {
     pub name: String,
     pub partitions: usize,
     pub replicas: usize,
-    /// Greater than those of all its partitions.
+    /// Greater than the leader epochs of all its partitions.
     pub leader_epoch: i32,
     pub settings: ConfigMap,
-    /// If a link had created it. It comes back promoted.
+    /// Set if a link had created the topic. If it is undeleted, it is promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Arc<LinkedTopic>>,
     /// When its grace period has begun; `None` until the active controller has noticed it.
     pub deleted_ms: Option<i64>,
-    /// Its objects are being deleted, so it cannot be brought back.
+    /// Whether its objects are being deleted, so that it cannot be undeleted.
     pub is_expired: bool,
 }
 
@@ -90,7 +91,7 @@ pub struct Restore {
     /// The key of the backup, once it is chosen. The source may still add newer ones, which must not be mixed with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
-    /// Until then, no broker accepts clients.
+    /// Whether all topics are restored. Until then, no broker accepts clients.
     pub is_complete: bool,
     /// The clusters that `cluster_id` descends from, the nearest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -104,7 +105,7 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// The nearest first.
+    /// The ids of the clusters that this one descends from, nearest first.
     pub fn ancestors(&self) -> impl Iterator<Item = &String> {
         std::iter::once(&self.cluster_id).chain(&self.earlier)
     }
@@ -114,7 +115,7 @@ impl Restore {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TierImage {
     pub owner: Option<TierOwner>,
-    /// Of existing and of deleted topics.
+    /// The state of each partition in the tier, including those of deleted topics.
     pub states: RedBlackTreeMapSync<TopicIdPartition, Arc<TierState>>,
     pub deleted_topics: RedBlackTreeMapSync<TopicId, Arc<DeletedTopic>>,
     pub restore: Option<Restore>,
@@ -167,12 +168,12 @@ impl TierImage {
         )
     }
 
-    /// The newest restore first.
+    /// Where a partition ended in each restore, newest first.
     pub fn restored_ends(&self, id: TopicIdPartition) -> &[Offset] {
         self.restored_ends.get(&id).map_or(&[], Vec::as_slice)
     }
 
-    /// Where a partition ended in the restore that `later_restores` others have followed.
+    /// Where a partition ended in one restore. `later_restores` is the number of restores since then.
     pub fn restored_end(&self, id: TopicIdPartition, later_restores: usize) -> Offset {
         self.restored_ends(id).get(later_restores).copied().unwrap_or(0)
     }

@@ -1,7 +1,7 @@
-//! By which rule a leader answers `acks=all`, and when it has the controller record another one (ADR 0012).
+//! Decides which [`AckRule`] a leader uses for `acks=all`, and when it asks the controller to record another one (ADR 0012).
 //!
-//! Elections go by the recorded rule. So a weaker one is used only after it is recorded, and a stronger one is recorded only after the
-//! ISR has flushed what was acknowledged before.
+//! Elections depend on the recorded rule. So a weaker one is used only after it is recorded, and a stronger one is
+//! recorded only after the ISR has flushed what was acknowledged before.
 
 use chronik_protocol::ids::{Offset, PartitionEpoch};
 
@@ -38,7 +38,7 @@ impl AckRules {
         }
     }
 
-    /// A proposal may be recorded before the leader knows.
+    /// The strongest of the wanted, recorded and proposed rules: a proposal may be recorded before the leader learns of it.
     pub fn in_effect(&self, proposed: Option<AckChange>) -> AckRule {
         self.wanted.min(self.recorded).min(proposed.map_or(self.wanted, |change| change.rule))
     }
@@ -51,7 +51,8 @@ impl AckRules {
     /// What to propose, if the whole ISR has flushed up to `flushed`.
     pub fn change(&self, flushed: Offset, log: &PartitionLog) -> Option<AckChange> {
         let are_committed = log.high_watermark() >= self.changed_at;
-        // Otherwise the ELR is lost. Only a stronger rule is worth that: it may need fewer replicas in sync, and lets a move end.
+        // Otherwise the ELR is lost. Only a stronger rule is worth that: it may need fewer replicas in sync, and lets a
+        // reassignment finish.
         let is_due = self.is_unsettled() && (are_committed || self.wanted < self.recorded);
         (is_due && flushed >= self.changed_at).then_some(AckChange { rule: self.wanted, are_committed })
     }

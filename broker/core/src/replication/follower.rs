@@ -10,12 +10,12 @@
 //!                            checkpoint says so
 //! ```
 //!
-//! The log is compared with the leader's before anything else is believed, the high watermark in particular. What is
-//! removed is found by leader epochs, never by the high watermark, which a follower learns late: it may be behind what
-//! the leader has acknowledged (KIP-101).
+//! The log is compared with the leader's before anything else in a response is used, especially the high watermark. The
+//! truncation point is found by leader epochs, never by the high watermark, which a follower learns late: it may be
+//! behind what the leader has acknowledged (KIP-101).
 //!
-//! A log that is [incomplete](PartitionLog::is_incomplete) is replaced as soon as a leader has answered, since gaps cannot be found
-//! by epochs. It asks only when it cannot be elected any more.
+//! A log that is [incomplete](PartitionLog::is_incomplete) is replaced as soon as a leader has answered, since gaps
+//! cannot be found by epochs. Such a replica fetches only once it can no longer be elected.
 
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use thiserror::Error;
@@ -40,7 +40,7 @@ pub struct Follower {
     pub is_full: bool,
 }
 
-/// What to do with an answer.
+/// What to do with the leader's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Append the batches ([`PartitionLog::replicate`]), then take over the high watermark
@@ -48,7 +48,7 @@ pub enum Step {
     Append,
     /// Write a `Truncate` entry with this offset and the leader's epoch to the WAL.
     Truncate(Offset),
-    /// It answers an old request.
+    /// The response belongs to an outdated request.
     Ignore,
 }
 
@@ -91,7 +91,8 @@ impl Follower {
         self.epoch
     }
 
-    /// The request to send now, again if there was no answer. `None` while truncating, or waiting for the controller.
+    /// The request to send now; the same one again if there was no response. `None` while truncating, or waiting for
+    /// the controller.
     pub fn next(&mut self, log: &PartitionLog) -> Option<Fetch> {
         let is_cut = self.truncating_to.is_none_or(|end| end == log.log_end() && !log.is_incomplete());
         if !is_cut || log.awaits_replacement() || log.is_truncating() {
@@ -101,7 +102,7 @@ impl Follower {
         let fetch = Fetch { leader_epoch: self.epoch, is_full: self.is_full, ..Fetch::default() };
         if log.is_incomplete() {
             let may_count = self.is_candidate || log.is_withdrawn_in(self.epoch);
-            // Not in sync, even if the leader's log is empty.
+            // `flushed: -1` keeps the replica out of the ISR, even if the leader's log is empty.
             return (!may_count).then_some(Fetch { flushed: -1, high_watermark: Some(0), ..fetch });
         }
         let mut flushed = log.durable_end();
@@ -117,7 +118,7 @@ impl Follower {
         })
     }
 
-    /// Decides what to do with an answer. If the log is to be replaced, it is prepared for that.
+    /// Decides what to do with the leader's response. If the log is to be replaced, it is prepared for that.
     ///
     /// # Errors
     /// See [`FollowError`]: the partition must not be served here any more.
@@ -168,8 +169,8 @@ impl Follower {
         Step::Truncate(end)
     }
 
-    /// How far the logs are known to be the same, if this answer has led to a cut at `end`. An answer about an epoch that this log
-    /// lacks gives only an upper bound, and the next one may be lower.
+    /// How far the logs are known to be the same, if this response has led to a truncation at `end`. A response about
+    /// an epoch that this log lacks gives only an upper bound, and the next one may be lower.
     pub fn common_end(found: &FetchResult, end: Offset, log: &PartitionLog) -> Offset {
         let FetchResult::Diverges { epoch, .. } = found else { return end };
         let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());

@@ -22,14 +22,15 @@ use crate::log::{EarlyLimit, PartitionLog, Replica};
 use crate::metadata::{AckRule, PartitionImage};
 use crate::plant;
 
-/// The time between two marks of a follower that is behind.
+/// The interval at which the leader notes its log end for a lagging follower (`Progress::marks`).
 const MARK_MS: i64 = 250;
-/// Enough for any `replica.lag.time.max.ms` that is usual. With more, its lag is measured less exactly.
+/// The most marks per follower: enough for any usual `replica.lag.time.max.ms`. Beyond that, lag is measured less exactly.
 const MARKS_MAX: usize = 256;
-/// A follower in sync that is further behind than this makes producers wait, for at most so long after each of its requests.
+/// An in-sync follower that lags by more than `PACE_MS` makes producers wait, for at most `PAUSE_MS` after each of its
+/// requests.
 const PACE_MS: i64 = 1_000;
 const PAUSE_MS: i64 = 500;
-/// A follower that has fetched no records for this long is away, as far as compaction is concerned.
+/// A follower that has fetched no records for this long counts as offline for compaction.
 const FOLLOWER_IDLE_MS: i64 = 60_000;
 
 /// What is known of a follower, from its requests in this leader epoch.
@@ -37,7 +38,7 @@ const FOLLOWER_IDLE_MS: i64 = 60_000;
 struct Progress {
     log_start: Offset,
     flushed: Offset,
-    /// Whether it has asked since it has left the ISR, or since it was refused.
+    /// Whether it has fetched since it left the ISR, or since the controller refused to add it.
     may_join: bool,
     /// [`Fetch::is_full`]
     is_full: bool,
@@ -46,7 +47,7 @@ struct Progress {
     end_changed_ms: i64,
     /// When it had last flushed everything that the leader had.
     in_sync_ms: i64,
-    /// Where the leader's flushed log has ended, and when, since then.
+    /// Samples of the leader's durable end, with their times, that the follower has not flushed yet.
     marks: VecDeque<(Offset, i64)>,
 }
 
@@ -152,7 +153,7 @@ impl Leader {
         self.min_in_sync = min_in_sync;
     }
 
-    /// Says which rule the topic wants. To be called after each change of the partition, too.
+    /// Sets the rule that the topic's settings ask for. To be called after each change of the partition, too.
     pub fn set_ack_rule(&mut self, wanted: AckRule, partition: &PartitionImage, log: &PartitionLog) {
         self.ack_rules.update(wanted, partition, log);
     }
@@ -162,7 +163,7 @@ impl Leader {
         self.ack_rules.is_unsettled()
     }
 
-    /// A follower has started again. It may have lost its disk since (KIP-903).
+    /// Forgets the progress of a follower that has restarted. It may have lost its disk since (KIP-903).
     pub fn forget(&mut self, follower: BrokerId) {
         self.followers.remove(&follower);
     }
@@ -175,7 +176,8 @@ impl Leader {
         }
     }
 
-    /// Those of these followers that are not in the ISR may be dead. Records would wait for them if they were proposed.
+    /// Lets those of `followers` that are not in the ISR join only after another fetch. They may be down, and commits
+    /// would wait for them if they were proposed.
     fn require_new_fetch(&mut self, followers: &BTreeSet<BrokerId>) {
         let out =
             self.followers.iter_mut().filter(|(id, _)| followers.contains(id) && !self.isr.contains(id));
@@ -189,13 +191,13 @@ impl Leader {
         flushed.map_or(0, |flushed| (log.durable_end() - flushed.max(log.log_start())).max(0))
     }
 
-    /// The highest log start of the followers that have asked.
+    /// The highest log start of the followers that have fetched.
     pub fn highest_start(&self) -> Offset {
         self.followers.values().map(|progress| progress.log_start).max().unwrap_or(0)
     }
 
-    /// A follower's request has arrived. Returns the answer if the follower's log does not match. Otherwise, the answer is
-    /// the records from the returned offset on ([`FetchResult::records`]). `None` if it follows the leader of another epoch.
+    /// Handles a follower's request. Returns the offset from which to read its records ([`FetchResult::records`]), or
+    /// the response if its log diverges. `None` if it follows the leader of another epoch.
     pub fn fetched(
         &mut self,
         follower: BrokerId,
@@ -217,7 +219,7 @@ impl Leader {
         if fetch.last_epoch.is_some_and(|last| last != epoch) || fetch.from > end {
             return Some(Err(FetchResult::Diverges { epoch, end }));
         }
-        // From here on, the follower's log is the beginning of this one.
+        // From here on, the follower's log is a prefix of the leader's.
         let (flushed, durable_end) = (fetch.flushed.min(fetch.from), log.durable_end());
         let progress = self.followers.entry(follower).or_insert(Progress {
             log_start: fetch.log_start,
@@ -275,8 +277,8 @@ impl Leader {
         suitable.max_by_key(|(id, progress)| (progress.flushed, progress.in_sync_ms, **id)).map(|(id, _)| *id)
     }
 
-    /// Up to where the other replicas allow to commit, for [`PartitionLog::set_commit_limit`]: the lowest end offset that
-    /// any of those that count has flushed (invariant 3).
+    /// The offset up to which the other replicas allow a commit, for [`PartitionLog::set_commit_limit`]: the lowest end
+    /// offset that any current or proposed ISR member has flushed (invariant 3).
     pub fn commit_limit(&self, log: &PartitionLog) -> Offset {
         if !self.can_commit() {
             return log.high_watermark();
@@ -284,14 +286,14 @@ impl Leader {
         self.lowest(|progress| progress.flushed)
     }
 
-    /// The lowest value among the other replicas that count.
+    /// The lowest value among the followers that are in the ISR or proposed for it.
     fn lowest(&self, value: impl Fn(&Progress) -> Offset) -> Offset {
         let joining = self.proposed.iter().flat_map(|proposal| &proposal.isr);
         let counting = self.isr.iter().chain(joining).filter(|id| **id != self.id);
         counting.map(|id| self.followers.get(id).map_or(0, &value)).min().unwrap_or(Offset::MAX)
     }
 
-    /// Up to where the other replicas allow to acknowledge before the commit, if at all (invariant 25).
+    /// The offsets up to which the followers allow early acknowledgements, if at all (invariant 25).
     fn early_limit(&self) -> Option<EarlyLimit> {
         let rule = self.ack_rules.in_effect(self.proposed.as_ref().and_then(|proposal| proposal.acks));
         if rule == AckRule::Durable || !self.can_commit() || self.isr.len() < 2 {
@@ -311,7 +313,8 @@ impl Leader {
         })
     }
 
-    /// The highest end that so many followers in the ISR have flushed. Those that are only proposed may never be asked in an election.
+    /// The highest end that `count` followers in the ISR have flushed. Proposed members do not count, because they may
+    /// never be considered in an election.
     fn flushed_by(&self, count: usize) -> Offset {
         let ends =
             || self.isr.iter().filter_map(|id| self.followers.get(id)).map(|progress| progress.flushed);
@@ -319,8 +322,8 @@ impl Leader {
         if count == 0 { Offset::MAX } else { ends().filter(has_enough).max().unwrap_or(0) }
     }
 
-    /// Commits the records and deletions that the followers allow, and answers who has waited for them. Returns whether more can be
-    /// read.
+    /// Commits the records and deletions that the followers allow, and answers the requests that waited for them.
+    /// Returns whether more can be read.
     pub fn commit<W>(&self, replica: &mut Replica<W>, mut answer: impl FnMut(W)) -> bool {
         let has_moved = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer)
             | replica.set_early_limit(self.early_limit(), &mut answer);
@@ -334,16 +337,16 @@ impl Leader {
         has_moved
     }
 
-    /// The first offset from which followers that are copying still need all tombstones and markers.
+    /// The first offset from which followers that are catching up still need all tombstones and markers.
     pub fn needed_from(&self, log: &PartitionLog, now_ms: i64) -> Offset {
         let active =
             self.followers.values().filter(|progress| now_ms - progress.end_changed_ms < FOLLOWER_IDLE_MS);
         active.map(|progress| progress.needs_from(log)).min().unwrap_or(Offset::MAX)
     }
 
-    /// The ISR to propose to the controller, again if there was no answer. A replica leaves when it has not caught up for
-    /// `lag_max_ms` (`replica.lag.time.max.ms`). One on a `draining` broker joins only if nothing can be committed without it, and
-    /// one whose disk is full is in the ISR only then.
+    /// The ISR to propose to the controller, the same one again if there was no response. A replica leaves when it has
+    /// not caught up for `lag_max_ms` (`replica.lag.time.max.ms`). One on a `draining` broker joins only if nothing can
+    /// be committed without it, and one whose disk is full is in the ISR only then.
     pub fn proposal(
         &mut self,
         log: &PartitionLog,
@@ -358,7 +361,7 @@ impl Leader {
                 *id == self.id || !stays_out(id) && self.is_in_sync(*id, log, now_ms - lag_max_ms)
             };
             let mut wanted: BTreeSet<BrokerId> = self.replicas.iter().copied().filter(in_sync).collect();
-            // Those that are not members go first, so that two full replicas do not take turns.
+            // Replicas outside the ISR are dropped first, so that two full replicas do not take turns.
             for id in self.replicas.difference(&self.isr).chain(&self.isr) {
                 if wanted.len() > self.min_in_sync && self.is_full(*id) {
                     wanted.remove(id);
@@ -393,8 +396,8 @@ impl Leader {
 }
 
 impl Progress {
-    /// From where the follower needs all tombstones and markers. Any removal makes a copy start over that has not reached the exact
-    /// part of the log.
+    /// From where the follower needs all tombstones and markers. Until it has reached the exact part of the log, any
+    /// removal restarts its resynchronization.
     fn needs_from(&self, log: &PartitionLog) -> Offset {
         if self.flushed < log.removals().exact_from { 0 } else { self.flushed }
     }

@@ -1,4 +1,4 @@
-//! Replication of a partition: what its leader and its followers say to each other, and what each of them concludes.
+//! Replication of a partition: the messages between leader and followers, and the state machines of both.
 //!
 //! A follower asks the leader for the records after its own ([`Fetch`]), and says in the same request up to where it has
 //! flushed its log. Only that moves the high watermark at the leader ([`leader`]). The
@@ -36,30 +36,30 @@ pub struct Fetch {
     pub from: Offset,
     /// The epoch of its last record; `None` without records.
     pub last_epoch: Option<LeaderEpoch>,
-    /// The end of what it has flushed.
+    /// The end of the follower's flushed log; -1 if the log is incomplete.
     pub flushed: Offset,
-    /// Its first offset. Followers of earlier versions apply retention by themselves.
+    /// The follower's log start offset. Followers of earlier versions apply retention by themselves.
     pub log_start: Offset,
-    /// What it knows to be committed. A follower that does not say it cannot take a [`Restart`] either.
+    /// The follower's high watermark. Older followers omit it, and do not support a [`Restart`] either.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub high_watermark: Option<Offset>,
     /// [`PartitionLog::copy_of`]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<u64>,
-    /// Its disk had no space for the last records.
+    /// Whether the follower's disk had no space for the last records.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_full: bool,
 }
 
 impl Fetch {
-    /// If the leader cannot compare the follower's log with its own any more: where the history begins that it knows.
+    /// The offset at which the leader's known epochs begin, if the follower's last epoch is too old to compare the two logs.
     fn unproven_from(&self, log: &PartitionLog) -> Option<Offset> {
         self.high_watermark?;
         log.leader_epochs().forgotten_until(self.last_epoch?)
     }
 }
 
-/// The leader's answer. Messages may be lost, delayed and reordered, so it says what it answers.
+/// The leader's response. Messages may be lost, delayed and reordered, so it includes the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     pub to: Fetch,
@@ -67,12 +67,13 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The size of what is sent apart from the rest.
+    /// The size of [`FetchResult::bytes`].
     pub fn record_bytes(&self) -> usize {
         self.found.bytes().map_or(0, Bytes::len)
     }
 
-    /// The follower's next request, if this has records. The leader goes on from there without being asked.
+    /// The follower's next request, if this response has records. The leader continues from there without waiting for
+    /// that request.
     pub fn next(&self) -> Option<Fetch> {
         let FetchResult::Records { batches, .. } = &self.found else { return None };
         let (last, _) = Batches::new(batches, Crc::Skip).map_while(Result::ok).last()?;
@@ -82,9 +83,9 @@ impl Answer {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FetchResult {
-    /// The follower's log is the beginning of the leader's. These are the next batches, if there are any.
+    /// The follower's log is a prefix of the leader's. These are the next batches, if there are any.
     Records {
-        /// Sent apart from the rest.
+        /// Sent as raw bytes, outside of the serialized message.
         #[serde(skip)]
         batches: Bytes,
         high_watermark: Offset,
@@ -93,8 +94,8 @@ pub enum FetchResult {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         held_from: Option<Offset>,
     },
-    /// The leader does not have the follower's last records. Of the epochs up to theirs, it knows `epoch` as the last one,
-    /// and its records of that end at `end` (KIP-279, KIP-320).
+    /// The leader does not have the follower's last records. `epoch` is the leader's latest epoch that is not after the
+    /// follower's last one, and ends at `end` (KIP-279, KIP-320).
     Diverges { epoch: LeaderEpoch, end: Offset },
     /// The follower's log cannot be continued, and is replaced by an empty one that begins here.
     Deleted {
@@ -104,7 +105,7 @@ pub enum FetchResult {
     },
 }
 
-/// How a follower begins anew.
+/// Tells a follower to resynchronize: why, and with which state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
     pub why: RestartReason,
@@ -128,8 +129,8 @@ pub enum RestartReason {
 }
 
 impl FetchResult {
-    /// The answer to a follower whose log does not diverge. `batches` were read where [`Leader::fetched`] has said, and before
-    /// this is called: so they were read from the log as it is, or the follower learns that they were not.
+    /// The response to a follower whose log does not diverge. `batches` must be read before this call, at the offset
+    /// that [`Leader::fetched`] has returned. If the log has changed since the read, the follower then learns of it.
     pub fn records(to: &Fetch, batches: Bytes, log: &PartitionLog, feature_level: u16) -> FetchResult {
         let (log_start, removals) = (log.log_start(), log.removals());
         // The log may start within a batch.
@@ -159,14 +160,14 @@ impl FetchResult {
         FetchResult::Deleted { begins, restart: Some(Box::new(Restart { why, state })) }
     }
 
-    /// These batches, with what else a follower has to know of the leader's log.
+    /// A response with these batches, and the leader's high watermark, log start and [`PartitionLog::held_from`].
     pub fn bounds(batches: Bytes, log: &PartitionLog) -> FetchResult {
         let (high_watermark, log_start) = (log.high_watermark(), log.log_start());
         let held_from = Some(log.held_from()).filter(|held_from| *held_from < high_watermark);
         FetchResult::Records { batches, high_watermark, log_start, held_from }
     }
 
-    /// What is sent apart from the rest.
+    /// The batches or the producer snapshot, which are sent as raw bytes, outside of the serialized message.
     pub fn bytes(&self) -> Option<&Bytes> {
         match self {
             FetchResult::Records { batches, .. } => Some(batches),
@@ -175,7 +176,7 @@ impl FetchResult {
         }
     }
 
-    /// Puts back what was sent apart from the rest.
+    /// Puts the [raw bytes](Self::bytes) back into a received message.
     pub fn attach(&mut self, bytes: Bytes) {
         match self {
             FetchResult::Records { batches, .. } => *batches = bytes,

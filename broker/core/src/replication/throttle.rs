@@ -1,5 +1,5 @@
-//! Limits the rate at which replicas catch up. Replicas in sync are never throttled, nor are partitions with too few of them:
-//! producers wait for both.
+//! Limits the rate at which replicas catch up. Replicas in sync are never throttled, nor are partitions below their
+//! minimum ISR: producers wait for both.
 
 use chronik_protocol::ids::TopicIdPartition;
 
@@ -9,11 +9,11 @@ use crate::metadata::{MetadataImage, PartitionImage, TopicImage};
 /// One of a broker's limits, which all partitions that it applies to share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Throttle {
-    /// What it sends of `leader.replication.throttled.replicas`.
+    /// Limits what the broker sends of `leader.replication.throttled.replicas`.
     Leader,
-    /// What it fetches of `follower.replication.throttled.replicas`.
+    /// Limits what the broker fetches of `follower.replication.throttled.replicas`.
     Follower,
-    /// What it fetches of other replicas that are being added to it.
+    /// Limits what the broker fetches of other replicas that a reassignment adds to it.
     Reassignment,
 }
 
@@ -61,7 +61,7 @@ fn partition_with_min_isr(
 /// divided. The debt is in bytes, so that a higher rate takes effect at once.
 #[derive(Clone, Debug, Default)]
 pub struct Throttles {
-    /// In thousandths of a byte.
+    /// The credit of each throttle, in thousandths of a byte.
     credits: [i64; 3],
     refilled_ms: i64,
 }

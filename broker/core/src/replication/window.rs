@@ -1,11 +1,11 @@
-//! How many bytes of records a follower asks for at once: so many that the round trip to the leader is a small part of the time
-//! that an answer takes, and no more, since they delay everything behind them.
+//! How many bytes of records a follower requests at once: enough that the round trip to the leader is a small part of a
+//! response's time, and no more, since a large response delays everything behind it.
 
 use std::time::Duration;
 
-/// An answer may take this many round trips.
+/// A response may take this many round trips.
 const ROUND_TRIPS: u32 = 3;
-/// Far below the time limits of requests.
+/// The longest that a response should take: far below the timeouts of requests.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,16 +18,16 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Also what earlier versions send and expect.
+    /// The smallest window. Earlier versions always use this size.
     pub const BYTES_MIN: usize = 1 << 20;
     pub const BYTES_MAX: usize = 16 << 20;
 
-    /// What a leader grants to a follower that has asked for so many bytes, or has not said.
+    /// The window that a leader grants to a follower. `None` stands for the smallest one.
     pub fn granted(requested: Option<usize>) -> usize {
         requested.unwrap_or_default().clamp(Window::BYTES_MIN, Window::BYTES_MAX)
     }
 
-    /// What a follower says in its request: nothing for the smallest window, which most have.
+    /// The size to put into a request; `None` for the smallest window, which most followers have.
     pub fn asked(self) -> Option<usize> {
         (self.0 > Window::BYTES_MIN).then_some(self.0)
     }
@@ -36,9 +36,10 @@ impl Window {
         self.0
     }
 
-    /// An answer with so many bytes of records has arrived, `took` after its request. `round_trip` is asked for only if it matters.
+    /// Adjusts the window after a response with `bytes` of records, which arrived `took` after its request.
+    /// `round_trip` is called only if needed.
     pub fn answered(&mut self, bytes: usize, took: Duration, round_trip: impl FnOnce() -> Duration) {
-        // A small answer may have waited for records, and says nothing about the network.
+        // A small response may have waited for records, and says nothing about the network.
         if bytes >= Window::BYTES_MIN / 2 {
             let wanted = (round_trip() * ROUND_TRIPS).min(ANSWER_TIME_MAX);
             let fitting = bytes as f64 * wanted.div_duration_f64(took.max(Duration::from_micros(1)));

@@ -4,7 +4,7 @@
 //! synced, and only then are WAL files recycled. A checkpoint never refers to bytes that might be lost: whatever a
 //! segment file holds beyond `bytes` is truncated at startup and replayed from the WAL.
 //!
-//! A large checkpoint has only what differs from its *base*, a whole one in a file of its own, which is seldom replaced.
+//! A large checkpoint has only what differs from its *base*, a full checkpoint in a separate file, which is seldom replaced.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use crate::plant;
 /// Version 1 had neither segment revisions nor compaction, version 2 no transactions, version 3 only partitions with one
 /// replica. As long as there are no others, version 3 is written, which older programs can read.
 const VERSION: u32 = 4;
-/// Only for checkpoints with a base.
+/// The version of checkpoints that have a base.
 const VERSION_OF_CHANGES: u32 = 5;
 const VERSION_OF_SINGLE_REPLICAS: u32 = 3;
 
@@ -141,7 +141,7 @@ pub struct PartitionState {
     pub high_watermark: Option<Offset>,
     /// The transactions that the producer state covers and whose markers are not committed, ordered by their markers.
     pub uncommitted: Vec<Ended>,
-    /// For the batches that the producer state covers and that are not committed.
+    /// The undo entries for the batches that the producer state covers and that are not committed.
     pub undo: UndoLog,
     pub removals: Removals,
     /// Entries of the partition before this position of the WAL do not count: the log was truncated there.
@@ -240,7 +240,7 @@ impl Checkpoint {
         oldest_needed.into_iter().fold(delivered, WalPosition::min)
     }
 
-    /// Also for a base that was not completed.
+    /// Whether this is the file name of a base, or of one that was not written completely.
     pub fn is_base_name(name: &str) -> bool {
         let crc = name.trim_end_matches(".tmp").strip_prefix("checkpoint-");
         crc.is_some_and(|crc| crc.len() == 8 && crc.bytes().all(|digit| digit.is_ascii_hexdigit()))

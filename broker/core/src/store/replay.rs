@@ -21,7 +21,7 @@ use crate::wal::recovery::{FoundGroup, Hole, Row};
 pub struct Replayed {
     /// The state in which the log continues. For a fenced partition it ends after everything that was found.
     pub log: Recovered,
-    /// What is certainly committed if the partition has other replicas.
+    /// The offset below which records are certainly committed, if the partition has other replicas.
     committed: Offset,
     pub segments: Vec<SegmentState>,
     /// Everything below has been compacted.
@@ -32,13 +32,13 @@ pub struct Replayed {
     pub fenced: Option<String>,
     /// Whether records are missing that other replicas may have, if there are any.
     pub is_incomplete: bool,
-    /// For a fenced partition: the runs found after its segments, possibly with gaps between them. They must be
-    /// copied to segments before the log is written again.
+    /// For a fenced partition: the runs found after its segments, possibly with gaps between them. They must be written
+    /// to segments before the log is written again.
     pub salvaged: Vec<Run>,
 }
 
 impl Replayed {
-    /// For a partition that has other replicas: what is in its log is not all committed.
+    /// Lowers the high watermark for a partition with other replicas, whose log may not be fully committed.
     pub fn with_other_replicas(mut self) -> Replayed {
         (self.log.high_watermark, self.log.has_other_replicas) = (self.committed, true);
         self
@@ -188,7 +188,7 @@ fn lost(row: Row, place: &str, item: &Item) -> String {
 
 impl Partition {
     fn new(state: PartitionState, producers: ProducerStateMap) -> Partition {
-        // The log may not have got to the epochs after the segments, or has left them again. Its entries say.
+        // Epochs after the segments may have no durable records, or may have been truncated. The WAL's entries restore them.
         let mut epochs = state.leader_epochs.clone();
         epochs.truncate_from_end(state.segment_end);
         Partition {

@@ -1,4 +1,4 @@
-//! The clients that have asked what to push, and what they have pushed.
+//! The clients that have requested their telemetry subscription, and the metrics that they have pushed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ struct ClientState {
     requested_ms: Option<i64>,
     pushed_ms: Option<i64>,
     seen_ms: i64,
-    /// Whether the client was told to ask again at once.
+    /// Whether an error has told the client to request its subscription again at once.
     may_request_early: bool,
     terminated: bool,
     values: Arc<BTreeMap<Series, f64>>,
@@ -95,13 +95,13 @@ impl ClientState {
 pub struct Clients {
     subscriptions: Subscriptions,
     known: BTreeMap<Uuid, ClientState>,
-    /// The memory for the metrics of all of them.
+    /// The memory that the metrics of all clients take.
     bytes: usize,
     searched_ms: i64,
 }
 
 impl Clients {
-    /// A client asks what to push.
+    /// Handles GetTelemetrySubscriptions: returns what the client is to push.
     ///
     /// # Errors
     /// If it asks too early.
@@ -154,7 +154,7 @@ impl Clients {
         pushed.map(|k| Pushed { client: k.client.clone(), values: k.values.clone() }).collect()
     }
 
-    /// The client as it is known, or as a new one.
+    /// The state of a client, which is created if the client is new.
     fn find(
         &mut self,
         now_ms: i64,
@@ -182,7 +182,7 @@ impl Clients {
             values: Arc::default(),
             bytes: 0,
         });
-        // With another subscription or connection, it starts anew, but what it has pushed is still true.
+        // With another subscription or connection, the client's timing is reset, but its pushed metrics stay valid.
         if known.assignment != assignment || *known.client != client {
             known.client = Arc::new(client);
             known.assignment = assignment;

@@ -157,7 +157,7 @@ pub fn read(data: &[u8], bytes_max: usize) -> Result<Readings, Malformed> {
 
 struct Reader {
     bytes_max: usize,
-    /// Set by the first series that does not fit. Later ones are not tried: each would be put together in vain.
+    /// Set by the first series that does not fit. Later ones are not tried: building them would be wasted work.
     full: bool,
     readings: Readings,
 }

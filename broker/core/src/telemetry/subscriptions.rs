@@ -43,7 +43,7 @@ impl Client {
 /// What a client is to push.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// Changes with the rest.
+    /// Changes whenever the interval or the metrics change.
     pub subscription_id: i32,
     pub interval_ms: i32,
     /// Prefixes of names; empty if nobody wants metrics of this client.

@@ -1,4 +1,4 @@
-//! The copy of a cluster's metadata from which another cluster is restored.
+//! The backup of a cluster's metadata, from which another cluster is restored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub struct Backup {
     pub details: Option<BackupDetails>,
 }
 
-/// What a backup has from feature level 11 on.
+/// The fields that a backup has from feature level 11 on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupDetails {
@@ -50,7 +50,8 @@ impl Backup {
                 true
             }
             Link { .. } | LinkedTopic { .. } | Copied { .. } | Restore { .. } | RestoredEnd { .. } => true,
-            // These describe brokers, or work in progress. Snapshots have none of the changes.
+            // These describe brokers, or work in progress. Records of changes, such as `PartitionChange`, never occur
+            // in a snapshot.
             SafeDefaults { .. }
             | DecidedIn { .. }
             | Part { .. }

@@ -1,8 +1,8 @@
 //! The tier: records on an object store (ADR 0013).
 //!
-//! A partition's leader uploads ranges of offsets as [objects](object), each of which lists the earlier ones in its [manifest].
-//! The metadata has only the [`TierState`] of each partition, which names the newest. A [`Backup`] of the metadata makes the store
-//! enough to restore the cluster.
+//! A partition's leader uploads ranges of offsets as [objects](object), each of which lists the earlier ones in its
+//! [`Manifest`]. The metadata has only the [`TierState`] of each partition, which names the newest. A [`Backup`] of the
+//! metadata allows restoring the cluster from the store alone.
 
 mod backup;
 pub mod object;

@@ -26,7 +26,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Chunk {
-    /// The offset of its first batch, and that after its last one.
+    /// The base offset of its first batch. `end` is the offset after its last batch.
     pub base: Offset,
     pub end: Offset,
     /// Where it is in the object.
@@ -56,9 +56,9 @@ pub struct Footer {
     pub chunks: Vec<Chunk>,
     /// All aborted transactions that overlap the extent, even if their markers come later.
     pub aborted: Vec<AbortedTransaction>,
-    /// That at the end of the extent, without the producers.
+    /// The log's state at the end of the extent, without the producers.
     pub state: StartState,
-    /// Where their snapshot is in the object.
+    /// The byte range of the producer snapshot in the object.
     pub producers: Range<u64>,
     pub earlier: Manifest,
     /// [`Head::is_backup`](super::Head::is_backup)
@@ -103,7 +103,7 @@ impl Footer {
         self.aborted.iter().filter(|t| t.last_offset >= from && t.first_offset < to).copied().collect()
     }
 
-    /// About the memory that it takes, in bytes.
+    /// Its approximate size in memory, in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<Footer>()
             + size_of_val(&self.chunks[..])
@@ -123,7 +123,7 @@ pub struct ObjectBuilder {
 }
 
 impl ObjectBuilder {
-    /// For the records from `base` on, after `position` bytes of earlier ones.
+    /// Starts an object at offset `base`. `position` is the size of all earlier uploads, in bytes.
     pub fn new(base: Offset, position: u64) -> ObjectBuilder {
         let extent = Extent {
             base,
@@ -197,7 +197,7 @@ impl ObjectBuilder {
 }
 
 impl Head {
-    /// For the object with this footer.
+    /// The head of a partition whose newest object has this footer.
     pub fn of(id: &ObjectId, footer: &Footer) -> Option<Head> {
         let last_epoch = footer.state.epochs.last().map(|start| start.epoch);
         Some(Head { page: footer.manifest(id).as_page()?, last_epoch, is_backup: footer.is_backup })

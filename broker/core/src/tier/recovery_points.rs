@@ -12,7 +12,7 @@ use crate::metadata::{MetadataImage, TopicImage};
 pub struct RecoveryPoints {
     /// When the leaders were asked. A topic that is in neither list below had no records then.
     asked_ms: i64,
-    /// `None` if it is unknown.
+    /// The recovery point of each topic that counts; `None` if it is unknown.
     counted_ms: BTreeMap<TopicId, Option<i64>>,
     uncounted: BTreeSet<TopicId>,
     /// A topic whose point is older than this is behind.
@@ -20,7 +20,7 @@ pub struct RecoveryPoints {
 }
 
 impl RecoveryPoints {
-    /// From the lags of the topics that count. Where one is unknown, the `earlier` point stays.
+    /// Computes the points from the upload lags of the topics that count. Where a lag is unknown, the `earlier` point stays.
     pub fn new(
         image: &MetadataImage,
         asked_ms: i64,
@@ -54,7 +54,7 @@ impl RecoveryPoints {
         counted.map(|topic| (&**topic, self.ms_of(topic.id)))
     }
 
-    /// That of the cluster: the oldest, or `None` if one is unknown.
+    /// The cluster's recovery point: the oldest of its topics', or `None` if one is unknown.
     pub fn oldest_ms(&self, image: &MetadataImage) -> Option<i64> {
         self.of_topics(image).try_fold(self.asked_ms, |oldest, (_, ms)| Some(ms?.min(oldest)))
     }
@@ -63,7 +63,7 @@ impl RecoveryPoints {
     pub fn topics_behind<'a>(&self, image: &'a MetadataImage) -> Vec<&'a str> {
         let limit_ms = Some(self.asked_ms.saturating_sub_unsigned(self.age_max_ms));
         let mut behind = Vec::from_iter(self.of_topics(image).filter(|(_, ms)| *ms < limit_ms));
-        // The positions of groups only wait for the others.
+        // Internal topics come last: the positions of groups are only behind because they wait for other topics.
         behind.sort_by_key(|(topic, _)| topic.is_internal);
         behind.into_iter().map(|(topic, _)| &*topic.name).collect()
     }

@@ -7,22 +7,23 @@
 //!
 //! Neither applies to a lone producer with one batch in flight.
 
-/// The processor time that a group costs, and so the most that is saved by an entry that needs no group of its own.
+/// The processor time that a group costs, and so the most that an entry saves by joining another group.
 const GROUP_COST_US: u64 = 50;
 /// After this time, or with this size, the fixed cost is a small part of a group's work.
 const BUSY_WAIT_MAX_US: u64 = 1_000;
 pub const BUSY_WAIT_BYTES_MAX: u64 = 256 << 10;
-/// No producer returns within half of a shorter flush.
+/// Flushes from this duration on count as slow. No producer sends again within half of a shorter one.
 const SLOW_FLUSH_US: u64 = 500;
-/// If producers have not returned, they do not wait for their responses, or are far away. This is tried again after a pause.
+/// The pause before waiting for producers again after they did not send in time: they do not wait for their responses,
+/// or are far away.
 const RETRY_AFTER_US: u64 = 500_000;
 
 /// Why the next group is not written yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
-    /// It ends when a worker runs out of work, or at [`BUSY_WAIT_BYTES_MAX`].
+    /// The wait ends when a worker runs out of work, or at [`BUSY_WAIT_BYTES_MAX`].
     BusyWorkers,
-    /// It ends when this many further entries have arrived.
+    /// The wait ends when this many further entries have arrived.
     Producers { missing: u64 },
 }
 
@@ -60,7 +61,7 @@ pub struct Adaptive {
 }
 
 impl Adaptive {
-    /// `has_queue` tells whether other entries are waiting.
+    /// A group has become durable. `has_queue` tells whether other entries are waiting.
     pub fn flushed(&mut self, group: Flushed, has_queue: bool) {
         self.flush_us = group.flush_us.min(self.last.flush_us);
         self.is_contended = has_queue || self.has_gathered && group.entries > 1;

@@ -15,7 +15,7 @@ const FLUSHES_PER_PIECE: u32 = 4;
 const PAUSE_FACTOR: f64 = 3.0;
 /// A slow piece says little about the next.
 pub const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Bounds of the delay that the log gets for each byte, for when the measured rate says nothing about the disk.
+/// Bounds for the log's delay per byte, in case the measured rate says nothing about the disk.
 const RATE_MIN: f64 = 8e6;
 const SLOWDOWN_MAX: f64 = 8.0;
 
@@ -33,7 +33,8 @@ impl Pressure {
     pub const NONE: Pressure = Pressure(0.0);
     pub const FULL: Pressure = Pressure(1.0);
 
-    /// For records that are `lag` bytes behind the end of the log, and are to be copied while they are in its last `window` bytes.
+    /// The pressure for records that are `lag` bytes behind the end of the log, and should be written to segments while
+    /// they are in its last `window` bytes.
     pub fn of_lag(lag: u64, window: u64) -> Pressure {
         Pressure(lag.saturating_sub(copy_lag(window)) as f64 / (window / 4).max(1) as f64)
     }
@@ -63,21 +64,21 @@ impl Pressure {
         usual + ((PIECE_BYTES_MAX - usual) as f64 * self.excess().min(1.0).powi(2)) as usize
     }
 
-    /// The smallest piece of the segment writer, if it copies within the last `window` bytes of the log. Without pauses, small pieces
-    /// only cost syncs. So with a large cache, each of a thousand partitions then needs just one.
+    /// The smallest piece of the segment writer, if it works within the last `window` bytes of the log. Without pauses,
+    /// small pieces only cost syncs. So with a large cache, each of a thousand partitions then needs just one.
     pub fn piece_bytes_min(self, window: u64) -> usize {
         let share = if self.is_high() { window >> 10 } else { 0 };
         share.clamp(PIECE_BYTES_MIN as u64, PIECE_BYTES_MAX as u64) as usize
     }
 
-    /// How long the log has to take for each MiB at least, if its records are copied at this rate.
+    /// The minimum time that the log must take per MiB, if its records are written to segments at this rate.
     pub fn time_per_mib(self, rate: &Rate) -> Duration {
         let seconds = f64::from(1 << 20) / rate.bytes_per_second().max(RATE_MIN);
         Duration::from_secs_f64(seconds * self.excess().min(SLOWDOWN_MAX))
     }
 }
 
-/// The lag at which copying begins.
+/// The lag, in bytes, at which the segment writer starts.
 pub fn copy_lag(window: u64) -> u64 {
     window / 8 * 5
 }

@@ -1,9 +1,10 @@
 //! Chooses how groups are written, by what the log measures while it runs.
 //!
-//! [`SpeedEstimate`] tells a fast disk from a slow one, which decides how many groups are in flight at first. From time to time a
-//! busy log then compares its current way of writing with another one ([`Tuner`]): it uses both in turns of some tens of
-//! milliseconds, and changes to the other one if that has written more in nearly every pair of turns. A worse way is given up
-//! after one or two pairs, so comparing costs less than a hundredth of the time while the disk keeps its speed.
+//! [`SpeedEstimate`] tells a fast disk from a slow one, which decides how many groups are in flight at first. From time
+//! to time a busy log then compares its current way of writing with another one ([`Tuner`]): it uses both in turns of
+//! some tens of milliseconds, and changes to the other one if that has written more in nearly every pair of turns. A
+//! worse way is abandoned after one or two pairs, so comparing costs less than a hundredth of the time while the disk
+//! keeps its speed.
 
 mod speed;
 
@@ -24,7 +25,7 @@ const REST_US: u64 = 10_000_000;
 const REST_MAX_US: u64 = 600_000_000;
 /// The minimum time between comparisons, as a multiple of the time that the last one took.
 const REST_FACTOR: u64 = 100;
-/// The same if the speed of the disk has changed meanwhile.
+/// Replaces [`REST_FACTOR`] if the speed of the disk has changed meanwhile.
 const RESTART_FACTOR: u64 = 10;
 
 /// Chooses one of several ways `W` to write groups.

@@ -262,7 +262,7 @@ pub fn check_decompressed(
 /// Checks that none of these decompressed records has more than `max` bytes after its length.
 ///
 /// # Errors
-/// For the first one that has, or that is malformed.
+/// For the first record that is too large or malformed.
 pub fn check_record_sizes(batch: &BatchSummary, records: &[u8], max: i32) -> Result<(), BatchError> {
     let mut cursor = Cursor(records);
     for index in 0..batch.header.record_count {
@@ -278,8 +278,8 @@ pub fn check_record_sizes(batch: &BatchSummary, records: &[u8], max: i32) -> Res
 
 const INVALID_RECORDS_MAX: usize = 10_000;
 
-/// The records because of which [`check_produced`] has rejected a batch, each with its error (KIP-467). Empty if the
-/// batch as a whole is invalid, or if it is compressed. At most [`INVALID_RECORDS_MAX`]: a batch may have a million.
+/// The records that made [`check_produced`] reject a batch, each with its error (KIP-467). Empty if the batch as a
+/// whole is invalid, or if it is compressed. At most [`INVALID_RECORDS_MAX`]: a batch may have a million.
 pub fn invalid_records(bytes: &[u8], limits: &BatchLimits) -> Vec<(i32, BatchError)> {
     let Ok(header) = BatchHeader::parse(bytes) else { return Vec::new() };
     let rules = RecordRules::of(limits, &header);

@@ -47,7 +47,7 @@ impl EndMarker {
         EndMarker::read(header, RecordIter::new(batch).ok()?)
     }
 
-    /// The same for a batch whose records are already decompressed.
+    /// Like [`EndMarker::of`], for a batch whose records are already decompressed.
     pub fn of_decompressed(header: &BatchHeader, records: &[u8]) -> Option<EndMarker> {
         EndMarker::read(header, RecordIter::decompressed(header, records))
     }

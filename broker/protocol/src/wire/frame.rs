@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 /// The initial size of a read buffer, in bytes.
 pub const READ_BUFFER_MIN: usize = 8 * 1024;
 
-/// A buffer with less room than this, in bytes, is grown before the next read: smaller reads would cost more
+/// A buffer with less spare capacity than this, in bytes, is grown before the next read: smaller reads would cost more
 /// in system calls than the copy costs.
 const SPARE_BYTES_MIN: usize = 1024;
 

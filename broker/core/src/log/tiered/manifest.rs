@@ -1,4 +1,4 @@
-//! Which object has which offsets.
+//! The manifest of a partition in the tier: which object has which offsets. The public path of its types is [`crate::tier`].
 //!
 //! Each object lists all earlier ones. To keep that list short, [`PAGE_ENTRIES`] entries of one level are merged into a *page*: one
 //! entry of the next level, which names the last of these objects, since its manifest lists them.
@@ -18,15 +18,15 @@ const WHOLE: u8 = u8::MAX;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ObjectId {
-    /// The cluster that has written it.
+    /// The id of the cluster that has uploaded the object.
     pub cluster: Arc<str>,
-    /// It has the records of `base..end`.
+    /// The object has the records of `base..end`.
     pub base: Offset,
     pub end: Offset,
-    /// It can be committed only while its partition has this [generation](crate::tier::TierState::generation).
+    /// The object can be committed only while its partition has this [generation](crate::tier::TierState::generation).
     pub generation: u64,
     pub random: u32,
-    /// In bytes.
+    /// The size of the object, in bytes.
     pub size: u64,
 }
 
@@ -35,7 +35,7 @@ impl ObjectId {
         format!("{:020}-{}-{}-{:08x}", self.base, self.end, self.generation, self.random)
     }
 
-    /// The reverse of [`ObjectId::name`]. `None` for the files of others.
+    /// The reverse of [`ObjectId::name`]. `None` for a name that Chronik has not created.
     pub fn parse(cluster: Arc<str>, name: &str, size: u64) -> Option<ObjectId> {
         let mut parts = name.split('-');
         let id = ObjectId {
@@ -61,7 +61,7 @@ pub struct Extent {
     pub end_position: u64,
     /// The latest timestamp of its records; -1 for none.
     pub max_timestamp: i64,
-    /// What retention goes by: that timestamp or, for objects without one, the time of the upload.
+    /// The time that retention uses: `max_timestamp` or, for objects without one, the time of the upload.
     pub newest_ms: i64,
 }
 
@@ -80,7 +80,7 @@ impl Extent {
         }
     }
 
-    /// The rest after an `earlier` part of it.
+    /// The rest of this extent after its `earlier` part.
     pub fn after(self, earlier: &Extent) -> Extent {
         Extent { base: earlier.end, base_position: earlier.end_position, ..self }
     }
@@ -128,7 +128,7 @@ impl Manifest {
         self
     }
 
-    /// The part that a page stands for.
+    /// Keeps only the entries that `page` covers.
     pub fn within(mut self, page: &Extent) -> Manifest {
         self.0.retain(|entry| entry.extent.end > page.base);
         self
@@ -139,7 +139,7 @@ impl Manifest {
         &self.0[self.0.partition_point(|entry| entry.extent.end <= offset)..]
     }
 
-    /// About the number of its objects.
+    /// The approximate number of objects.
     pub fn objects(&self) -> u64 {
         self.0
             .iter()
@@ -147,7 +147,7 @@ impl Manifest {
             .fold(0, u64::saturating_add)
     }
 
-    /// One page for all of it; `None` if it is empty.
+    /// One page that covers the whole manifest; `None` if it is empty.
     pub fn as_page(&self) -> Option<Entry> {
         self.page_from(0, WHOLE)
     }
@@ -158,7 +158,8 @@ impl Manifest {
         Some(Entry { extent, level, object: objects.next()?, previous: objects.next() })
     }
 
-    /// What the next object lists, if this is the manifest of the newest one: without what is below `start`, and with full pages merged.
+    /// The manifest for the next object, given that of the newest one: entries below `start` are dropped, and full
+    /// pages are merged.
     pub fn continued(&self, start: Offset) -> Manifest {
         let live = Manifest(self.from(start).to_vec());
         let (mut first, mut level) = (live.0.len(), 0);

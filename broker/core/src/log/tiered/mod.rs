@@ -51,7 +51,7 @@ impl PartitionLog {
         }
     }
 
-    /// Where a new replica begins, if that is not at the start of this log.
+    /// The tier's end, where a new replica begins; `None` if it is not within this log.
     pub fn tiered_end(&self) -> Option<Offset> {
         let end = self.tier.as_ref()?.readable()?.extent.end;
         (self.log_start..=self.log_end).contains(&end).then_some(end)
@@ -75,7 +75,7 @@ impl PartitionLog {
         self.differs_from_tier() || lacks_markers
     }
 
-    /// Like [`PartitionLog::start_state`], with the producers apart, so that they can be encoded without a lock.
+    /// Like [`PartitionLog::start_state`], but returns the producers separately, so that they can be encoded without a lock.
     pub fn state_at(&self, offset: Offset) -> (StartState, ProducerStateMap) {
         let before = self.leader_epochs.entries().iter().take_while(|entry| entry.start_offset < offset);
         let state = StartState {

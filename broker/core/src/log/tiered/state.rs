@@ -1,4 +1,5 @@
-//! What the metadata says about a partition in the tier, and how its leader changes that.
+//! The state of a partition in the tier, as the metadata records it, and the changes that its leader can request. The
+//! public path of these types is [`crate::tier`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,9 +13,9 @@ use super::manifest::Entry;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TierState {
-    /// The topic id in the keys of its objects. A topic that was brought back has another id itself.
+    /// The topic id in the keys of its objects. It differs from the topic's own id after the topic was undeleted.
     pub directory: TopicId,
-    /// Everything below is deleted. It never decreases.
+    /// The log start offset in the tier. It never decreases.
     pub start: Offset,
     /// The offset of the metadata at which `head` has last changed.
     pub generation: u64,
@@ -22,19 +23,19 @@ pub struct TierState {
     pub head: Option<Head>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark: Option<Mark>,
-    /// Nothing has changed since the last mark, so there is no other garbage.
+    /// Whether nothing has changed since the last mark, so that there is no newer garbage.
     pub is_marked: bool,
     /// The objects up to this offset are another cluster's, and have to be copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_until: Option<Offset>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<CopiedObjects>,
-    /// From the first to the last of the offsets that were lost before their upload.
+    /// The smallest range that covers all offsets that were lost before their upload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<Range<Offset>>,
 }
 
-/// The objects up to `end` are read from the copies that `cluster` has made of them, whoever has written them.
+/// The objects up to `end` are read from the copies that `cluster` has made of them, whichever cluster has uploaded them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CopiedObjects {
@@ -50,11 +51,12 @@ pub struct Head {
     pub page: Entry,
     /// The leader epoch of the last batch.
     pub last_epoch: Option<LeaderEpoch>,
-    /// It is a copy of a compacted log, which stays whole on the brokers. Only a restore reads it.
+    /// Whether this is a backup of a compacted log, which stays complete on the brokers. Only a restore reads it.
     pub is_backup: bool,
 }
 
-/// An earlier state. What was garbage then is deleted when the grace period is over.
+/// A snapshot of an earlier state, for garbage collection. Objects that were garbage then are deleted when the grace
+/// period is over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mark {
@@ -78,9 +80,9 @@ pub enum TierOp {
     Start { offset: Offset, position: Option<u64> },
     /// Commits uploaded objects.
     Append { generation: u64, head: Box<Head> },
-    /// Gives up all objects. The brokers have the records from `start` on.
+    /// Discards all objects. The brokers have the records from `start` on.
     Clear { generation: u64, start: Offset },
-    /// The garbage of the mark of this time is deleted. Takes the next mark, if there may be more.
+    /// Reports that the garbage of the mark taken at `swept_ms` is deleted. Takes the next mark if there may be more garbage.
     Mark { swept_ms: Option<i64>, now_ms: i64 },
     /// The objects up to [`TierState::copy_until`] are copied: all, or those that are not missing.
     Copied { objects: CopiedObjects, is_complete: bool },
@@ -120,8 +122,8 @@ impl TierState {
         self.head.as_ref().filter(|head| !head.is_backup).map(|head| &head.page)
     }
 
-    /// The state after a change, if that is based on this one; within it, `None` if the partition has no state any more.
-    /// `generation` is greater than all before.
+    /// The state after `op`. `None` if `op` is based on another state; `Some(None)` if the partition has no state any
+    /// more. `generation` must be greater than all earlier ones.
     pub fn after(&self, op: &TierOp, generation: u64) -> Option<Option<TierState>> {
         let changed = TierState { is_marked: false, ..self.clone() };
         let mut next = match op {

@@ -159,7 +159,7 @@ pub fn describe_broker(image: &MetadataImage, broker: BrokerId) -> Vec<ConfigEnt
     entries
 }
 
-/// Only the keys that have been altered.
+/// The TLS settings of a broker that were altered dynamically.
 fn describe_tls(image: &MetadataImage, broker: BrokerId) -> impl Iterator<Item = ConfigEntry> {
     image.config(&ConfigResource::Broker(broker)).into_iter().flatten().filter_map(|(name, value)| {
         let kind = TlsKey::parse(name)?.kind?;

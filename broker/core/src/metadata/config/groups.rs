@@ -22,7 +22,7 @@ pub struct GroupSetting {
 /// What applies to groups without a value of their own.
 #[derive(Clone, Copy, Debug)]
 pub enum GroupDefault {
-    /// The number in a broker setting. Two others limit it.
+    /// The value of the broker setting `name`. The broker settings `min` and `max` limit a group's own value.
     Broker {
         name: &'static str,
         min: &'static str,
@@ -219,7 +219,7 @@ fn check_bounds(
     broker: impl Fn(&str) -> i64,
 ) -> Result<(), ConfigError> {
     let out_of_bounds = |name, relation, other| Err(ConfigError::OutOfBounds { name, relation, other });
-    // In the table, it comes before the session timeout of the same kind of group.
+    // In the table, the heartbeat interval comes before the session timeout of the same kind of group.
     let mut heartbeat = ("", 0);
     for setting in &GROUP_SETTINGS {
         let GroupDefault::Broker { name, min, max } = setting.default else { continue };
@@ -260,7 +260,7 @@ pub fn value<'a>(image: &'a MetadataImage, group: &str, name: &str) -> &'a str {
     })
 }
 
-/// The same for a number, limited to the bounds currently in effect.
+/// The value of a group's numeric setting, limited to the bounds currently in effect.
 pub fn number(image: &MetadataImage, group: &str, name: &str) -> i32 {
     let mut number = parse(value(image, group, name));
     if let Some(GroupDefault::Broker { min, max, .. }) = group_setting(name).map(|setting| setting.default) {
@@ -279,14 +279,14 @@ fn parse(value: &str) -> i64 {
 pub enum OffsetReset {
     Earliest,
     Latest,
-    /// At the first record that is at most so old.
+    /// At the first record that is no older than this duration.
     ByDuration {
         ms: i64,
     },
 }
 
 impl OffsetReset {
-    /// A duration is one of ISO 8601, in days at most.
+    /// Durations are in ISO 8601 format, with days as the largest unit.
     pub fn parse(text: &str) -> Option<OffsetReset> {
         static DURATION: LazyLock<Option<Regex>> = LazyLock::new(|| {
             Regex::new(r"^by_duration:(?i:P(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d*)?)S)?)?)$")

@@ -40,7 +40,7 @@ pub struct TopicConfig {
     pub timestamp_type: TimestampType,
     pub timestamp_before_max_ms: i64,
     pub timestamp_after_max_ms: i64,
-    /// `None`: it depends on the number of replicas.
+    /// `None` if it is not set: the default depends on the number of replicas.
     pub min_insync_replicas: Option<i32>,
     /// A replica that is not in sync may be elected if no other one runs.
     pub unclean_election: bool,
@@ -134,7 +134,7 @@ pub struct Resolver<'a> {
     image: &'a MetadataImage,
     /// The configuration shared by all topics without settings of their own.
     plain: Option<Arc<TopicConfig>>,
-    /// By link, since compiling them is slow.
+    /// The compiled filters of each link, cached because compiling them is slow.
     filters: BTreeMap<&'a str, Option<Filters>>,
 }
 
@@ -158,7 +158,8 @@ pub fn broker_values<'a>(
     .chain([(default_of(image, setting), ConfigSource::Default)])
 }
 
-/// With safe defaults, those for replicas depend on the number of brokers.
+/// The default of a setting. With safe defaults, the replication factor and `min.insync.replicas` depend on the number
+/// of brokers.
 fn default_of(image: &MetadataImage, setting: &BrokerSetting) -> &'static str {
     let brokers = || image.uncordoned().count();
     match setting.name {
@@ -208,9 +209,9 @@ pub const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 /// How many replicas must be in sync to commit records.
 pub const MIN_IN_SYNC: &str = "min.insync.replicas";
 
-/// [`MIN_IN_SYNC`] for a topic with these settings. Controller and leaders decide by it who has all committed records, so
-/// it must be the same on all brokers: what is set for a single one does not count. `None` if it depends on the number of
-/// replicas.
+/// [`MIN_IN_SYNC`] for a topic with these settings. Controller and leaders use it to decide which replicas have all
+/// committed records, so it must be the same on all brokers: what is set for a single one does not count. `None` if it
+/// depends on the number of replicas.
 pub fn min_in_sync(image: &MetadataImage, own: Option<&ConfigMap>) -> Option<i32> {
     let value = own.and_then(|own| own.get(MIN_IN_SYNC));
     let value = value.or_else(|| image.config(&ConfigResource::BrokerDefault)?.get(MIN_IN_SYNC));
@@ -242,7 +243,8 @@ impl<'a> Resolver<'a> {
     /// The effective configuration of the topic of this name, whether it exists or not.
     pub fn topic(&mut self, name: &str) -> Arc<TopicConfig> {
         let mut config = self.by_settings(name);
-        // Only the source deletes from a copy, by its log start. Its retention may have grown since it was copied.
+        // A linked topic follows the source's log start instead of applying retention, because the source's retention
+        // may have grown since the setting was copied.
         if let Some(filters) = self.link_filters(name).filter(|it| it.follows_setting("retention.ms")) {
             let config = Arc::make_mut(&mut config);
             config.retention_ms = -1;
@@ -253,7 +255,7 @@ impl<'a> Resolver<'a> {
         config
     }
 
-    /// Those of the link that copies this topic.
+    /// The filters of the link that copies this topic.
     fn link_filters(&mut self, topic: &str) -> Option<&Filters> {
         let image = self.image;
         let link = &image.topic(topic)?.active_link()?.link;

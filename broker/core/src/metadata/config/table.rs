@@ -46,7 +46,7 @@ pub enum Check {
     FormatVersion,
     /// The name of a WAL profile: letters, digits, `-` and `_`. Whether it exists is checked against an image.
     WalProfileName,
-    /// The name of a topic, or its beginning. May be empty.
+    /// The name of a topic, or a prefix of one. May be empty.
     TopicName,
     /// See [`OffsetReset`].
     OffsetReset,
@@ -227,9 +227,9 @@ const ZSTD_LEVEL: Check = Check::Level { min: -131_072, max: 22, default: 3 };
 const CLEANUP: Check = Check::SomeOf(&["compact", "delete"]);
 /// -1: no limit.
 const RETENTION: Check = Check::Number { min: -1, max: i64::MAX };
-/// -1: no limit, -2: that of the whole log.
+/// -1: no limit, -2: the same as the topic's total retention.
 const LOCAL_RETENTION: Check = Check::Number { min: -2, max: i64::MAX };
-/// The largest array of Java, which stands for no limit.
+/// The largest array size in Java, which stands for no limit.
 pub(super) const RECORD_BYTES_MAX: i32 = i32::MAX - 8;
 const RECORD_BYTES: Check = Check::Number { min: 1, max: RECORD_BYTES_MAX as i64 };
 const INDEX_BYTES: Check = Check::Number { min: 4, max: INT_MAX };

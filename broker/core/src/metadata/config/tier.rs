@@ -6,7 +6,7 @@ use crate::metadata::MetadataImage;
 
 /// The static setting that names the store.
 pub const URL: &str = "chronik.tier.url";
-/// The static setting that has a new cluster restored from another.
+/// The static setting that names the cluster from which a new one is restored.
 pub const RESTORE_FROM: &str = "chronik.restore.from";
 pub const RESTORE_NAME: &str = "chronik.restore.name";
 pub const ENABLE: &str = "remote.storage.enable";
@@ -17,11 +17,11 @@ pub const ADOPTED: &str = "chronik.tier.adopted.clusters";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tiering {
     pub is_enabled: bool,
-    /// It is enabled, and new records are uploaded.
+    /// Whether the tier is enabled, and new records are uploaded.
     pub uploads: bool,
-    /// It was turned off on the topic itself, with `remote.log.delete.on.disable`.
+    /// Whether the tier was turned off on the topic itself, with `remote.log.delete.on.disable`.
     pub is_turned_off: bool,
-    /// While it uploads: what the brokers keep of the records that are in the tier.
+    /// The local retention of records that are in the tier. `None` unless the topic uploads.
     pub local: Option<Retention>,
     /// If uploads are delayed: only what this retention would delete is uploaded.
     pub copy_lag: Option<Retention>,
@@ -34,7 +34,7 @@ impl Tiering {
         own_enable: Option<&str>,
         value: impl Fn(&str) -> &'a str,
     ) -> Tiering {
-        // Each kind has a value that stands for the setting of another kind.
+        // Each kind of retention has a special value, `inherits`, that stands for the value of `other`.
         let retention = |prefix: &str, inherits: i64, other: Retention| {
             let number = |unit: &str| value(&format!("{prefix}.{unit}")).parse::<i64>().unwrap_or(-1);
             let (ms, bytes) = (number("ms"), number("bytes"));
@@ -57,7 +57,7 @@ impl Tiering {
         }
     }
 
-    /// Whether the topic counts for the recovery point. Those that delay their uploads do not.
+    /// Whether the topic counts for the recovery point. Topics that delay their uploads do not.
     pub fn has_recovery_point(&self) -> bool {
         self.uploads && self.copy_lag.is_none()
     }

@@ -1,4 +1,4 @@
-//! The rules of a cluster, and what follows from them for a client.
+//! The ACLs of a cluster, and the decision whether they allow a client's operation.
 //!
 //! Rules are indexed by resource and then by principal, so that a decision reads none of other resources or users.
 
@@ -70,7 +70,7 @@ type ByName = Map<String, ByPrincipal>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acls {
     by_resource: Map<(ResourceType, PatternType), ByName>,
-    /// The rules that allow writing to topics, once more.
+    /// A second index of the rules that allow writing to topics.
     writers: ByPrincipal,
 }
 

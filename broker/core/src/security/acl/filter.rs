@@ -5,12 +5,12 @@ use super::{ANY, Acl, Operation, PatternType, Permission, ResourceType};
 /// Which rules the name in a filter selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PatternFilter {
-    /// Those with this name.
+    /// The rules with this name.
     #[default]
     Any,
-    /// Those that apply to the resource with this name: also wildcards and prefixes.
+    /// The rules that apply to the resource with this name, including wildcards and prefixes.
     Match,
-    /// Those with this name and type of pattern.
+    /// The rules with this name and type of pattern.
     Only(PatternType),
 }
 

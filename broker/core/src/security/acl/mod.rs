@@ -1,4 +1,5 @@
-//! Access control lists: rules that allow or deny a user an operation on resources, judged like Kafka's StandardAuthorizer.
+//! Access control lists: rules that allow or deny a user an operation on resources, evaluated as in Kafka's
+//! StandardAuthorizer.
 
 mod authorizer;
 mod filter;

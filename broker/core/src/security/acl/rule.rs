@@ -30,11 +30,11 @@ macro_rules! coded {
 }
 
 coded! {
-    /// Rules for delegation tokens and users can be stored, but no API asks for them.
+    /// Rules for delegation tokens and users can be stored, but no API checks them.
     ResourceType { Topic = 2, Group = 3, Cluster = 4, TransactionalId = 5, DelegationToken = 6, User = 7 }
 }
 coded! {
-    /// Whether a rule has the whole name of a resource, or its beginning (KIP-290).
+    /// Whether a rule has the whole name of a resource, or a prefix (KIP-290).
     PatternType { Literal = 3, Prefixed = 4 }
 }
 coded! {
@@ -134,7 +134,7 @@ impl Acl {
         })
     }
 
-    /// Whether the rule is about the resource of its type with this name.
+    /// Whether the rule applies to the resource of its type with this name.
     pub(super) fn covers_name(&self, name: &str) -> bool {
         match self.pattern_type {
             PatternType::Literal => self.name == name || self.name == WILDCARD,
@@ -142,14 +142,14 @@ impl Acl {
         }
     }
 
-    /// Those of these topics that the rule is about.
+    /// The topics among `names` that the rule applies to.
     pub fn topics_in<'a>(&self, names: &BTreeSet<&'a str>) -> impl Iterator<Item = &'a str> {
         let first = if self.covers_name("") { "" } else { self.name.as_str() };
         let later = names.range::<str, _>((Bound::Included(first), Bound::Unbounded)).copied();
         later.take_while(|name| self.resource_type == ResourceType::Topic && self.covers_name(name))
     }
 
-    /// Whether the rule is about this operation. Only rules that allow imply other operations.
+    /// Whether the rule applies to this operation. Only rules that allow imply other operations.
     pub(super) fn covers_operation(&self, operation: Operation) -> bool {
         use Operation as O;
         match (self.operation, operation) {

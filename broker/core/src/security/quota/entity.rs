@@ -51,13 +51,13 @@ impl Kind {
 /// A user, a client id or an address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Name {
-    /// Each one that has no quota of its own.
+    /// Every user, client id or address that has no quota of its own.
     Default,
     Named(String),
 }
 
 impl Name {
-    /// As in the protocol, where the default has no name.
+    /// The name as the protocol has it: `None` for the default.
     pub fn text(&self) -> Option<&str> {
         match self {
             Name::Default => None,
@@ -86,7 +86,7 @@ impl Entity {
         Entity { user: Some(Name::Named(name.to_owned())), ..Entity::default() }
     }
 
-    /// Reads types and names. Of a repeated type the last name counts, as in Kafka. An address gets its shortest form.
+    /// Reads types and names. If a type is repeated, the last name counts, as in Kafka. An address gets its shortest form.
     ///
     /// # Errors
     /// If a type is unknown.

@@ -17,7 +17,7 @@ const ANY: i8 = 2;
 #[derive(Debug)]
 pub struct Filter {
     required: [bool; 3],
-    /// Those of them whose name is given.
+    /// The required parts whose name is given.
     named: Entity,
     /// The entity must have no other parts.
     strict: bool,

@@ -10,7 +10,7 @@ use super::Kind;
 
 /// The longest pause for bytes. Usage beyond it is forgiven.
 pub const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// Beyond so many buckets, new clients of a default quota share one.
+/// The most buckets. Beyond this limit, new clients of a default quota share one.
 pub(super) const BUCKETS_MAX: usize = 50_000;
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
@@ -26,14 +26,14 @@ pub struct Windows {
 pub struct Limit {
     pub kind: Kind,
     pub per_second: f64,
-    /// A hash, so that long names take no memory.
+    /// The key of the client's bucket: a hash, so that long names take no memory.
     pub(super) bucket: u64,
-    /// The same for all clients of the entity.
+    /// The key of the bucket that all clients of the entity share beyond `BUCKETS_MAX`.
     pub(super) common_bucket: u64,
 }
 
 impl Limit {
-    /// For all new connections of a broker together.
+    /// The limit for all new connections of a broker together.
     pub fn of_all_connections(per_second: f64) -> Limit {
         Limit { kind: Kind::ConnectionCreationRate, per_second, bucket: 0, common_bucket: 0 }
     }
@@ -41,7 +41,7 @@ impl Limit {
 
 #[derive(Debug)]
 struct Bucket {
-    /// In seconds.
+    /// When the bucket will have drained, in seconds.
     empty_at: f64,
     per_second: f64,
 }
@@ -78,7 +78,7 @@ impl Ledger {
     /// Records usage of any size, unless the client is over its quota already.
     ///
     /// # Errors
-    /// How long it has yet to pause.
+    /// The remaining pause, if the client is over its quota.
     pub fn admit(&mut self, limit: Limit, amount: f64, now: Duration) -> Result<(), Duration> {
         let pause = self.charge(limit, 0.0, now);
         if !pause.is_zero() {
@@ -103,7 +103,7 @@ impl Ledger {
         self.buckets.entry(key).or_insert(Bucket { empty_at: 0.0, per_second: limit.per_second })
     }
 
-    /// In seconds. The bursts are those that Kafka allows a client that was idle.
+    /// The allowed burst and the longest pause, in seconds. The bursts are those that Kafka allows a client that was idle.
     fn burst_and_pause_max(&self, kind: Kind) -> (f64, f64) {
         let window = f64::from(self.windows.seconds);
         let burst = f64::from(self.windows.count.max(2) - 1) * window;

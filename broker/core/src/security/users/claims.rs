@@ -1,4 +1,4 @@
-//! What a token (RFC 7519) must say. Its signature has been checked before.
+//! Checks the claims of a JSON Web Token (RFC 7519), whose signature is already verified.
 
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ impl Expected {
     /// The user, and for how many more milliseconds the token is accepted.
     ///
     /// # Errors
-    /// Why it is not, for the log.
+    /// Why the token is rejected, for the log.
     pub fn check(&self, claims: &[u8], now_ms: i64) -> Result<(String, u64), String> {
         let claims: Value =
             serde_json::from_slice(claims).map_err(|_| "the claims of the token are not JSON")?;

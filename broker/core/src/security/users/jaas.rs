@@ -8,7 +8,7 @@ const MODULES: [&str; 3] =
 /// The options of one of Kafka's own login modules.
 ///
 /// # Errors
-/// The rest of a sentence about the value. It contains no part of it.
+/// What is wrong, phrased to follow the setting's name. It quotes nothing of the value, which has secrets.
 pub fn options(text: &str) -> Result<BTreeMap<String, String>, &'static str> {
     let (module, options) = parse(text).ok_or("must have the form: MODULE required name=\"value\" ...;")?;
     match module.strip_prefix("org.apache.kafka.common.security.") {

@@ -30,7 +30,7 @@ fn header(message: &str) -> Option<(Option<String>, &str)> {
 /// The first message of SCRAM (RFC 5802).
 pub struct ClientFirst<'a> {
     pub header: &'a str,
-    /// All after the header.
+    /// The message without its header.
     pub bare: &'a str,
     pub user: String,
     pub nonce: &'a str,
@@ -47,7 +47,7 @@ impl ClientFirst<'_> {
     }
 }
 
-/// The server's answer to it.
+/// The server's first message of SCRAM.
 pub struct ServerFirst<'a> {
     pub nonce: &'a str,
     /// In Base64.

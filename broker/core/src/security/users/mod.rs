@@ -11,10 +11,10 @@ use std::ops::RangeInclusive;
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
-/// How often a password may be hashed, as in Kafka.
+/// The allowed numbers of SCRAM iterations, as in Kafka.
 pub const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;
 
-/// With Kafka's codes.
+/// The SCRAM mechanisms, with Kafka's codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ScramMechanism {
     Sha256 = 1,
@@ -50,7 +50,7 @@ pub struct Credential {
     pub server_key: Vec<u8>,
 }
 
-/// Without the keys, from which passwords can be guessed.
+/// Omits the keys, from which passwords can be guessed.
 impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credential").field("iterations", &self.iterations).finish_non_exhaustive()

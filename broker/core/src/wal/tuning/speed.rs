@@ -1,11 +1,11 @@
-//! Tells a fast disk from a slow one by the log's own flushes. A measurement at the start would only show what else used the disk
-//! at that moment.
+//! Distinguishes fast and slow disks by the log's own flushes. A measurement at the start would only show what else
+//! used the disk at that moment.
 
 /// With shorter flushes, one large group at a time is faster than several smaller ones.
 const SHORT_FLUSH_US: u64 = 500;
-/// Larger groups take long on any disk.
+/// Larger groups are not measured, because they take long on any disk.
 const GROUP_BYTES_MAX: u64 = 128 << 10;
-/// An estimate is of at least this many groups and this time.
+/// An estimate covers at least this many groups and this time.
 const WINDOW_GROUPS: u32 = 16;
 const WINDOW_US: u64 = 250_000;
 

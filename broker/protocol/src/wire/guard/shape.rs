@@ -64,7 +64,7 @@ pub struct Tagged {
 
 #[derive(Debug)]
 pub enum Kind {
-    /// So many bytes, with any value. They take the same space in memory.
+    /// A fixed number of bytes, with any value. They take the same space in memory.
     Fixed(usize),
     /// UTF-8 after an int16 or compact length.
     String,

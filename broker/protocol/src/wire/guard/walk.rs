@@ -124,7 +124,7 @@ impl<'a> Input<'a> {
         Ok((self.varint(path)? as usize).checked_sub(1))
     }
 
-    /// Checks that there is room for `count` elements of at least `size` bytes each.
+    /// Checks that the remaining input can hold `count` elements of at least `size` bytes each.
     fn check_remaining(&self, count: usize, size: usize, at: usize, path: &'static str) -> Checked {
         let (needs, left) = (count.saturating_mul(size), self.left());
         if needs > left {
