@@ -18,7 +18,7 @@ use crate::lock;
 /// The file in the data directory with the clock's spans, and the terms of coordinators.
 const FILE: &str = "clock.json";
 /// How often the clock is checked for steps when nobody reads it.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The two clocks are read again if more time passes between them.
 const READ_WITHIN_MS: i64 = 100;
 /// Further steps within this time are only logged with the level `debug`.
@@ -185,7 +185,7 @@ impl SystemClock {
                 let (clock, data_dir) = (self.clone(), data_dir.clone());
                 let _ = tokio::task::spawn_blocking(move || clock.store(&data_dir)).await;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_EVERY).await;
         }
     }
 }

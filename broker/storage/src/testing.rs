@@ -72,7 +72,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.disk.wal.stop();
         // Break the reference cycle between partitions and these lists.
-        self.disk.work.lock().listed.clear();
+        self.disk.work.lock().unwritten.clear();
         self.disk.work.lock().removed.clear();
     }
 }
@@ -332,7 +332,7 @@ impl TestStorage {
     }
 
     /// Runs the segment writer as if a checkpoint was due.
-    pub fn checkpoint(&mut self, copy: bool) -> io::Result<()> {
+    pub fn checkpoint(&mut self, writes_segments: bool) -> io::Result<()> {
         let running = self.running();
         let removed = {
             let mut tasks = running.disk.work.lock();
@@ -340,18 +340,18 @@ impl TestStorage {
             std::mem::take(&mut tasks.removed)
         };
         segment_writer::remove_deleted(&removed);
-        running.writer.checkpoint(copy)?;
+        running.writer.checkpoint(writes_segments)?;
         running.writer.remove_obsolete();
         Ok(())
     }
 
     /// Makes a checkpoint fail before it replaces the old one.
-    pub fn checkpoint_fails(&mut self, copy: bool) {
+    pub fn checkpoint_fails(&mut self, writes_segments: bool) {
         let obstacle = self.running().dir.join("data/checkpoint.tmp");
         // A crash may have left one.
         let _ = fs::remove_file(&obstacle);
         let obstacles = Obstacles::at(vec![obstacle]);
-        self.checkpoint(copy).unwrap_err();
+        self.checkpoint(writes_segments).unwrap_err();
         drop(obstacles);
     }
 
@@ -367,7 +367,7 @@ impl TestStorage {
     /// What the segment writer does between checkpoints.
     pub fn prepare_compaction(&mut self) {
         let writer = &mut self.running().writer;
-        writer.copy_early().unwrap();
+        writer.write_early().unwrap();
         writer.close_for_compaction();
     }
 

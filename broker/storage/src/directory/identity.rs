@@ -79,7 +79,7 @@ pub enum IdentityError {
         "{}: this directory holds the data of Apache Kafka, which Chronik cannot read. Name an empty directory, and copy the topics with MirrorMaker 2",
         .0.display()
     )]
-    OfKafka(PathBuf),
+    KafkaDirectory(PathBuf),
 }
 
 fn io_at(path: &Path) -> impl Fn(io::Error) -> IdentityError {
@@ -120,9 +120,9 @@ fn try_lock(dir: &Path, file: File) -> Result<DirLock, IdentityError> {
 }
 
 /// Checks that a data directory is not one of Apache Kafka.
-pub fn check_not_kafkas(data_dir: &Path) -> Result<(), IdentityError> {
-    let is_kafkas = data_dir.join("meta.properties").exists() && !data_dir.join(FILE).exists();
-    if is_kafkas { Err(IdentityError::OfKafka(data_dir.to_path_buf())) } else { Ok(()) }
+pub fn check_not_kafka_directory(data_dir: &Path) -> Result<(), IdentityError> {
+    let is_kafka_directory = data_dir.join("meta.properties").exists() && !data_dir.join(FILE).exists();
+    if is_kafka_directory { Err(IdentityError::KafkaDirectory(data_dir.to_path_buf())) } else { Ok(()) }
 }
 
 /// The identity of a directory; `None` if it was never formatted.
@@ -285,9 +285,9 @@ mod tests {
     #[test]
     fn a_directory_of_kafka_is_left_alone() {
         let tmp = tempfile::tempdir().unwrap();
-        check_not_kafkas(tmp.path()).unwrap();
+        check_not_kafka_directory(tmp.path()).unwrap();
         std::fs::write(tmp.path().join("meta.properties"), "version=1\n").unwrap();
-        let refused = check_not_kafkas(tmp.path()).unwrap_err().to_string();
+        let refused = check_not_kafka_directory(tmp.path()).unwrap_err().to_string();
         assert!(refused.contains("Apache Kafka") && refused.contains("empty directory"), "{refused}");
     }
 

@@ -15,7 +15,7 @@ use chronik_protocol::record_batch::{BatchSummary, Verified};
 use super::{Acks, Offsets, PartitionHandle, Produced};
 use crate::BoxFuture;
 use crate::metrics::Traffic;
-use crate::partition::replica::{OwnRecords, ResyncRefused};
+use crate::partition::replica::{DivergentRecords, ResyncRefused};
 use crate::partition::waiting::Confirmation;
 use crate::partition::{
     DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused, check_own,
@@ -31,11 +31,11 @@ async fn produce(
     let (records, bytes) = (u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
     let settings = partition.settings().clone();
     let profile = &settings.profile;
-    let (room, waited) = match partition.room_now(profile, records, bytes) {
-        Some(room) => (room, None),
+    let (reservation, waited) = match partition.try_reserve(profile, records, bytes) {
+        Some(reservation) => (reservation, None),
         None => {
             let began = Instant::now();
-            (Box::pin(partition.find_room(profile, records, bytes)).await, Some(began.elapsed()))
+            (Box::pin(partition.reserve(profile, records, bytes)).await, Some(began.elapsed()))
         }
     };
     // In `buffered` mode, acks=1 does not wait for the flush. Idempotent producers and acks=all always wait, and so does
@@ -63,7 +63,7 @@ async fn produce(
         (result, _) => result,
     };
     if result.as_ref().is_ok_and(|accepted| accepted.queued) {
-        room.queued();
+        reservation.submitted();
         partition.traffic.produced.add(records, bytes);
         if early {
             profile.metrics.buffered_acks.inc();
@@ -89,7 +89,7 @@ impl PartitionHandle for Partition {
         Partition::append_own(&self.arc(), batch, now_ms)
     }
 
-    fn would_take(&self, batch: &[u8], verified: Verified) -> Result<(), Refused> {
+    fn check_own_append(&self, batch: &[u8], verified: Verified) -> Result<(), Refused> {
         let batch = BatchSummary { verified, ..check_own(batch, 0)? };
         Ok(self.state().log.check_append(&batch)?)
     }
@@ -119,7 +119,7 @@ impl PartitionHandle for Partition {
     }
 
     fn resynchronize(&self) -> Result<(), ResyncRefused> {
-        Partition::resynchronize(self, OwnRecords::GivenUp)
+        Partition::resynchronize(self, DivergentRecords::Discard)
     }
 
     fn config(&self) -> Arc<TopicConfig> {

@@ -102,7 +102,7 @@ pub trait PartitionHandle: Send + Sync {
     ///
     /// # Errors
     /// Those of the append.
-    fn would_take(&self, batch: &[u8], verified: Verified) -> Result<(), Refused>;
+    fn check_own_append(&self, batch: &[u8], verified: Verified) -> Result<(), Refused>;
 
     /// The verification that a producer's records need before they are appended: its coordinator must confirm, after this
     /// call, that this partition is part of the transaction. `None` if the transaction is already ongoing here.

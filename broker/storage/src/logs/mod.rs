@@ -59,8 +59,9 @@ impl LogManager {
     ) -> Result<Arc<LogManager>, OpenError> {
         let manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
         let metrics = &disk.profiles.metrics;
-        let cleaner =
-            |takes| Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone(), takes);
+        let cleaner = |filter| {
+            Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone(), filter)
+        };
         let upkeep = [
             cleaner(|topic| !INTERNAL_TOPICS.contains(&topic)),
             cleaner(|topic| INTERNAL_TOPICS.contains(&topic)),
@@ -117,7 +118,7 @@ impl LogManager {
         }
         manager.remove_deleted_topics(image);
         for partition in partitions.values().filter(|p| p.oldest_needed().is_some()) {
-            partition.list();
+            partition.queue_for_writer();
         }
         manager.partitions.store(Arc::new(partitions));
         Ok(manager)
@@ -238,7 +239,7 @@ impl LogManager {
         if !image.replicas.contains(&self.broker_id) {
             partition.moved_away(&self.queues, image);
         } else if image.replicas.len() > 1 || had_others || awaits_tier {
-            partition.decided(&self.queues, image, topic.min_in_sync(image));
+            partition.apply_assignment(&self.queues, image, topic.min_in_sync(image));
         } else if image.leader != self.broker_id {
             partition.resign();
         } else if let Err(e) = partition.become_leader(image.leader_epoch) {

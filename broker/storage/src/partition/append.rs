@@ -55,13 +55,13 @@ impl Partition {
             return Err(Refused::Storage(free_space::EXHAUSTED.to_string()));
         }
         let profile = self.settings().profile.clone();
-        let room =
-            self.room_for_own(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
+        let reservation =
+            self.force_reserve(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
         let until = Some(Until::Committed);
         let accepted =
             self.append_checked(&batch, body, profile.index, until, now_ms, RequiredSpace::None)?;
         if accepted.queued {
-            room.queued();
+            reservation.submitted();
         }
         match accepted.acknowledge {
             Acknowledge::When(committed) => Ok(committed),

@@ -12,27 +12,27 @@ use crate::clock::steady_ms;
 /// How often a waiting producer checks whether it still has to wait for a replica.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
 
-/// Reserved room in the queues. It is released when this is dropped, or, after [`Room::queued`], when the batch is durable.
-pub(crate) struct Room {
+/// Reserved room in the queues. It is released when this is dropped, or, after [`Reservation::submitted`], when the batch is durable.
+pub(crate) struct Reservation {
     disk: Arc<Disk>,
     profile: usize,
     records: u64,
     bytes: u64,
-    in_broker: bool,
+    in_broker_queue: bool,
 }
 
-impl Room {
+impl Reservation {
     /// The batch was submitted to the write-ahead log, which releases the room later.
-    pub fn queued(mut self) {
+    pub fn submitted(mut self) {
         self.records = 0;
         self.bytes = 0;
     }
 }
 
-impl Drop for Room {
+impl Drop for Reservation {
     fn drop(&mut self) {
         if self.records > 0 || self.bytes > 0 {
-            self.disk.release(self.profile, self.in_broker, self.records, self.bytes);
+            self.disk.release(self.profile, self.in_broker_queue, self.records, self.bytes);
         }
     }
 }
@@ -47,41 +47,52 @@ impl Partition {
 
     /// Reserves room in the queues of the profile and of the broker, if there is enough at the moment and no replica has to catch
     /// up first.
-    pub(crate) fn room_now(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Option<Room> {
+    pub(crate) fn try_reserve(
+        &self,
+        profile: &ProfileEntry,
+        records: u64,
+        bytes: u64,
+    ) -> Option<Reservation> {
         if self.pause().is_some() {
             return None;
         }
         profile.queue.try_admit(records, bytes).then_some(())?;
-        let mut room = self.room(profile, records, bytes);
-        room.in_broker = self.disk.queue.try_admit(records, bytes);
-        room.in_broker.then_some(room)
+        let mut reservation = self.reservation(profile, records, bytes);
+        reservation.in_broker_queue = self.disk.queue.try_admit(records, bytes);
+        reservation.in_broker_queue.then_some(reservation)
     }
 
     /// Waits for room in the queues of the profile and of the broker, and reserves it.
-    pub(crate) async fn find_room(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Room {
+    pub(crate) async fn reserve(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
         while let Some(pause) = self.pause() {
             // It ends early if this broker does not lead any more.
             tokio::time::sleep(pause.min(PAUSE_STEP)).await;
         }
         profile.queue.admit(records, bytes).await;
-        let mut room = self.room(profile, records, bytes);
+        let mut reservation = self.reservation(profile, records, bytes);
         self.disk.queue.admit(records, bytes).await;
-        room.in_broker = true;
-        room
+        reservation.in_broker_queue = true;
+        reservation
     }
 
     /// Reserves room for batches that the broker itself writes, even if the queues are full: it cannot wait, since others
     /// wait for it. The number of these batches is bounded by the requests that cause them.
-    pub(crate) fn room_for_own(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Room {
+    pub(crate) fn force_reserve(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
         profile.queue.force(records, bytes);
         self.disk.queue.force(records, bytes);
-        let mut room = self.room(profile, records, bytes);
-        room.in_broker = true;
-        room
+        let mut reservation = self.reservation(profile, records, bytes);
+        reservation.in_broker_queue = true;
+        reservation
     }
 
     /// Room that has been reserved in the profile's queue only.
-    fn room(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Room {
-        Room { disk: self.disk.clone(), profile: profile.index, records, bytes, in_broker: false }
+    fn reservation(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
+        Reservation {
+            disk: self.disk.clone(),
+            profile: profile.index,
+            records,
+            bytes,
+            in_broker_queue: false,
+        }
     }
 }

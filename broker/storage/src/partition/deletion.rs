@@ -22,7 +22,7 @@ impl Partition {
             .contains(&offset.saturating_sub(1))
         {
             // The tier was turned on after the client's request began. It asks again.
-            return Err(DeleteRefused::NotHere);
+            return Err(DeleteRefused::NotServed);
         }
         self.begin_deletion(&mut state, offset)?;
         if state.committed_start() >= offset {
@@ -43,7 +43,7 @@ impl Partition {
         state: &mut State,
         offset: Offset,
     ) -> Result<bool, DeleteRefused> {
-        check_open(state, DeleteRefused::NotHere, DeleteRefused::Storage)?;
+        check_open(state, DeleteRefused::NotServed, DeleteRefused::Storage)?;
         if !state.delete_before(offset).map_err(|_| DeleteRefused::OutOfRange)? {
             return Ok(false);
         }

@@ -35,7 +35,7 @@ impl WalClient for Partition {
                     self.notify_subscribers();
                 }
                 self.disk.cached(&self, item.last, len);
-                self.list();
+                self.queue_for_writer();
             }
             Ok(Effect::LogStart) => {
                 self.listeners.wake();

@@ -77,12 +77,12 @@ pub struct Partition {
     pub(super) acknowledges_early: AtomicBool,
     /// Whether the log has a state in the tier, for use without the lock.
     pub(super) uses_tier: AtomicBool,
-    /// The number of [`crate::partition::tier::CopyHold`]s.
-    pub(super) tier_copies: AtomicU32,
+    /// The number of [`crate::partition::tier::CompactionHold`]s.
+    pub(super) compaction_holds: AtomicU32,
     on_disk: Mutex<OnDisk>,
     pub(super) listeners: Listeners,
     /// Whether the segment writer's list contains this partition, because it has data that is only in the WAL.
-    listed: AtomicBool,
+    is_queued_for_writer: AtomicBool,
 }
 
 impl Partition {
@@ -96,7 +96,7 @@ impl Partition {
         on_disk: OnDisk,
     ) -> Arc<Partition> {
         let state = State::new(log, closed);
-        disk.space.uncopied(0, state.uncopied_bytes());
+        disk.space.update_wal_only_bytes(0, state.uncopied_bytes());
         Arc::new_cyclic(|me| Partition {
             me: me.clone(),
             id,
@@ -110,10 +110,10 @@ impl Partition {
             has_full_replica: AtomicBool::new(false),
             acknowledges_early: AtomicBool::new(false),
             uses_tier: AtomicBool::new(false),
-            tier_copies: AtomicU32::new(0),
+            compaction_holds: AtomicU32::new(0),
             on_disk: Mutex::new(on_disk),
             listeners: Listeners::default(),
-            listed: AtomicBool::new(false),
+            is_queued_for_writer: AtomicBool::new(false),
         })
     }
 
@@ -130,7 +130,7 @@ impl Partition {
         let mut state = self.state();
         let before = state.uncopied_bytes();
         let result = change(&mut state);
-        self.disk.space.uncopied(before, state.uncopied_bytes());
+        self.disk.space.update_wal_only_bytes(before, state.uncopied_bytes());
         result
     }
 
@@ -233,12 +233,12 @@ impl Partition {
     /// The state of the producers at the end of the segments, or after it if an earlier attempt to copy got further. It
     /// includes records that were deleted before they reached a segment.
     pub(super) fn segment_producers(&self) -> ProducerStateMap {
-        self.copied().0
+        self.segment_producers_and_end().0
     }
 
     /// The state of the producers at the end of the segments, and that end. Both are read under one lock, since a deletion
     /// moves the end.
-    pub(super) fn copied(&self) -> (ProducerStateMap, Offset) {
+    pub(super) fn segment_producers_and_end(&self) -> (ProducerStateMap, Offset) {
         // Only the segment writer, which calls this, changes the original.
         let written = self.on_disk().producers.clone();
         self.state().log.copied_producers(written)
@@ -268,15 +268,15 @@ impl Partition {
 
     /// Marks the partition as removed from the segment writer's list. Returns true if it must be added again, since it has
     /// new data to copy.
-    pub(super) fn unlist(&self) -> bool {
-        self.listed.store(false, Ordering::SeqCst);
-        self.oldest_needed().is_some() && !self.listed.swap(true, Ordering::SeqCst)
+    pub(super) fn dequeue_from_writer(&self) -> bool {
+        self.is_queued_for_writer.store(false, Ordering::SeqCst);
+        self.oldest_needed().is_some() && !self.is_queued_for_writer.swap(true, Ordering::SeqCst)
     }
 
     /// Adds the partition to the segment writer's list, if it is not there yet.
-    pub(super) fn list(self: &Arc<Self>) {
-        if !self.listed.swap(true, Ordering::SeqCst) {
-            self.disk.list(self.clone());
+    pub(super) fn queue_for_writer(self: &Arc<Self>) {
+        if !self.is_queued_for_writer.swap(true, Ordering::SeqCst) {
+            self.disk.queue_for_writer(self.clone());
         }
     }
 }
@@ -294,19 +294,19 @@ fn check_open<E>(state: &State, deleted: E, storage: fn(String) -> E) -> Result<
 pub type PartitionMap = ArcSwap<HashMap<TopicIdPartition, Arc<Partition>>>;
 
 /// The right to write the next revisions of a partition's segments: the cleaner and a repair would give them the same names.
-pub(super) struct Claim<'a>(&'a Partition);
+pub(super) struct SegmentClaim<'a>(&'a Partition);
 
 impl Partition {
     /// `None` while another thread has the claim.
-    pub(super) fn claim_segments(&self) -> Option<Claim<'_>> {
+    pub(super) fn claim_segments(&self) -> Option<SegmentClaim<'_>> {
         if std::mem::replace(&mut self.on_disk().segments.is_claimed, true) {
             return None;
         }
-        Some(Claim(self))
+        Some(SegmentClaim(self))
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for SegmentClaim<'_> {
     fn drop(&mut self) {
         self.0.on_disk().segments.is_claimed = false;
     }

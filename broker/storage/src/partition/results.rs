@@ -37,7 +37,7 @@ pub enum DeleteRefused {
     #[error("the offset is beyond the high watermark")]
     OutOfRange,
     #[error("the partition is not served here")]
-    NotHere,
+    NotServed,
     #[error("{0}")]
     Storage(String),
 }

@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use super::index::{self, Entry};
 use super::verify::Damaged;
-use super::{Place, Segments};
+use super::{ReadPosition, Segments};
 
 /// The error for reading records that are known to be damaged. It is not logged again: the scrub has already reported it.
 #[derive(Debug, Error)]
@@ -50,12 +50,12 @@ pub enum Change {
     Repaired,
 }
 
-impl Place {
+impl ReadPosition {
     /// Limits a read of `offset` to the intact part around it.
     ///
     /// # Errors
     /// [`KnownDamage`] when `offset` is in a damaged part.
-    pub(super) fn excluding(mut self, damaged: &[Damaged], offset: Offset) -> io::Result<Place> {
+    pub(super) fn excluding(mut self, damaged: &[Damaged], offset: Offset) -> io::Result<ReadPosition> {
         for damaged in damaged {
             if offset < damaged.from_offset {
                 (self.end, self.end_offset) = (damaged.at, damaged.from_offset);
@@ -124,7 +124,7 @@ impl Segments {
     }
 
     /// Whether no segment is suspect or damaged.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.segments.values().all(|s| s.state.verified_ms != 0)
     }
 

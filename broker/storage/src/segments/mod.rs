@@ -26,7 +26,7 @@ use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_protocol::record_batch::{Batches, Crc};
 pub use health::{Change, KnownDamage};
 pub use read::{read, records_of};
-pub use verify::{Damaged, Extent, Reading, verify_file};
+pub use verify::{Damaged, Extent, UncachedFile, verify_file};
 pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 
 use self::health::Health;
@@ -99,7 +99,7 @@ struct Unsynced {
 
 /// Where to start reading a segment.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct ReadPosition {
     pub path: PathBuf,
     /// The position of a batch at or before the requested one.
     pub at: u64,
@@ -113,9 +113,9 @@ pub struct Place {
     pub is_dense: bool,
 }
 
-impl Place {
+impl ReadPosition {
     fn cursor(&self) -> Cursor {
-        let Place { at, first: next, end, end_offset, is_dense, .. } = *self;
+        let ReadPosition { at, first: next, end, end_offset, is_dense, .. } = *self;
         Cursor { at, next, end, end_offset, is_dense }
     }
 }
@@ -527,7 +527,7 @@ impl Segments {
     ///
     /// # Errors
     /// [`KnownDamage`] when the batch is known to be damaged.
-    pub fn find(&mut self, offset: Offset) -> io::Result<Option<Place>> {
+    pub fn find(&mut self, offset: Offset) -> io::Result<Option<ReadPosition>> {
         let Some(base) = self.base_at(offset) else { return Ok(None) };
         let place = self.place(base, &|entry| entry.offset <= offset)?;
         place.map(|place| place.excluding(self.damaged_in(base), offset)).transpose()
@@ -535,7 +535,7 @@ impl Segments {
 
     /// Finds where to search for the first record with `timestamp` or later, at or after the offset `from`. Returns the
     /// place and the offset from which to read.
-    pub fn find_time(&mut self, timestamp: i64, from: Offset) -> io::Result<Option<(Place, Offset)>> {
+    pub fn find_time(&mut self, timestamp: i64, from: Offset) -> io::Result<Option<(ReadPosition, Offset)>> {
         let later = |s: &&Segment| s.state.end_offset > from && s.state.max_timestamp >= timestamp;
         let Some(base) = self.segments.values().find(later).map(|s| s.state.base_offset) else {
             return Ok(None);
@@ -548,7 +548,11 @@ impl Segments {
     }
 
     /// The last indexed batch of a segment for which `is_before` is true, or the start of the segment.
-    fn place(&mut self, base: Offset, is_before: &dyn Fn(&Entry) -> bool) -> io::Result<Option<Place>> {
+    fn place(
+        &mut self,
+        base: Offset,
+        is_before: &dyn Fn(&Entry) -> bool,
+    ) -> io::Result<Option<ReadPosition>> {
         let path = self.segments.get(&base).map(|segment| self.path_of(&segment.state));
         let Some((segment, path)) = self.segments.get_mut(&base).zip(path) else { return Ok(None) };
         let known = match indexed(segment, &path) {
@@ -567,7 +571,7 @@ impl Segments {
         };
         let (at, first) = entry.map_or((0, base), |entry| (entry.at, entry.offset));
         let SegmentState { bytes: end, end_offset, is_dense, .. } = segment.state;
-        Ok(Some(Place { path, at, first, end, end_offset, is_dense }))
+        Ok(Some(ReadPosition { path, at, first, end, end_offset, is_dense }))
     }
 
     /// The segment that contains `offset`, or the first one after it.

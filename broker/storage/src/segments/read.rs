@@ -12,7 +12,7 @@ use chronik_protocol::record_batch::{BatchError, BatchHeader, Batches, Crc, HEAD
 
 use super::index::INDEX_EVERY;
 use super::walk::{Damage, is_damage, may_be_long};
-use super::{Place, named};
+use super::{ReadPosition, named};
 
 /// The maximum size of one read request. The log's flushes go to the same device, and have to wait for earlier requests.
 const STEP_BYTES: usize = 256 << 10;
@@ -47,7 +47,13 @@ pub fn records_of(header: &BatchHeader, batch: &Bytes) -> io::Result<Bytes> {
 ///
 /// # Errors
 /// `InvalidData` when the first batch is damaged.
-pub fn read(place: &Place, from: Offset, to: Offset, max_bytes: usize, min_one: bool) -> io::Result<Bytes> {
+pub fn read(
+    place: &ReadPosition,
+    from: Offset,
+    to: Offset,
+    max_bytes: usize,
+    min_one: bool,
+) -> io::Result<Bytes> {
     let file = open(&place.path)?;
     let mut read_at = |at: u64, len: usize| -> io::Result<Bytes> {
         let mut buf = vec![0; len];

@@ -73,18 +73,18 @@ pub struct Verified {
 }
 
 /// Reads a file without the page cache if possible, so that the device is really read, and no other data is evicted.
-pub struct Reading {
+pub struct UncachedFile {
     file: File,
     len: u64,
     is_uncached: bool,
 }
 
-impl Reading {
+impl UncachedFile {
     /// # Errors
     /// When the file cannot be opened.
-    pub fn open(path: &Path) -> io::Result<Reading> {
+    pub fn open(path: &Path) -> io::Result<UncachedFile> {
         let file = open_uncached(path)?;
-        Ok(Reading { len: file.metadata()?.len(), is_uncached: is_uncached(&file), file })
+        Ok(UncachedFile { len: file.metadata()?.len(), is_uncached: is_uncached(&file), file })
     }
 
     /// # Errors
@@ -210,7 +210,7 @@ pub fn verify_file<E: From<io::Error>>(
     each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
 ) -> Result<Verified, E> {
     let known = index::entries(path);
-    let file = match Reading::open(path) {
+    let file = match UncachedFile::open(path) {
         Ok(file) => file,
         Err(e) if is_damage(&e) || e.kind() == io::ErrorKind::NotFound => {
             let lost = Damaged {

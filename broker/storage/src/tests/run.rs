@@ -21,7 +21,7 @@ use crate::partition::waiting::Confirmation;
 use crate::partition::{Acknowledge, DeleteRefused, Partition, ReadError, Refused};
 use crate::segments::files_of;
 use crate::testing::{Debris, Obstacles, TestStorage};
-use crate::upkeep::segment_writer::copying::Copying;
+use crate::upkeep::segment_writer::writing::SegmentWrite;
 
 const DELETE_RETENTION_MS: i64 = 300_000;
 
@@ -340,15 +340,15 @@ impl ModelRun {
         partition: &Arc<Partition>,
         meanwhile: Option<(usize, i64)>,
     ) -> io::Result<()> {
-        let mut copying = Copying::begin(partition);
+        let mut write = SegmentWrite::begin(partition);
         if let Some((chunks, up_to)) = meanwhile {
             for _ in 0..chunks {
-                copying.chunk(2 << 20, self.storage.now_ms())?;
+                write.chunk(2 << 20, self.storage.now_ms())?;
             }
             self.delete_records(topic, up_to);
         }
-        while copying.chunk(2 << 20, self.storage.now_ms())? > 0 {}
-        copying.finish()
+        while write.chunk(2 << 20, self.storage.now_ms())? > 0 {}
+        write.finish()
     }
 
     fn apply_retention(&mut self, after_ms: i64) {

@@ -39,7 +39,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Why a pass ended early.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Ended {
+pub(crate) enum PassError {
     #[error("the broker is shutting down")]
     Stopped,
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub struct Cleaner {
     partitions: Arc<PartitionMap>,
     metrics: CleanerMetrics,
     /// Whether it compacts the topic of this name.
-    takes: fn(&str) -> bool,
+    handles_topic: fn(&str) -> bool,
     /// Partitions that could not be compacted, and when to try again.
     failed: HashMap<TopicIdPartition, Instant>,
     throttle: Throttle,
@@ -60,7 +60,7 @@ pub struct Cleaner {
 }
 
 /// A partition to compact.
-pub(crate) struct Work {
+pub(crate) struct PlannedPass {
     pub partition: Arc<Partition>,
     pub plan: Plan,
     closed: Vec<SegmentState>,
@@ -73,9 +73,9 @@ impl Cleaner {
         disk: Arc<Disk>,
         partitions: Arc<PartitionMap>,
         metrics: CleanerMetrics,
-        takes: fn(&str) -> bool,
+        handles_topic: fn(&str) -> bool,
     ) -> io::Result<std::thread::JoinHandle<()>> {
-        let mut cleaner = Cleaner { takes, ..Cleaner::new(disk, partitions, metrics) };
+        let mut cleaner = Cleaner { handles_topic, ..Cleaner::new(disk, partitions, metrics) };
         std::thread::Builder::new().name("cleaner".to_string()).spawn(move || cleaner.run())
     }
 
@@ -85,7 +85,7 @@ impl Cleaner {
             disk,
             partitions,
             metrics,
-            takes: |_| true,
+            handles_topic: |_| true,
             failed: HashMap::new(),
             throttle: Throttle::new(),
             seed: random_id(),
@@ -111,22 +111,22 @@ impl Cleaner {
             }
             match self.clean(&work) {
                 Ok(()) => {}
-                Err(Ended::Stopped) => return,
+                Err(PassError::Stopped) => return,
                 // The segment was deleted meanwhile, by retention or together with its topic. Plan another pass.
-                Err(Ended::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
+                Err(PassError::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
                     tracing::debug!(
                         partition = work.partition.name(),
                         "a segment was deleted during its compaction: {e}"
                     );
                     self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
                 }
-                Err(Ended::Io(_))
-                    if !work.partition.on_disk().segments.is_sound()
+                Err(PassError::Io(_))
+                    if !work.partition.on_disk().segments.is_healthy()
                         && self.disk.repairs.request(&work.partition) =>
                 {
                     self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
                 }
-                Err(Ended::Io(e)) => {
+                Err(PassError::Io(e)) => {
                     self.metrics.failures.inc();
                     tracing::error!(
                         partition = work.partition.name(),
@@ -142,13 +142,13 @@ impl Cleaner {
     }
 
     /// The partition most in need of compaction, if any is due.
-    pub(crate) fn dirtiest(&mut self) -> Option<Work> {
+    pub(crate) fn dirtiest(&mut self) -> Option<PlannedPass> {
         self.failed.retain(|_, until| *until > Instant::now());
         let now_ms = self.disk.now_ms();
         let partitions = self.partitions.load();
         let compacted = partitions
             .values()
-            .filter(|p| (self.takes)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open())
+            .filter(|p| (self.handles_topic)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open())
             // After a change of the default policy: old values in the tier would outlive their tombstones.
             .filter(|p| p.tier().is_none_or(|tier| tier.readable().is_none()));
         let due = compacted.filter(|p| !self.failed.contains_key(&p.id)).filter_map(|partition| {
@@ -163,16 +163,16 @@ impl Cleaner {
                 state.log.last_stable_offset().min(state.log.segment_end())
             };
             let plan = plan(&policy_of(partition), &facts, cleaned_to, limit, now_ms)?;
-            Some(Work { partition: partition.clone(), plan, closed, truncated_at })
+            Some(PlannedPass { partition: partition.clone(), plan, closed, truncated_at })
         });
-        let compare = |a: &Work, b: &Work| {
+        let compare = |a: &PlannedPass, b: &PlannedPass| {
             (a.plan.overdue, a.plan.dirty_ratio).partial_cmp(&(b.plan.overdue, b.plan.dirty_ratio))
         };
         due.max_by(|a, b| compare(a, b).unwrap_or(std::cmp::Ordering::Equal))
     }
 
     /// One pass: collects the keys of the dirty part, then rewrites all segments up to its end.
-    pub(crate) fn clean(&mut self, work: &Work) -> Result<(), Ended> {
+    pub(crate) fn clean(&mut self, work: &PlannedPass) -> Result<(), PassError> {
         let began = Instant::now();
         let partition = &work.partition;
         let from = work.closed.first().map_or(0, |s| s.base_offset);
@@ -238,7 +238,11 @@ impl Cleaner {
     }
 
     /// The newest offset of each key in the dirty part, and the end of the part that was read.
-    fn keys(&mut self, work: &Work, transactions: &Transactions) -> Result<(KeyOffsets, Offset), Ended> {
+    fn keys(
+        &mut self,
+        work: &PlannedPass,
+        transactions: &Transactions,
+    ) -> Result<(KeyOffsets, Offset), PassError> {
         let mut keys = KeyOffsets::new(self.disk.live.load().cleaner_key_bytes, self.seed);
         for segment in work.closed.iter().filter(|s| s.end_offset > work.plan.dirty_from) {
             if segment.base_offset >= work.plan.end {
@@ -277,7 +281,7 @@ impl Cleaner {
         old: &[SegmentState],
         pass: &mut Pass<'_>,
         last_of: &HashMap<ProducerId, Offset>,
-    ) -> Result<Option<SegmentState>, Ended> {
+    ) -> Result<Option<SegmentState>, PassError> {
         let (Some(first), Some(last)) = (old.first(), old.last()) else { return Ok(None) };
         let revision = old.iter().map(|s| s.revision).max().unwrap_or(0).saturating_add(1);
         let mut new = SegmentState {
@@ -317,7 +321,7 @@ impl Cleaner {
         last_of: &HashMap<ProducerId, Offset>,
         path: &Path,
         new: &mut SegmentState,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), PassError> {
         // The last closed batch is always kept, so that a reader can reach the end of the log.
         let log_end = partition.state().log.compactable_end();
         let file = File::options().write(true).create(true).truncate(true).open(path)?;
@@ -371,17 +375,17 @@ impl Cleaner {
         partition: &Arc<Partition>,
         segment: &SegmentState,
         each: &mut dyn FnMut(&mut Cleaner, &BatchHeader, &Bytes) -> io::Result<bool>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), PassError> {
         let path = partition.on_disk().segments.path_of(segment);
         let damage = walk_part(&path, Cursor::of(segment), &mut |_, header, batch| {
             let continues = each(self, header, batch)?;
             if self.throttle.add(batch.len() as u64) {
                 let rate = self.disk.live.load().cleaner_bytes_per_second;
                 if self.throttle.wait(rate, &self.disk.cleaner_stop) {
-                    return Err(Ended::Stopped);
+                    return Err(PassError::Stopped);
                 }
             }
-            Ok::<_, Ended>(continues)
+            Ok::<_, PassError>(continues)
         })?;
         match damage {
             None => Ok(()),
@@ -395,7 +399,7 @@ impl Cleaner {
 
 /// Puts a rewritten segment to use, unless the old ones have changed. Under both locks: no reader may combine the records from
 /// before with what the log says after it, or the other way round.
-fn replace(work: &Work, old: &[SegmentState], new: &[SegmentState], pass: &mut Pass<'_>) -> bool {
+fn replace(work: &PlannedPass, old: &[SegmentState], new: &[SegmentState], pass: &mut Pass<'_>) -> bool {
     let mut on_disk = work.partition.on_disk();
     let log = &mut work.partition.state().log;
     if log.truncated_at() != work.truncated_at || !on_disk.segments.replace(old, new) {

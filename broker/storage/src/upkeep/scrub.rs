@@ -32,7 +32,7 @@ type Key = (TopicIdPartition, Offset);
 
 /// Why a verification ended early.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum VerifyError {
     #[error("the broker is shutting down")]
     Stopped,
     #[error("the scrub was turned off")]
@@ -110,8 +110,8 @@ impl Scrub {
         }
         let Some(next) = self.due.pop_front() else { return self.idle_time };
         match self.verify(next) {
-            Ok(()) | Err(Ended::Stopped | Ended::Off) => {}
-            Err(Ended::Io(e)) => {
+            Ok(()) | Err(VerifyError::Stopped | VerifyError::Off) => {}
+            Err(VerifyError::Io(e)) => {
                 self.metrics.failures.inc();
                 tracing::warn!("the scrub cannot read a segment and will retry: {e}");
                 self.failed.insert(next, Instant::now() + RETRY_AFTER_ERROR);
@@ -152,7 +152,7 @@ impl Scrub {
         (self.idle_time, self.planned_at) = (Duration::from_millis(rest_ms), Some(Instant::now()));
     }
 
-    fn verify(&mut self, (id, base): Key) -> Result<(), Ended> {
+    fn verify(&mut self, (id, base): Key) -> Result<(), VerifyError> {
         let Some(partition) = self.partitions.load().get(&id).cloned() else { return Ok(()) };
         let metrics = self.metrics.clone();
         self.reading_since = Instant::now();
@@ -160,19 +160,19 @@ impl Scrub {
     }
 
     /// Limits the rate after `bytes` were read. An error ends the verification.
-    fn throttle(&mut self, bytes: u64) -> Result<(), Ended> {
+    fn throttle(&mut self, bytes: u64) -> Result<(), VerifyError> {
         if !self.throttle.add(bytes) {
             return Ok(());
         }
         let policy = self.policy();
         if policy.is_off() {
-            return Err(Ended::Off);
+            return Err(VerifyError::Off);
         }
         let rate = self.bytes_per_second.min(policy.bytes_per_second_max);
         self.disk.wal.pacer().rest(self.reading_since, Pressure::NONE);
         let must_stop = self.throttle.wait(rate, &self.disk.scrub_stop);
         self.reading_since = Instant::now();
-        if must_stop { Err(Ended::Stopped) } else { Ok(()) }
+        if must_stop { Err(VerifyError::Stopped) } else { Ok(()) }
     }
 }
 

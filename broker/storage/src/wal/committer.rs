@@ -24,7 +24,7 @@ use super::inbox::{Control, Inbox, WakeFor};
 use super::mode::ModeChooser;
 use super::timer::Timer;
 use super::{
-    Entry, FlushMode, GroupFacts, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
+    Entry, FlushMode, GroupStats, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
     at, files,
 };
 use crate::threads::priority::request_short_slices;
@@ -448,7 +448,7 @@ impl Committer {
             }
             self.shared.delivered.store(group.end.0, Ordering::Release);
             self.shared.pacer.flushed(group.flush_us);
-            self.observer.group(&GroupFacts {
+            self.observer.group(&GroupStats {
                 end: group.end,
                 bytes: len,
                 padding: group.padding,

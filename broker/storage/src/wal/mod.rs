@@ -62,7 +62,7 @@ pub trait WalClient: Send + Sync {
 }
 
 /// Information about one durable group.
-pub struct GroupFacts<'a> {
+pub struct GroupStats<'a> {
     pub end: WalPosition,
     pub bytes: usize,
     pub padding: usize,
@@ -75,7 +75,7 @@ pub struct GroupFacts<'a> {
 
 /// Gets notified about every durable group, after its clients, and once if the log fails.
 pub trait WalObserver: Send + Sync {
-    fn group(&self, facts: &GroupFacts<'_>);
+    fn group(&self, stats: &GroupStats<'_>);
     /// All files are full. Nothing can be written until a checkpoint releases one.
     fn pool_is_full(&self);
     fn failed(&self, why: &str);

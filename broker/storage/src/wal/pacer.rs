@@ -66,7 +66,7 @@ impl Pacer {
     }
 
     /// Makes the log take at least this long for each MiB, until the next call.
-    pub fn slow_log(&self, time_per_mib: Duration) {
+    pub fn throttle_wal(&self, time_per_mib: Duration) {
         self.log_ns_per_mib.store(time_per_mib.as_nanos() as u64, Ordering::Relaxed);
     }
 
@@ -144,9 +144,9 @@ mod tests {
     #[test]
     fn the_delay_of_the_log_is_bounded_and_ends_with_its_cause() {
         let pacer = Pacer::default();
-        pacer.slow_log(Duration::from_millis(100));
+        pacer.throttle_wal(Duration::from_millis(100));
         assert_eq!([1 << 20, 50 << 20].map(|bytes| pacer.group_interval_us(bytes)), [100_000, 500_000]);
-        pacer.slow_log(Duration::ZERO);
+        pacer.throttle_wal(Duration::ZERO);
         assert_eq!(pacer.group_interval_us(50 << 20), 0);
     }
 

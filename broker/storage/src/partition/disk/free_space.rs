@@ -32,9 +32,9 @@ pub struct FreeSpace {
     wal_dir: PathBuf,
     reserve_bytes: u64,
     /// What producers may write until the next check. Negative if the reserve is already in use.
-    room: AtomicI64,
+    available_bytes: AtomicI64,
     /// The most room that was asked for in vain since the disk had enough.
-    refused: AtomicI64,
+    refused_bytes: AtomicI64,
     /// Durable records that are in the write-ahead log, but not in a segment yet.
     uncopied_bytes: AtomicU64,
     missing_headroom: AtomicU64,
@@ -53,8 +53,8 @@ impl FreeSpace {
             data_dir,
             wal_dir,
             reserve_bytes,
-            room: AtomicI64::new(0),
-            refused: AtomicI64::new(0),
+            available_bytes: AtomicI64::new(0),
+            refused_bytes: AtomicI64::new(0),
             uncopied_bytes: AtomicU64::new(0),
             missing_headroom: AtomicU64::new(0),
             checked: Mutex::new(None),
@@ -68,7 +68,7 @@ impl FreeSpace {
     /// Whether a producer may write this much.
     pub fn admits(&self, bytes: u64) -> bool {
         self.take(bytes, 0) || {
-            self.refused.fetch_max(needed_for(bytes), Ordering::Relaxed);
+            self.refused_bytes.fetch_max(needed_for(bytes), Ordering::Relaxed);
             self.check_after(CHECK_AGAIN_AFTER);
             self.take(bytes, 0)
         }
@@ -77,7 +77,8 @@ impl FreeSpace {
     /// Whether a file of this size would leave some room. Unlike a producer's refusal, `false` does not mean that the disk is full.
     pub fn has_room_for(&self, bytes: u64) -> bool {
         self.check_after(CHECK_AGAIN_AFTER);
-        u64::try_from(self.room.load(Ordering::Relaxed)).is_ok_and(|room| room / 5 * 4 >= bytes)
+        u64::try_from(self.available_bytes.load(Ordering::Relaxed))
+            .is_ok_and(|available_bytes| available_bytes / 5 * 4 >= bytes)
     }
 
     /// Whether producers are refused, or have about the size of the reserve left, or less.
@@ -98,16 +99,17 @@ impl FreeSpace {
 
     fn take(&self, bytes: u64, overdraft: i64) -> bool {
         let needed = needed_for(bytes);
-        let enough = self.room.fetch_sub(needed, Ordering::Relaxed).saturating_add(overdraft) >= needed;
+        let enough =
+            self.available_bytes.fetch_sub(needed, Ordering::Relaxed).saturating_add(overdraft) >= needed;
         if !enough {
-            self.room.fetch_add(needed, Ordering::Relaxed);
+            self.available_bytes.fetch_add(needed, Ordering::Relaxed);
         }
         enough
     }
 
     /// Whether something was refused, and no check has found enough space since.
     pub fn has_refused(&self) -> bool {
-        self.refused.load(Ordering::Relaxed) > 0
+        self.refused_bytes.load(Ordering::Relaxed) > 0
     }
 
     /// Why produce requests are rejected at the moment, if they are.
@@ -121,7 +123,7 @@ impl FreeSpace {
     }
 
     /// Replaces a part of the records that are not in a segment yet.
-    pub fn uncopied(&self, before: u64, after: u64) {
+    pub fn update_wal_only_bytes(&self, before: u64, after: u64) {
         self.uncopied_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 
@@ -152,26 +154,26 @@ impl FreeSpace {
                 (s.f_bavail.saturating_mul(s.f_frsize), s.f_blocks.saturating_mul(s.f_frsize))
             })
         });
-        let uncopied = self.uncopied_bytes.load(Ordering::Relaxed);
+        let wal_only = self.uncopied_bytes.load(Ordering::Relaxed);
         let headroom = (size / HEADROOM_PART).min(self.reserve_bytes.saturating_mul(HEADROOM_RESERVES_MAX));
-        let headroom = headroom.max(self.refused.load(Ordering::Relaxed).unsigned_abs());
-        let wanted = self.reserve_bytes.saturating_add(headroom).saturating_add(uncopied);
+        let headroom = headroom.max(self.refused_bytes.load(Ordering::Relaxed).unsigned_abs());
+        let wanted = self.reserve_bytes.saturating_add(headroom).saturating_add(wal_only);
         self.missing_headroom.store(wanted.saturating_sub(data), Ordering::Relaxed);
-        self.lacks_space_for_segments.store(data < uncopied, Ordering::Relaxed);
+        self.lacks_space_for_segments.store(data < wal_only, Ordering::Relaxed);
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-        let left = signed(data).saturating_sub(signed(uncopied)).min(signed(wal));
-        let room = left.saturating_sub(signed(self.reserve_bytes));
-        self.room.store(room, Ordering::Relaxed);
+        let left = signed(data).saturating_sub(signed(wal_only)).min(signed(wal));
+        let available_bytes = left.saturating_sub(signed(self.reserve_bytes));
+        self.available_bytes.store(available_bytes, Ordering::Relaxed);
         // A little room is of no use to producers whose batches need more.
-        let full = room <= 0 || room < self.refused.load(Ordering::Relaxed);
+        let full = available_bytes <= 0 || available_bytes < self.refused_bytes.load(Ordering::Relaxed);
         if !full {
-            self.refused.store(0, Ordering::Relaxed);
+            self.refused_bytes.store(0, Ordering::Relaxed);
         }
         let was_full = self.full.swap(full, Ordering::Relaxed);
         if full && !was_full {
             tracing::error!(
                 free_bytes = data.min(wal),
-                uncopied_bytes = uncopied,
+                uncopied_bytes = wal_only,
                 reserve_bytes = self.reserve_bytes,
                 "the disk is full: produce requests are rejected until there is enough free space"
             );
@@ -198,10 +200,10 @@ mod tests {
         let space = FreeSpace::new(path.clone(), path, free / 2);
         assert!(space.admits(free / 8), "half of the free space, for a record in the log and in a segment");
         assert!(!space.admits(free / 3));
-        space.uncopied(0, free / 4 * 3);
+        space.update_wal_only_bytes(0, free / 4 * 3);
         space.check();
         assert!(!space.admits(1));
-        space.uncopied(free / 4 * 3, 0);
+        space.update_wal_only_bytes(free / 4 * 3, 0);
         space.check();
         assert!(space.admits(1));
     }
@@ -213,12 +215,12 @@ mod tests {
         let free = stats.f_bavail * stats.f_frsize;
         let path = dir.path().to_path_buf();
         let space = FreeSpace::new(path.clone(), path, free / 2);
-        space.uncopied(0, free / 4);
+        space.update_wal_only_bytes(0, free / 4);
         space.check();
         assert_eq!(space.refuses_produce(), None);
         assert!(!space.admits(free / 6), "a quarter of the space is left, and this needs a third");
         assert!(space.refuses_produce().is_some(), "others lead now, and the log says why");
-        space.uncopied(free / 4, 0);
+        space.update_wal_only_bytes(free / 4, 0);
         space.check();
         assert_eq!(space.refuses_produce(), None);
         assert!(space.admits(free / 6));

@@ -114,7 +114,7 @@ impl Disk {
     pub fn fill(&self, is_full: bool) {
         const ALL: u64 = 1 << 60;
         let (before, after) = if is_full { (0, ALL) } else { (ALL, 0) };
-        self.space.uncopied(before, after);
+        self.space.update_wal_only_bytes(before, after);
     }
 
     /// Whether the rest of the write-ahead log is kept for deletions and markers. Its files are not reused before there is space for
@@ -135,14 +135,14 @@ impl Disk {
     }
 
     /// Registers a partition with data that is only in the write-ahead log.
-    pub(crate) fn list(&self, partition: Arc<Partition>) {
-        self.work.lock().listed.push(partition);
+    pub(crate) fn queue_for_writer(&self, partition: Arc<Partition>) {
+        self.work.lock().unwritten.push(partition);
     }
 
     /// Releases reserved room in the queues for data that was not submitted after all.
-    pub(crate) fn release(&self, profile: usize, in_broker: bool, records: u64, bytes: u64) {
+    pub(crate) fn release(&self, profile: usize, in_broker_queue: bool, records: u64, bytes: u64) {
         self.profiles.with(profile, |p| p.queue.release(records, bytes));
-        if in_broker {
+        if in_broker_queue {
             self.queue.release(records, bytes);
         }
     }

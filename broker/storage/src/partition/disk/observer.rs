@@ -9,7 +9,7 @@ use super::admission::Admission;
 use super::profiles::ProfileTable;
 use super::work::Work;
 use crate::metrics::WalMetrics;
-use crate::wal::{GroupFacts, WalObserver};
+use crate::wal::{GroupStats, WalObserver};
 
 /// At a high rate, records would leave the cache before the segment writer wakes up by itself.
 const WAKE_WRITER_BYTES: u64 = 16 << 20;
@@ -35,10 +35,10 @@ impl DataObserver {
 }
 
 impl WalObserver for DataObserver {
-    fn group(&self, facts: &GroupFacts<'_>) {
+    fn group(&self, stats: &GroupStats<'_>) {
         let mut records = 0;
         let mut bytes = 0;
-        for tally in facts.tallies {
+        for tally in stats.tallies {
             records += tally.records;
             bytes += tally.bytes;
             self.profiles.with(tally.profile, |profile| {
@@ -47,18 +47,18 @@ impl WalObserver for DataObserver {
                 metrics.appended_records.inc_by(tally.records);
                 metrics.appended_bytes.inc_by(tally.bytes);
                 metrics.group_records.observe(tally.records);
-                metrics.stages.queue.observe(facts.queued_us);
-                metrics.stages.flush.observe(facts.flush_us);
+                metrics.stages.queue.observe(stats.queued_us);
+                metrics.stages.flush.observe(stats.flush_us);
                 let (waiting_records, waiting_bytes) = profile.queue.held();
                 metrics.queue_records.set(waiting_records as i64);
                 metrics.queue_bytes.set(waiting_bytes as i64);
             });
         }
         self.queue.release(records, bytes);
-        if facts.end.0 % WAKE_WRITER_BYTES < facts.bytes as u64 {
+        if stats.end.0 % WAKE_WRITER_BYTES < stats.bytes as u64 {
             self.work.request(|tasks| tasks.wal_has_grown = true);
         }
-        observe_group(&self.metrics, facts, records);
+        observe_group(&self.metrics, stats, records);
     }
 
     fn pool_is_full(&self) {
@@ -77,13 +77,13 @@ impl WalObserver for DataObserver {
 }
 
 /// Updates the metrics of the data or the metadata log for one group.
-pub fn observe_group(metrics: &WalMetrics, facts: &GroupFacts<'_>, records: u64) {
+pub fn observe_group(metrics: &WalMetrics, stats: &GroupStats<'_>, records: u64) {
     metrics.groups.inc();
     metrics.group_records.observe(records);
-    metrics.group_bytes.observe(facts.bytes as u64);
-    metrics.padding_bytes.inc_by(facts.padding as u64);
-    metrics.flush.observe(facts.flush_us);
-    match facts.delay {
+    metrics.group_bytes.observe(stats.bytes as u64);
+    metrics.padding_bytes.inc_by(stats.padding as u64);
+    metrics.flush.observe(stats.flush_us);
+    match stats.delay {
         Some(Delay::BusyWorkers) => _ = metrics.delayed_for_workers.inc(),
         Some(Delay::Producers { .. }) => _ = metrics.delayed_for_producers.inc(),
         None => {}

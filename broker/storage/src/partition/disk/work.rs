@@ -10,7 +10,7 @@ use crate::wal::LoggedRun;
 #[derive(Default)]
 pub(crate) struct Tasks {
     /// Partitions with data that is only in the write-ahead log.
-    pub listed: Vec<Arc<Partition>>,
+    pub unwritten: Vec<Arc<Partition>>,
     /// Truncations that are in the write-ahead log.
     pub truncations: Vec<(Arc<Partition>, LoggedRun)>,
     /// Deleted partitions, whose files are to be removed.

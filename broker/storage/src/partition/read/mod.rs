@@ -19,7 +19,7 @@ use chronik_protocol::record_batch::{
 };
 
 use super::{FoundOffset, Partition, ReadBytes, ReadError, State, check_open};
-use crate::segments::{self, KnownDamage, Place};
+use crate::segments::{self, KnownDamage, ReadPosition};
 
 /// The number of bytes that a search by timestamp reads from a segment at a time.
 const SEARCH_BYTES: usize = 1 << 20;
@@ -260,7 +260,7 @@ impl Partition {
     /// Calls [`segments::read`]. If it finds damage, the scrub verifies the segment next.
     fn read_segment(
         &self,
-        place: &Place,
+        place: &ReadPosition,
         from: Offset,
         to: Offset,
         max_bytes: usize,
@@ -391,12 +391,12 @@ impl Partition {
     ) -> Result<SearchResult, ReadError> {
         let read = self.clone().read_pieces(found.offset, to, 1, true).await?;
         let Some(batch) = read.pieces.into_iter().next() else {
-            return Ok(SearchResult::Exactly(place_of(found)));
+            return Ok(SearchResult::Exactly(found_offset(found)));
         };
         let storage = |e: BatchError| ReadError::Storage(e.to_string());
         let header = BatchHeader::parse(&batch).map_err(storage)?;
         if header.compression().map_err(storage)? == Compression::None {
-            return Ok(SearchResult::Exactly(place_of(found)));
+            return Ok(SearchResult::Exactly(found_offset(found)));
         }
         let opened = self.disk.readers.run(move || {
             let mut times = times_of(&batch)?.into_iter();
@@ -491,6 +491,6 @@ enum SearchResult {
     After(Offset),
 }
 
-fn place_of(found: TimestampAndOffset) -> FoundOffset {
+fn found_offset(found: TimestampAndOffset) -> FoundOffset {
     FoundOffset { timestamp: found.timestamp, offset: found.offset, leader_epoch: found.leader_epoch }
 }

@@ -13,7 +13,7 @@ use super::changed::ChangedPartitions;
 use crate::partition::Partition;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum RepairFailure {
     FailingSince(Instant),
     /// It has been logged, and consumers get errors.
     Reported,
@@ -25,12 +25,12 @@ pub(crate) struct Repairs {
     /// Not set on a broker without a peer listener.
     pub replicas: OnceLock<Box<dyn Replicas>>,
     pub due: Arc<ChangedPartitions>,
-    troubles: Mutex<HashMap<TopicIdPartition, Trouble>>,
+    failures: Mutex<HashMap<TopicIdPartition, RepairFailure>>,
 }
 
 impl Repairs {
-    pub fn troubles(&self) -> MutexGuard<'_, HashMap<TopicIdPartition, Trouble>> {
-        self.troubles.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn failures(&self) -> MutexGuard<'_, HashMap<TopicIdPartition, RepairFailure>> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reports a partition with a suspect or damaged segment. Returns whether a repair can be expected soon.
@@ -39,10 +39,10 @@ impl Repairs {
         if Source::all(partition).is_empty() {
             return false;
         }
-        let trouble = self.troubles().get(&id).copied();
-        if trouble.is_none() {
+        let failure = self.failures().get(&id).copied();
+        if failure.is_none() {
             self.due.add(id);
         }
-        trouble != Some(Trouble::Reported)
+        failure != Some(RepairFailure::Reported)
     }
 }

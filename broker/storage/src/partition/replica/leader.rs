@@ -96,7 +96,7 @@ impl Partition {
     }
 
     /// Whether there are records for followers from `offset` on.
-    pub fn has_beyond(&self, offset: Offset) -> bool {
+    pub fn has_records_from(&self, offset: Offset) -> bool {
         self.state().log.sealed_end() > offset
     }
 

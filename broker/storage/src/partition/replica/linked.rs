@@ -63,7 +63,7 @@ impl Partition {
             let last = ends.take_while(|range| range.start == 0 || range.end <= limit).last();
             let piece = batches.split_to(last.map_or(batches.len(), |range| range.end));
             let (profile, bytes) = (self.settings().profile.clone(), piece.len() as u64);
-            drop(self.find_room(&profile, 1, bytes).await);
+            drop(self.reserve(&profile, 1, bytes).await);
             self.check_space_for(bytes)?;
             self.append_piece(epoch, with_epoch(&piece, epoch))?;
             tokio::task::yield_now().await;

@@ -35,7 +35,7 @@ pub use self::queues::ReplicaQueues;
 use self::set_aside::Divergence;
 pub use self::set_aside::set_aside_pending;
 pub use self::takeover::Takeover;
-pub use self::withdrawal::{OwnRecords, ResyncRefused};
+pub use self::withdrawal::{DivergentRecords, ResyncRefused};
 use super::waiting::{Unconfirmed, Waiter};
 use super::{Partition, State};
 use crate::clock::steady_ms;
@@ -97,7 +97,12 @@ impl Partition {
     }
 
     /// The controller has decided about this partition, which has several replicas, or has had them.
-    pub(crate) fn decided(&self, queues: &Arc<ReplicaQueues>, image: &PartitionImage, min_in_sync: usize) {
+    pub(crate) fn apply_assignment(
+        &self,
+        queues: &Arc<ReplicaQueues>,
+        image: &PartitionImage,
+        min_in_sync: usize,
+    ) {
         let mut assignment = self.assignment();
         let mut next = Assignment {
             queues: queues.clone(),
@@ -263,7 +268,7 @@ impl Partition {
     ) {
         let profile = self.settings().profile.clone();
         // Followers never wait for room: the leader's producers have waited already.
-        self.room_for_own(&profile, u64::from(records), body.len() as u64).queued();
+        self.force_reserve(&profile, u64::from(records), body.len() as u64).submitted();
         self.disk.wal.submit(Entry {
             kind,
             tp: self.id,

@@ -19,7 +19,7 @@ impl Partition {
     pub(crate) fn moved_away(self: &Arc<Self>, queues: &Arc<ReplicaQueues>, image: &PartitionImage) {
         plant!(MoveDeletesLostRecords => return self.discard(&mut self.assignment(), image.leader_epoch));
         if self.may_have_lost_records(image) {
-            self.decided(queues, image, 0);
+            self.apply_assignment(queues, image, 0);
             queues.set_aside.add(self.id);
         } else {
             self.discard(&mut self.assignment(), image.leader_epoch);

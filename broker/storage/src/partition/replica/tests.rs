@@ -79,7 +79,7 @@ fn follow(partition: &Partition) -> PartitionImage {
         last_leader: None,
         unclean_epoch: None,
     };
-    partition.decided(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image, 1);
+    partition.apply_assignment(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image, 1);
     image
 }
 
@@ -137,7 +137,7 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
     let partition = storage.partition(id).unwrap();
     let epoch = follow(&partition).leader_epoch;
     partition.disk.queue.force(u64::MAX / 2, u64::MAX / 2);
-    assert!(partition.room_now(&partition.settings().profile, 1, 1).is_none(), "producers have to wait");
+    assert!(partition.try_reserve(&partition.settings().profile, 1, 1).is_none(), "producers have to wait");
     let to = partition.next_fetch(LEADER, true).unwrap();
     let found = FetchResult::Records {
         batches: batch(0, epoch, "a"),
@@ -238,21 +238,22 @@ fn damaged_after_unclean_election() -> (TestStorage, Arc<Partition>, PartitionIm
         30,
         9,
     );
-    partition.give_up("damaged".to_string());
+    partition.fence_and_resynchronize("damaged".to_string());
     let image = follow(&partition);
     (storage, partition, PartitionImage { unclean_epoch: Some(image.leader_epoch), ..image })
 }
 
 #[test]
 fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leader() {
-    for (own_records, saved) in [(OwnRecords::SetAside, "acde"), (OwnRecords::GivenUp, "")] {
+    for (divergent_records, saved) in [(DivergentRecords::SetAside, "acde"), (DivergentRecords::Discard, "")]
+    {
         let (mut storage, partition, mut image) = damaged_after_unclean_election();
         let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
         queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
-        partition.decided(&queues, &image, 1);
-        partition.resynchronize(own_records).unwrap();
+        partition.apply_assignment(&queues, &image, 1);
+        partition.resynchronize(divergent_records).unwrap();
         image.leader_epoch.0 += 1;
-        partition.decided(&queues, &image, 1);
+        partition.apply_assignment(&queues, &image, 1);
         while partition.state().log.log_end() > 0 {
             let to = partition.next_fetch(LEADER, true).unwrap();
             let found = FetchResult::Deleted { begins: 0, restart: None };
@@ -266,7 +267,7 @@ fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leade
 }
 
 #[test]
-fn a_replica_with_unreadable_records_in_the_wal_is_copied_anew_before_that_is_full() {
+fn a_replica_with_unreadable_records_in_the_wal_is_resynchronized_before_that_is_full() {
     let mut storage = TestStorage::new();
     let id = storage.create_topic("t");
     let partition = storage.partition(id).unwrap();
@@ -280,7 +281,7 @@ fn a_replica_with_unreadable_records_in_the_wal_is_copied_anew_before_that_is_fu
     std::fs::write(path, bytes).unwrap();
     let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
     queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
-    partition.decided(&queues, &follow(&partition), 1);
+    partition.apply_assignment(&queues, &follow(&partition), 1);
     for is_incomplete in [false, true] {
         assert!(storage.checkpoint(true).unwrap_err().to_string().contains("write-ahead log cannot be read"));
         assert_eq!(partition.state().log.is_incomplete(), is_incomplete);
@@ -381,7 +382,7 @@ fn overwrite(path: &std::path::Path, batch_number: usize, at: usize, byte: u8) {
 }
 
 #[test]
-fn a_cut_that_cannot_be_verified_has_the_replica_copied_anew() {
+fn a_cut_that_cannot_be_verified_has_the_replica_resynchronized() {
     let damages: [fn(&std::path::Path); 4] = [
         |path| overwrite(path, 3, 16, 0),
         // The offset of a batch, which its checksum does not cover.
@@ -414,7 +415,7 @@ fn damage_in_the_part_that_is_cut_does_not_matter() {
 }
 
 #[test]
-fn a_partition_that_cannot_be_copied_does_not_hold_up_others() {
+fn a_partition_that_cannot_write_segments_does_not_hold_up_others() {
     let mut storage = TestStorage::new();
     let [broken, other] =
         ["broken", "other"].map(|name| storage.create_topic(name)).map(|id| storage.partition(id).unwrap());
@@ -429,7 +430,7 @@ fn a_partition_that_cannot_be_copied_does_not_hold_up_others() {
 
 /// It stayed queued behind the other one, so that two threads copied it after its next truncation.
 #[test]
-fn a_log_that_is_truncated_twice_beside_a_stuck_one_is_copied_once() {
+fn a_log_that_is_truncated_twice_beside_a_stuck_one_is_written_once() {
     let mut storage = TestStorage::new();
     let [stuck, other] =
         ["stuck", "other"].map(|name| storage.create_topic(name)).map(|id| storage.partition(id).unwrap());

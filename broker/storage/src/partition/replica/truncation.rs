@@ -17,7 +17,7 @@ pub(crate) fn truncate(partition: &Partition, run: LoggedRun) -> bool {
     let end = run.item.first;
     let is_cut = cut(partition, &mut partition.on_disk(), run);
     is_cut.unwrap_or_else(|e| {
-        partition.give_up(format!("its log cannot be truncated at offset {end}: {e}"));
+        partition.fence_and_resynchronize(format!("its log cannot be truncated at offset {end}: {e}"));
         false
     })
 }

@@ -26,10 +26,10 @@ pub enum ResyncRefused {
 
 /// What becomes of records that the leader may lack after an unclean election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OwnRecords {
+pub enum DivergentRecords {
     SetAside,
     /// By an administrator.
-    GivenUp,
+    Discard,
 }
 
 /// Whether the controller has to act before this replica is out of the way.
@@ -46,7 +46,7 @@ impl Partition {
     ///
     /// # Errors
     /// See [`ResyncRefused`]; nothing has changed then.
-    pub fn resynchronize(&self, own_records: OwnRecords) -> Result<(), ResyncRefused> {
+    pub fn resynchronize(&self, divergent_records: DivergentRecords) -> Result<(), ResyncRefused> {
         let mut assignment = self.assignment();
         let assignment = assignment.as_mut().ok_or(ResyncRefused::NoOtherInSync)?;
         let Assignment { queues, image, .. } = &*assignment;
@@ -56,7 +56,7 @@ impl Partition {
         if image.isr.iter().all(|id| *id == queues.me) {
             return Err(ResyncRefused::NoOtherInSync);
         }
-        if own_records == OwnRecords::GivenUp {
+        if divergent_records == DivergentRecords::Discard {
             (assignment.matched_in, assignment.to_set_aside) = (Some(image.leader_epoch), None);
         }
         self.state().log.withdraw();
@@ -65,7 +65,7 @@ impl Partition {
     }
 
     /// Stops serving a damaged replica. It is copied anew as soon as another one leads.
-    pub(crate) fn give_up(&self, why: String) {
+    pub(crate) fn fence_and_resynchronize(&self, why: String) {
         tracing::error!(partition = self.name(), "this replica is fenced until it is copied anew: {why}");
         self.state().log.withdraw();
         self.close(Closed::Fenced(why));
@@ -82,16 +82,17 @@ impl Partition {
         if is_stuck && self.is_open() && from >= self.high_watermark() {
             let why = format!("its uncommitted records at offset {from} are damaged");
             self.close(Closed::Fenced(why.clone()));
-            tokio::spawn(self.clone().save_and_give_up(from, why));
+            tokio::spawn(self.clone().set_aside_and_resynchronize(from, why));
         }
     }
 
     /// The intact records after the damage may have been acknowledged, with `acks=1`.
-    async fn save_and_give_up(self: Arc<Self>, from: Offset, why: String) {
+    async fn set_aside_and_resynchronize(self: Arc<Self>, from: Offset, why: String) {
         match save_from(&self, from, "uncommitted").await {
-            Ok(path) => {
-                self.give_up(format!("{why}. The intact ones from there on are saved in {}", path.display()))
-            }
+            Ok(path) => self.fence_and_resynchronize(format!(
+                "{why}. The intact ones from there on are saved in {}",
+                path.display()
+            )),
             Err(e) => {
                 tracing::error!(
                     partition = self.name(),

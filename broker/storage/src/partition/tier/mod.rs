@@ -10,7 +10,7 @@ use chronik_core::log::retention::{Stretch, deletable};
 use chronik_core::tier::TierState;
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 
-pub use self::upload::{CopyHold, Uploadable};
+pub use self::upload::{CompactionHold, Uploadable};
 use super::{ReadBytes, ReadError};
 use crate::BoxFuture;
 use crate::partition::{DeleteRefused, Partition};
@@ -88,9 +88,9 @@ impl Partition {
             if offset > state.log.high_watermark() {
                 return Err(DeleteRefused::OutOfRange);
             }
-            (state.log.leading().ok_or(DeleteRefused::NotHere)?, offset.max(known_start))
+            (state.log.leading().ok_or(DeleteRefused::NotServed)?, offset.max(known_start))
         };
-        self.disk.tier().ok_or(DeleteRefused::NotHere)?.delete_before(self.id, epoch, offset).await
+        self.disk.tier().ok_or(DeleteRefused::NotServed)?.delete_before(self.id, epoch, offset).await
     }
 
     /// As the leader, deletes the records that the tier has deleted.

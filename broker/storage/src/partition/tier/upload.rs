@@ -35,11 +35,11 @@ pub struct Uploadable {
 }
 
 /// Keeps compaction from removing any tombstone or marker of a partition, until it is dropped.
-pub struct CopyHold(Arc<Partition>);
+pub struct CompactionHold(Arc<Partition>);
 
-impl Drop for CopyHold {
+impl Drop for CompactionHold {
     fn drop(&mut self) {
-        self.0.tier_copies.fetch_sub(1, Ordering::SeqCst);
+        self.0.compaction_holds.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -108,15 +108,15 @@ impl Partition {
     }
 
     /// For the time in which a new backup of a compacted log is made.
-    pub fn hold_for_copy(self: &Arc<Self>) -> CopyHold {
-        self.tier_copies.fetch_add(1, Ordering::SeqCst);
-        CopyHold(self.clone())
+    pub fn hold_compaction(self: &Arc<Self>) -> CompactionHold {
+        self.compaction_holds.fetch_add(1, Ordering::SeqCst);
+        CompactionHold(self.clone())
     }
 
     /// From where the backup still needs all tombstones and markers.
     pub(crate) fn needed_by_tier(&self, log: &PartitionLog) -> Offset {
         let backup = log.tier().filter(|tier| tier.head.is_some() && self.settings().topic.tier.uploads);
-        match self.tier_copies.load(Ordering::SeqCst) {
+        match self.compaction_holds.load(Ordering::SeqCst) {
             0 => backup.map_or(Offset::MAX, |tier| tier.end()),
             _ => 0,
         }

@@ -15,13 +15,13 @@ use rewrite::Rewrite;
 use super::scrub::{log_damage, verify_segment};
 use crate::metrics::ScrubMetrics;
 use crate::partition::disk::Disk;
-use crate::partition::repair::Trouble;
+use crate::partition::repair::RepairFailure;
 use crate::partition::repair::source::Source;
 use crate::partition::{Partition, PartitionMap};
 use crate::segments::Change;
 
 /// For this long, a repair that fails is tried every second, and consumers wait for it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const FAST_RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// How often all remaining damage is tried: another replica may be there by then.
 const RETRY_ALL_EVERY: Duration = Duration::from_secs(30);
 
@@ -38,14 +38,14 @@ pub async fn run(disk: Arc<Disk>, partitions: Arc<PartitionMap>) {
         let (disk, partitions) = (disk.clone(), partitions.clone());
         let work = tokio::task::spawn_blocking(move || {
             let metrics = &disk.profiles.metrics.scrub;
-            due.retain(|partition| !partition.on_disk().segments.is_sound());
+            due.retain(|partition| !partition.on_disk().segments.is_healthy());
             due.iter().for_each(|partition| attempt(partition, metrics));
             let all = partitions.load_full();
             // Retention may have removed the damage.
-            let is_unsound = |id| all.get(&id).is_some_and(|p| !p.on_disk().segments.is_sound());
-            let troubled: Vec<_> = disk.repairs.troubles().keys().copied().collect();
-            for id in troubled.into_iter().filter(|id| !is_unsound(*id)) {
-                disk.repairs.troubles().remove(&id);
+            let is_unhealthy = |id| all.get(&id).is_some_and(|p| !p.on_disk().segments.is_healthy());
+            let failing: Vec<_> = disk.repairs.failures().keys().copied().collect();
+            for id in failing.into_iter().filter(|id| !is_unhealthy(*id)) {
+                disk.repairs.failures().remove(&id);
             }
             let damaged: usize = all.values().map(|p| p.on_disk().segments.damaged()).sum();
             metrics.damaged_segments.set(i64::try_from(damaged).unwrap_or(i64::MAX));
@@ -62,18 +62,20 @@ fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
         return;
     }
     let Err(why) = repair(partition, metrics) else {
-        repairs.troubles().remove(&id);
-        if !partition.on_disk().segments.is_sound() {
+        repairs.failures().remove(&id);
+        if !partition.on_disk().segments.is_healthy() {
             repairs.due.add_later(id);
         }
         return;
     };
     metrics.repair_failures.inc();
-    let trouble = *repairs.troubles().entry(id).or_insert(Trouble::FailingSince(Instant::now()));
-    match trouble {
-        Trouble::FailingSince(since) if since.elapsed() < PATIENCE => repairs.due.add_later(id),
-        Trouble::FailingSince(_) => {
-            repairs.troubles().insert(id, Trouble::Reported);
+    let failure = *repairs.failures().entry(id).or_insert(RepairFailure::FailingSince(Instant::now()));
+    match failure {
+        RepairFailure::FailingSince(since) if since.elapsed() < FAST_RETRY_PERIOD => {
+            repairs.due.add_later(id)
+        }
+        RepairFailure::FailingSince(_) => {
+            repairs.failures().insert(id, RepairFailure::Reported);
             tracing::warn!(
                 partition = partition.name(),
                 "the repair of a segment failed and will be retried: {why}"
@@ -83,7 +85,7 @@ fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
                 log_damage(partition, &segments.path_of(&state), &damaged);
             }
         }
-        Trouble::Reported => {}
+        RepairFailure::Reported => {}
     }
 }
 

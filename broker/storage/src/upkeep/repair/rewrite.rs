@@ -23,7 +23,7 @@ use crate::metrics::ScrubMetrics;
 use crate::partition::Partition;
 use crate::partition::disk::free_space;
 use crate::partition::repair::source::RepairRequest;
-use crate::segments::{Cursor, Damaged, Reading, files_of, index, walk_from};
+use crate::segments::{Cursor, Damaged, UncachedFile, files_of, index, walk_from};
 use crate::upkeep::cleaner::random_id;
 use crate::wal::files::sync_dir;
 
@@ -32,7 +32,7 @@ const CHECK_EVERY_BYTES: u64 = 4 << 20;
 
 type EachBatch<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
 
-/// One attempt to repair a segment. The caller has the [claim](crate::partition::Claim).
+/// One attempt to repair a segment. The caller has the [claim](crate::partition::SegmentClaim).
 pub struct Rewrite<'a> {
     partition: &'a Partition,
     metrics: &'a ScrubMetrics,
@@ -62,13 +62,13 @@ impl<'a> Rewrite<'a> {
             return Err(io::Error::other("the damaged records are not known to be committed"));
         }
         // Nothing is written before each part is known to be available.
-        let find = |part| self.ask(false, |source| self.fetch_part(source, part, &mut |_, _| Ok(())));
+        let find = |part| self.try_sources(false, |source| self.fetch_part(source, part, &mut |_, _| Ok(())));
         let sources = match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
             Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
             Err(e) if self.cleaned_to().is_none() => return Err(e),
             Err(_) => {
                 let attempt = || Rewrite::new(self.partition, self.metrics);
-                vec![self.ask(true, |source| attempt().copy_all(source, old.end_offset))?]
+                vec![self.try_sources(true, |source| attempt().replace_all(source, old.end_offset))?]
             }
         };
         let sources: BTreeSet<String> = sources.iter().map(Source::to_string).collect();
@@ -96,7 +96,7 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Returns the first source with which `act` succeeds.
-    fn ask(&self, only_in_sync: bool, act: impl Fn(Source) -> io::Result<()>) -> io::Result<Source> {
+    fn try_sources(&self, only_in_sync: bool, act: impl Fn(Source) -> io::Result<()>) -> io::Result<Source> {
         let mut reasons = Vec::new();
         for source in Source::all(self.partition) {
             let result = match only_in_sync && !source.is_in_sync() {
@@ -188,14 +188,14 @@ impl<'a> Rewrite<'a> {
         }
         let path = self.path_of(old);
         let suspect = || self.partition.on_disk().segments.suspect(old.base_offset);
-        let file = Reading::open(&path).inspect_err(|_| suspect())?;
+        let file = UncachedFile::open(&path).inspect_err(|_| suspect())?;
         let read = &mut |at, len| file.read(at, len);
         let damage = walk_from(read, range, &mut |_, header, batch| each(header, batch).map(|()| true))?;
         damage.inspect(|_| suspect()).map_or(Ok(()), |damage| Err(damage.in_file(&path)))
     }
 
     /// Replaces all segments without undecided records by the log of another replica, at least those below `needed`.
-    fn copy_all(&mut self, source: Source, needed: Offset) -> io::Result<()> {
+    fn replace_all(&mut self, source: Source, needed: Offset) -> io::Result<()> {
         let decided = self.partition.state().log.last_stable_offset();
         let mut old = {
             // If it was copied from a leader, even the newest segment may lack tombstones.
@@ -280,7 +280,7 @@ impl<'a> Rewrite<'a> {
         &mut self,
         old: &[SegmentState],
         new: &[SegmentState],
-        copied_to: Option<Offset>,
+        replaced_to: Option<Offset>,
     ) -> io::Result<()> {
         // Both locks: no reader may combine the records of one log with the aborted transactions of the other.
         let mut on_disk = self.partition.on_disk();
@@ -291,7 +291,7 @@ impl<'a> Rewrite<'a> {
             return Err(io::Error::other("the log was truncated or deleted meanwhile"));
         }
         self.created.clear();
-        if let Some(end) = copied_to {
+        if let Some(end) = replaced_to {
             let aborted = state.log.transactions().aborted_below(end);
             let markers: Vec<Offset> = aborted.map(|transaction| transaction.last_offset).collect();
             state.log.remove_markers(&markers);

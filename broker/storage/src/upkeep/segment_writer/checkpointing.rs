@@ -21,17 +21,17 @@ const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
 impl SegmentWriter {
     /// Copies all data that is only in the WAL into segments, writes a checkpoint, and releases WAL files. Without `copy`,
     /// only the checkpoint is written, which releases files that are no longer needed.
-    pub(crate) fn checkpoint(&mut self, copy: bool) -> io::Result<()> {
+    pub(crate) fn checkpoint(&mut self, writes_segments: bool) -> io::Result<()> {
         self.checkpoint_at = Instant::now();
         let truncated = self.truncate();
-        let copied = if copy { self.copy_all() } else { Ok(()) };
+        let written = if writes_segments { self.write_all_partitions() } else { Ok(()) };
         // Write the checkpoint even if copying fails: it releases files, which may free the space that is missing.
-        let written = truncated.and(copied).and(self.write_checkpoint());
+        let result = truncated.and(written).and(self.write_checkpoint());
         if self.truncating {
             // Until there is a checkpoint, these partitions cannot continue.
             self.disk.work.lock().checkpoint_soon = true;
         }
-        written
+        result
     }
 
     /// Truncates the logs of followers. What is left of them is copied, since the next checkpoint says that everything of
@@ -50,11 +50,11 @@ impl SegmentWriter {
         truncated.dedup_by_key(|partition| partition.id);
         // Nothing is appended to a log while it is being truncated.
         truncated.retain(|partition| partition.state().log.is_truncating());
-        let copied = self.copy(&truncated, WalPosition(u64::MAX), usize::MAX).map(drop);
-        if copied.is_err() {
+        let written = self.write_partitions(&truncated, WalPosition(u64::MAX), usize::MAX).map(drop);
+        if written.is_err() {
             self.truncated = truncated;
         }
-        copied
+        written
     }
 
     fn write_checkpoint(&mut self) -> io::Result<()> {

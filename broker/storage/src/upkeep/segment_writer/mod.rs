@@ -6,7 +6,6 @@
 //! when half of the WAL files are in use.
 
 mod checkpointing;
-pub(crate) mod copying;
 mod eviction;
 mod helpers;
 mod removal;
@@ -14,6 +13,7 @@ mod retention;
 #[cfg(test)]
 mod tests;
 mod turns;
+pub(crate) mod writing;
 
 use std::io;
 use std::path::PathBuf;
@@ -31,10 +31,10 @@ use crate::partition::{Partition, PartitionMap};
 
 /// A partition is copied without waiting for a checkpoint once it has this many bytes that are only in the WAL, or this part of
 /// a larger cache.
-const COPY_EARLY_BYTES: u64 = 4 << 20;
-const COPY_EARLY_PART: u64 = 32;
+const WRITE_EARLY_BYTES: u64 = 4 << 20;
+const WRITE_EARLY_PART: u64 = 32;
 /// With a smaller cache, records are read back from the log rather than producers slowed down.
-const COPY_RANGE_BYTES_MIN: u64 = 64 << 20;
+const WRITE_WINDOW_BYTES_MIN: u64 = 64 << 20;
 /// With a large cache, copying all partitions takes seconds. A follower that has to truncate its log waits for at most this much.
 const YIELD_AFTER_BYTES: usize = 128 << 20;
 const TICK: Duration = Duration::from_millis(100);
@@ -71,12 +71,12 @@ pub struct SegmentWriter {
     closing_early: Option<Arc<[Arc<Partition>]>>,
     started: Instant,
     /// The end of the log when the writer last began to copy all partitions, or at startup.
-    copied_to: WalPosition,
+    written_to: WalPosition,
     /// From this end of the log on, copying all partitions is followed by a checkpoint.
     next_checkpoint: WalPosition,
     /// The position of the last checkpoint. No later one needs the log before it.
     released_to: WalPosition,
-    copy_rate: Rate,
+    write_rate: Rate,
     checkpoints: CheckpointWriter,
     helpers: Helpers,
 }
@@ -104,10 +104,10 @@ impl SegmentWriter {
             evicted_at: Instant::now(),
             closing_early: None,
             started: Instant::now(),
-            copied_to: delivered,
+            written_to: delivered,
             next_checkpoint: delivered,
             released_to: WalPosition(0),
-            copy_rate: Rate::default(),
+            write_rate: Rate::default(),
             checkpoints: CheckpointWriter::default(),
             helpers: Helpers::default(),
         }
@@ -117,7 +117,7 @@ impl SegmentWriter {
         let mut is_busy = false;
         loop {
             if !is_busy {
-                self.disk.wal.pacer().slow_log(Duration::ZERO);
+                self.disk.wal.pacer().throttle_wal(Duration::ZERO);
                 self.disk.work.wait(TICK);
             }
             self.disk.space.check_regularly();
@@ -138,7 +138,8 @@ impl SegmentWriter {
                 self.handle_result(result, stop, urgent);
             } else if is_behind && !truncates {
                 let is_checkpoint_due = self.disk.wal.delivered() >= self.next_checkpoint;
-                let result = if is_checkpoint_due { self.checkpoint(true) } else { self.copy_all() };
+                let result =
+                    if is_checkpoint_due { self.checkpoint(true) } else { self.write_all_partitions() };
                 self.handle_result(result, stop, urgent);
             } else if truncates
                 || self.checkpoint_at.elapsed() >= RELEASE_EVERY
@@ -146,7 +147,7 @@ impl SegmentWriter {
             {
                 let result = self.checkpoint(false);
                 self.handle_result(result, stop, urgent);
-            } else if let Err(e) = self.copy_early() {
+            } else if let Err(e) = self.write_early() {
                 self.handle_result(Err(e), stop, urgent);
             }
             if stop {
@@ -158,8 +159,8 @@ impl SegmentWriter {
 
     /// Whether it is time to copy all partitions.
     fn is_behind(&self) -> bool {
-        let lag = self.disk.wal.delivered().0.saturating_sub(self.copied_to.0);
-        lag >= copy_lag(self.copy_range_bytes().min(self.disk.tail_bytes_max() as u64))
+        let lag = self.disk.wal.delivered().0.saturating_sub(self.written_to.0);
+        lag >= copy_lag(self.write_window_bytes().min(self.disk.tail_bytes_max() as u64))
     }
 
     /// Removes obsolete files, and every `log.retention.check.interval.ms` applies retention and makes a checkpoint due.
@@ -199,7 +200,7 @@ impl SegmentWriter {
                     self.last_error = Some(text);
                 }
                 if !stop {
-                    self.disk.wal.pacer().slow_log(Duration::ZERO);
+                    self.disk.wal.pacer().throttle_wal(Duration::ZERO);
                     std::thread::sleep(RETRY_AFTER_ERROR);
                     self.disk.work.lock().urgent |= urgent;
                 }
@@ -209,8 +210,8 @@ impl SegmentWriter {
 
     /// Copies partitions that grow fast, and those whose newest records are to be compacted soon, without a checkpoint.
     /// Recovery replays everything after the last checkpoint, even if it is already in the segments.
-    pub(crate) fn copy_early(&mut self) -> io::Result<()> {
-        let listed = self.disk.work.lock().listed.clone();
+    pub(crate) fn write_early(&mut self) -> io::Result<()> {
+        let unwritten = self.disk.work.lock().unwritten.clone();
         let now_ms = self.disk.now_ms();
         let is_awaited = |partition: &Partition| {
             self.closes_early(partition).is_some_and(|age_ms| {
@@ -218,31 +219,31 @@ impl SegmentWriter {
                 written_ms.is_none_or(|at| now_ms.saturating_sub(at) > age_ms)
             })
         };
-        let early_bytes = COPY_EARLY_BYTES.max(self.copy_range_bytes() / COPY_EARLY_PART);
+        let early_bytes = WRITE_EARLY_BYTES.max(self.write_window_bytes() / WRITE_EARLY_PART);
         let is_due = |partition: &&Arc<Partition>| match partition.uncopied_bytes() {
             0 => false,
             bytes => bytes >= early_bytes || is_awaited(partition),
         };
-        let due: Vec<Arc<Partition>> = listed.iter().filter(is_due).cloned().collect();
-        self.copy(&due, self.disk.wal.delivered(), YIELD_AFTER_BYTES).map(drop)
+        let due: Vec<Arc<Partition>> = unwritten.iter().filter(is_due).cloned().collect();
+        self.write_partitions(&due, self.disk.wal.delivered(), YIELD_AFTER_BYTES).map(drop)
     }
 
-    fn copy_all(&mut self) -> io::Result<()> {
+    fn write_all_partitions(&mut self) -> io::Result<()> {
         // Before the list is taken: whoever is added later has only later records.
         let end = self.disk.wal.delivered();
-        let mut listed = std::mem::take(&mut self.disk.work.lock().listed);
-        let copied = self.copy(&listed, end, YIELD_AFTER_BYTES);
-        if !matches!(copied, Ok(false)) {
-            self.copied_to = end;
+        let mut unwritten = std::mem::take(&mut self.disk.work.lock().unwritten);
+        let written = self.write_partitions(&unwritten, end, YIELD_AFTER_BYTES);
+        if !matches!(written, Ok(false)) {
+            self.written_to = end;
         }
-        listed.retain(|partition| !partition.is_deleted() && partition.unlist());
-        self.disk.work.lock().listed.append(&mut listed);
-        copied.map(drop)
+        unwritten.retain(|partition| !partition.is_deleted() && partition.dequeue_from_writer());
+        self.disk.work.lock().unwritten.append(&mut unwritten);
+        written.map(drop)
     }
 
     /// The part of the write-ahead log within which records are to be copied, in bytes: what is still in memory.
-    fn copy_range_bytes(&self) -> u64 {
-        (self.disk.tail_bytes_max() as u64).max(COPY_RANGE_BYTES_MIN).min(self.disk.wal.capacity() / 4)
+    fn write_window_bytes(&self) -> u64 {
+        (self.disk.tail_bytes_max() as u64).max(WRITE_WINDOW_BYTES_MIN).min(self.disk.wal.capacity() / 4)
     }
 
     /// Full pressure while others wait for the writer, or for the space that it frees.

@@ -1,7 +1,7 @@
 use chronik_client::{BatchBuilder, NewRecord, Producer};
 use chronik_protocol::ids::TopicIdPartition;
 
-use super::turns::COPY_PATIENCE;
+use super::turns::WRITE_RETRY_PERIOD;
 use super::*;
 use crate::partition::Acknowledge;
 use crate::testing::{Debris, TestStorage};
@@ -26,7 +26,8 @@ fn a_partition_that_cannot_write_its_directory_frees_the_wal_and_keeps_its_recor
     while !storage.is_nearly_full() {
         produce(&mut storage, other);
     }
-    storage.partition(broken).unwrap().on_disk().failing_since = Instant::now().checked_sub(COPY_PATIENCE);
+    storage.partition(broken).unwrap().on_disk().failing_since =
+        Instant::now().checked_sub(WRITE_RETRY_PERIOD);
     storage.checkpoint(true).unwrap_err();
     // Several times the size of the log.
     for _ in 0..30 {
@@ -54,11 +55,11 @@ fn a_long_pass_gives_way_to_a_truncation() {
     let ids = ["a", "b", "c"].map(|name| storage.create_topic(name));
     ids.into_iter().for_each(|id| produce(&mut storage, id));
     let (partitions, end) = (ids.map(|id| storage.partition(id).unwrap()), storage.delivered());
-    let uncopied = || partitions.iter().filter(|partition| partition.uncopied_bytes() > 0).count();
+    let unwritten = || partitions.iter().filter(|partition| partition.uncopied_bytes() > 0).count();
     storage.writer().truncating = true;
-    assert_eq!((storage.writer().copy(&partitions, end, 0).unwrap(), uncopied()), (false, 3));
+    assert_eq!((storage.writer().write_partitions(&partitions, end, 0).unwrap(), unwritten()), (false, 3));
     storage.writer().truncating = false;
-    assert_eq!((storage.writer().copy(&partitions, end, 0).unwrap(), uncopied()), (true, 0));
+    assert_eq!((storage.writer().write_partitions(&partitions, end, 0).unwrap(), unwritten()), (true, 0));
 }
 
 #[test]

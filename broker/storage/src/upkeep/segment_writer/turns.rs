@@ -12,17 +12,17 @@ use chronik_core::plant;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::WalPosition;
 
-use super::copying::{Copying, UnreadableWal};
+use super::writing::{SegmentWrite, UnreadableWal};
 use super::{SegmentWriter, is_full};
 use crate::partition::Partition;
-use crate::partition::replica::OwnRecords;
+use crate::partition::replica::DivergentRecords;
 
 /// What the partitions copy together in one turn, unless a large cache makes their pieces larger. Until its end, their records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
 /// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
 const THREADS: usize = 16;
 /// For this long, a partition's records may fail to reach its segments before something else is tried.
-pub(super) const COPY_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const WRITE_RETRY_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 struct Turn {
@@ -32,7 +32,7 @@ struct Turn {
 }
 
 #[derive(Default)]
-struct Copied {
+struct Written {
     bytes: usize,
     /// Without the pauses.
     worked: Duration,
@@ -43,7 +43,7 @@ impl SegmentWriter {
     /// others, but a full disk concerns them all.
     ///
     /// A truncation that waits for its checkpoint ends the work once `yield_after_bytes` are copied. Then the result is false.
-    pub(super) fn copy(
+    pub(super) fn write_partitions(
         &mut self,
         partitions: &[Arc<Partition>],
         end: WalPosition,
@@ -51,27 +51,27 @@ impl SegmentWriter {
     ) -> io::Result<bool> {
         let waiting = |index: usize| Some(Reverse((partitions[index].oldest_needed()?, index)));
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
-        let (mut first_error, mut copied_bytes) = (None, 0);
+        let (mut first_error, mut written_bytes) = (None, 0);
         while let Some(&Reverse((oldest, _))) = queue.peek() {
-            if copied_bytes >= yield_after_bytes
+            if written_bytes >= yield_after_bytes
                 && (self.truncating || !self.disk.work.lock().truncations.is_empty())
             {
                 break;
             }
             let lag = Pressure::of_lag(
                 self.disk.wal.delivered().0.saturating_sub(oldest.0),
-                self.copy_range_bytes(),
+                self.write_window_bytes(),
             );
             let pressure = lag.max(self.urgency());
             let count = if pressure.is_high() { THREADS } else { 1 };
             let next: Vec<usize> =
                 (0..count).map_while(|_| queue.pop()).map(|Reverse((_, index))| index).collect();
             let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
-            self.disk.wal.pacer().slow_log(lag.time_per_mib(&self.copy_rate));
-            copied_bytes += results.iter().flatten().map(|copied| copied.bytes).sum::<usize>();
+            self.disk.wal.pacer().throttle_wal(lag.time_per_mib(&self.write_rate));
+            written_bytes += results.iter().flatten().map(|written| written.bytes).sum::<usize>();
             for (index, result) in next.into_iter().zip(results) {
                 match result {
-                    Ok(Copied { bytes: 0, .. }) => {}
+                    Ok(Written { bytes: 0, .. }) => {}
                     Ok(_) => queue.extend(waiting(index).filter(|Reverse((oldest, _))| *oldest < end)),
                     Err(e) if is_full(&e) => return Err(first_error.unwrap_or(e)),
                     Err(e) => _ = first_error.get_or_insert(e),
@@ -86,9 +86,9 @@ impl SegmentWriter {
         &mut self,
         partitions: Vec<&Arc<Partition>>,
         pressure: Pressure,
-    ) -> Vec<io::Result<Copied>> {
-        let least = pressure.piece_bytes_min(self.copy_range_bytes());
-        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.copy_rate, pressure).max(least);
+    ) -> Vec<io::Result<Written>> {
+        let least = pressure.piece_bytes_min(self.write_window_bytes());
+        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.write_rate, pressure).max(least);
         // A turn without pressure has pauses, in which the pressure may rise.
         let bytes = if pressure.is_high() {
             least.max(TURN_BYTES / partitions.len())
@@ -101,9 +101,9 @@ impl SegmentWriter {
             move || turn.take(&partition)
         };
         let results = self.helpers.run(partitions.into_iter().map(job).collect());
-        let copied = || results.iter().flatten();
-        let worked = copied().map(|copied| copied.worked).max().unwrap_or_default();
-        self.copy_rate.add(copied().map(|copied| copied.bytes as u64).sum(), worked);
+        let written = || results.iter().flatten();
+        let worked = written().map(|written| written.worked).max().unwrap_or_default();
+        self.write_rate.add(written().map(|written| written.bytes as u64).sum(), worked);
         results
     }
 }
@@ -111,12 +111,12 @@ impl SegmentWriter {
 impl Turn {
     /// Takes a partition's turn. Records that cannot be copied keep the write-ahead log of all partitions from being reused. So
     /// after a while it gets a new file, and more is done if the log runs short.
-    fn take(self, partition: &Arc<Partition>) -> io::Result<Copied> {
-        let copied = self.copy_pieces(partition);
+    fn take(self, partition: &Arc<Partition>) -> io::Result<Written> {
+        let written = self.write_pieces(partition);
         let mut on_disk = partition.on_disk();
-        let Err(e) = copied else {
+        let Err(e) = written else {
             on_disk.failing_since = None;
-            return copied;
+            return written;
         };
         on_disk.segments.abandon();
         if is_full(&e) {
@@ -129,7 +129,7 @@ impl Turn {
             drop(on_disk);
             // After the second attempt, before the followers that wait for these records leave the ISR.
             resynchronize(partition, &e);
-        } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= COPY_PATIENCE {
+        } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= WRITE_RETRY_PERIOD {
             on_disk.segments.seal();
             drop(on_disk);
             if partition.disk.wal.is_short() {
@@ -139,23 +139,23 @@ impl Turn {
         Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
     }
 
-    fn copy_pieces(self, partition: &Arc<Partition>) -> io::Result<Copied> {
-        let (mut copied, mut started) = (Copied::default(), Instant::now());
-        let mut copying = (!partition.is_deleted()).then(|| Copying::begin(partition));
-        while let Some(mut unfinished) = copying.take() {
+    fn write_pieces(self, partition: &Arc<Partition>) -> io::Result<Written> {
+        let (mut written, mut started) = (Written::default(), Instant::now());
+        let mut write = (!partition.is_deleted()).then(|| SegmentWrite::begin(partition));
+        while let Some(mut unfinished) = write.take() {
             partition.disk.space.check_regularly();
-            copied.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
-            if copied.bytes < self.bytes && unfinished.has_more() {
+            written.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
+            if written.bytes < self.bytes && unfinished.has_more() {
                 partition.on_disk().segments.flush()?;
-                copying = Some(unfinished);
+                write = Some(unfinished);
             } else {
                 unfinished.finish()?;
             }
-            copied.worked += started.elapsed();
+            written.worked += started.elapsed();
             partition.disk.wal.pacer().rest(started, self.pressure);
             started = Instant::now();
         }
-        Ok(copied)
+        Ok(written)
     }
 }
 
@@ -178,7 +178,7 @@ fn free_wal_of(partition: &Partition, cause: &io::Error) {
 /// The replica is served until the controller has another leader for it.
 fn resynchronize(partition: &Partition, cause: &io::Error) {
     let is_pending = partition.state().log.is_incomplete();
-    if !is_pending && partition.resynchronize(OwnRecords::SetAside).is_ok() {
+    if !is_pending && partition.resynchronize(DivergentRecords::SetAside).is_ok() {
         tracing::error!(
             partition = partition.name(),
             "this replica is copied anew, since it cannot write its segments: {cause}"

@@ -14,22 +14,22 @@ use crate::segments::{Chunk, Limits};
 #[error("its records in the write-ahead log cannot be read: {0}")]
 pub struct UnreadableWal(io::Error);
 
-pub struct Copying<'a> {
+pub struct SegmentWrite<'a> {
     partition: &'a Arc<Partition>,
     limits: Limits,
     state: log::CopyProgress,
     producers_max: usize,
 }
 
-impl<'a> Copying<'a> {
-    pub fn begin(partition: &'a Arc<Partition>) -> Copying<'a> {
+impl<'a> SegmentWrite<'a> {
+    pub fn begin(partition: &'a Arc<Partition>) -> SegmentWrite<'a> {
         let limits = Limits::of(&partition.settings().topic);
-        let (producers, next) = partition.copied();
+        let (producers, next) = partition.segment_producers_and_end();
         let synced_end = partition.on_disk().segments.end();
         // The records also name the producers that the log has forgotten since.
         let (producers_max, known) = (producers.limit(), partition.state().log.producers().len());
         let producers = producers.with_limit(producers_max.min(known + known / 4 + log::PRODUCERS_MIN));
-        Copying {
+        SegmentWrite {
             partition,
             limits,
             state: log::CopyProgress::begin(producers, next, synced_end),
@@ -49,7 +49,7 @@ impl<'a> Copying<'a> {
         let runs = self.partition.runs_from(self.state.next(), max_bytes);
         let run_bytes = runs.iter().map(|run| run.span.len as usize).sum();
         // One write for the whole chunk, since a run may be as small as a record.
-        let mut copied = CopiedBatches::with_capacity(run_bytes);
+        let mut batches = CopiedBatches::with_capacity(run_bytes);
         for run in runs {
             let bytes = match &run.bytes {
                 Some(bytes) => bytes.clone(),
@@ -64,9 +64,9 @@ impl<'a> Copying<'a> {
                     ))
                 })?,
             };
-            self.state.take(&run, &bytes, &mut copied, |offset| self.partition.producers_at(offset));
+            self.state.take(&run, &bytes, &mut batches, |offset| self.partition.producers_at(offset));
         }
-        let CopiedBatches { bytes, first, first_timestamp, max_timestamp } = &copied;
+        let CopiedBatches { bytes, first, first_timestamp, max_timestamp } = &batches;
         if let Some(first) = *first {
             let (next, first_timestamp, max_timestamp) =
                 (self.state.next(), *first_timestamp, *max_timestamp);
@@ -122,7 +122,7 @@ mod tests {
     /// Records may be deleted at any time during copying, and up to any offset, also within a batch. Afterwards the state of
     /// all producers is complete, both in the checkpoint and after a recovery from checkpoint and log.
     #[test]
-    fn deletion_during_copying_keeps_the_producers_state() {
+    fn deletion_during_a_write_keeps_the_producers_state() {
         let mut storage = TestStorage::new();
         for chunks in 0..=PRODUCERS {
             for up_to in 1..=PRODUCERS * RECORDS {
@@ -135,17 +135,17 @@ mod tests {
                     for producer in 0..PRODUCERS {
                         produce(&mut storage, &partition, producer);
                     }
-                    let mut copying = Copying::begin(&partition);
+                    let mut write = SegmentWrite::begin(&partition);
                     for _ in 0..chunks {
-                        assert!(copying.chunk(1 << 20, 0).unwrap() > 0, "{case}");
+                        assert!(write.chunk(1 << 20, 0).unwrap() > 0, "{case}");
                     }
                     storage.wait(partition.delete_before(up_to).unwrap().unwrap());
-                    while all && copying.chunk(1 << 20, 0).unwrap() > 0 {}
+                    while all && write.chunk(1 << 20, 0).unwrap() > 0 {}
                     let copied = partition.state().log.producers().clone();
                     assert_eq!(copied.len() as i64, PRODUCERS);
                     // A batch that is appended too late to be copied.
                     produce(&mut storage, &partition, PRODUCERS);
-                    copying.finish().unwrap();
+                    write.finish().unwrap();
                     if all {
                         let late = batch(&storage, PRODUCERS).len() as u64;
                         assert_eq!(partition.uncopied_bytes(), late, "{case}");
