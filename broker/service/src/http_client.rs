@@ -28,7 +28,7 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
-/// For servers of others. Uses the proxy of the environment, and follows redirects. Without `tls`, it trusts no server.
+/// A client for third-party servers. Uses the proxy of the environment, and follows redirects. Without `tls`, it trusts no server.
 pub fn external(tls: Option<&Tls>) -> ClientBuilder {
     let trusting_nobody =
         || ClientConfig::builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
@@ -36,7 +36,7 @@ pub fn external(tls: Option<&Tls>) -> ClientBuilder {
     Client::builder().tls_backend_preconfigured(config).user_agent("chronik").referer(false)
 }
 
-/// For the admin servers of brokers. Neither a proxy nor a redirect leads their token elsewhere.
+/// A client for the admin servers of brokers. It uses no proxy and follows no redirect, so that the token goes nowhere else.
 pub fn internal(tls: Option<&Tls>) -> ClientBuilder {
     external(tls).no_proxy().redirect(Policy::none())
 }

@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, JoinSet};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// The place of one connection.
+/// One connection's place within the limit.
 #[derive(Clone, Debug, Default)]
 pub struct Place(Arc<AtomicBool>);
 
@@ -64,7 +64,7 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
             if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                 warned_at = Some(Instant::now());
                 tracing::warn!(
-                    "{name} is at its limit of {max} connections, and closes one for each new one"
+                    "{name} is at its limit of {max} connections, and closes an older connection for each new one"
                 );
             }
             let Some(surplus) = surplus(&open) else { continue };
@@ -80,7 +80,7 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// The connection that has to make room, unless all are kept.
+/// The connection to close for a new one: the oldest from the address that has the most. `None` if all are kept.
 fn surplus(open: &[Open]) -> Option<&Open> {
     let candidates = || open.iter().filter(|one| !one.place.is_kept());
     let mut counts: HashMap<IpAddr, usize> = HashMap::new();

@@ -30,7 +30,7 @@ static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 #[derive(Default)]
 pub struct SystemClock {
     clock: Mutex<Option<Clock>>,
-    /// For each partition of the coordinators' topics. They are times of this clock, and stored with it.
+    /// The leaders' terms for each partition of the coordinators' topics. They are times of this clock, and stored with it.
     terms: Mutex<BTreeMap<TopicId, Vec<Terms>>>,
     has_unstored_terms: AtomicBool,
     storing: Mutex<()>,
@@ -94,7 +94,7 @@ fn log_step(step_ms: i64) {
     }
     *logged = Some(Instant::now());
     tracing::warn!(
-        "the system clock {what} by {by:?}; committed offsets and transactions do not expire by that"
+        "the system clock {what} by {by:?}; this step does not count towards the expiry of committed offsets and transactions"
     );
 }
 
@@ -146,7 +146,7 @@ impl SystemClock {
         });
         let Stored { mut spans, terms } = read.unwrap_or_else(|e| {
             tracing::warn!(
-                "cannot read {FILE}; all retention times of offsets and transactions start again: {e}"
+                "cannot read {FILE}; the expiry times of committed offsets and transactions restart from now: {e}"
             );
             Stored::default()
         });
@@ -167,7 +167,7 @@ impl SystemClock {
         let stored =
             serde_json::to_vec(&Stored { spans: self.now().spans(), terms }).map_err(std::io::Error::from);
         if let Err(e) = stored.and_then(|bytes| durable::replace(data_dir, FILE, &bytes)) {
-            // Only the last minutes are missing then: what was stored in them expires later.
+            // Only the last minutes are missing then, so offsets and transactions from that time expire later.
             tracing::debug!("cannot write {FILE}: {e}");
         }
     }

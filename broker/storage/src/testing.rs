@@ -237,7 +237,7 @@ impl TestStorage {
         self.running.as_ref().unwrap().logs.get(id)
     }
 
-    /// The same, for reading.
+    /// The handle of a partition, for reading.
     pub fn reader(&self, id: TopicIdPartition) -> Arc<dyn PartitionHandle> {
         self.running.as_ref().unwrap().logs.partition(id).unwrap()
     }

@@ -6,10 +6,11 @@ use chronik_protocol::ids::Uuid;
 use crate::keys::backups_key;
 use crate::{Store, TierError};
 
-/// Earlier ones stand in for one that is damaged.
+/// This many backups are always kept, so that an earlier one can replace a damaged one.
 const BACKUPS_KEPT: usize = 10;
-/// Within the grace period, the newest backups stay, and of the others one in each of this many parts of it.
+/// Within the grace period, this many of the newest backups are kept.
 const NEWEST_KEPT: usize = 200;
+/// The grace period is divided into this many parts, and one older backup is kept in each.
 const PARTS: u64 = 1500;
 
 /// A backup in a listing.
@@ -18,7 +19,7 @@ pub struct BackupKey {
     pub key: String,
     /// [`Backup::offset`]
     pub offset: u64,
-    /// That of its [history](chronik_core::metadata::tier::BackupHistory), from feature level 11 on.
+    /// The token of its [history](chronik_core::metadata::tier::BackupHistory), from feature level 11 on.
     pub token: Option<Uuid>,
     pub taken_ms: i64,
 }
@@ -39,7 +40,7 @@ pub fn expired_backups(
 }
 
 impl Store {
-    /// The oldest first.
+    /// Lists a cluster's backups, the oldest first.
     pub async fn backups(&self, cluster: &str) -> Result<Vec<BackupKey>, TierError> {
         let listed = self.list(&backups_key(cluster)).await?.into_iter();
         let backups = listed.filter_map(|it| {
@@ -60,7 +61,7 @@ impl Store {
         self.last_intact(self.backups(cluster).await?).await
     }
 
-    /// As [`Store::newest_backup`], of these.
+    /// Like [`Store::newest_backup`], among the given backups.
     pub async fn last_intact(&self, backups: Vec<BackupKey>) -> Result<Option<(Backup, String)>, TierError> {
         let mut first_error = None;
         for BackupKey { key, .. } in backups.into_iter().rev() {

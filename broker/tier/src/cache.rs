@@ -1,7 +1,7 @@
 //! Downloads that are shared between readers, and kept in bounded memory.
 //!
-//! A download is *unread* until a reader has had it. Unread ones are not evicted, or many readers would each lose theirs before they
-//! return for it. Instead, no further ones begin. Only what was read ahead makes room for a reader.
+//! A download is *unread* until a reader has received it. Unread downloads are not evicted, or many readers would each lose theirs
+//! before they return for it. Instead, no further downloads begin. Only a read-ahead is evicted to make room for a reader.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,9 +25,9 @@ type Download<V> = Shared<BoxFuture<'static, Result<V, TierError>>>;
 /// Who needs a download.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
-    /// Probably a reader, soon.
+    /// A read-ahead, which a reader will probably need soon.
     Ahead,
-    /// A reader, now.
+    /// A reader is waiting for it.
     Reader,
 }
 
@@ -35,7 +35,7 @@ struct Slot<V> {
     download: Download<V>,
     bytes: usize,
     need: Need,
-    /// Its key in `read` or `unread`.
+    /// The slot's key in `read` or `unread`.
     turn: u64,
     /// When the download has ended, and whether it has failed.
     ended: Option<(Instant, bool)>,
@@ -51,7 +51,7 @@ struct Slots<K, V> {
     turns: u64,
 }
 
-/// See the module's documentation.
+/// A cache of downloads, limited by their size in bytes.
 pub struct Cache<K, V> {
     limit: usize,
     runtime: Handle,
@@ -93,7 +93,7 @@ impl<K: Ord + Clone, V> Slots<K, V> {
         true
     }
 
-    /// The last one that was read stays, whatever its size: its reader may be about to return for it.
+    /// Evicts downloads that were read. The most recent one stays, whatever its size: its reader may be about to return for it.
     fn evict(&mut self, limit: usize) {
         while let Some(key) = self.read.values().next().filter(|_| self.bytes > limit && self.read.len() > 1)
         {
@@ -159,7 +159,7 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Cache<K,
         Some(download)
     }
 
-    /// Waits for memory, and for the download. That continues if this future is dropped.
+    /// Waits for memory, and for the download. The download continues if this future is dropped.
     pub async fn get<F: Future<Output = Result<V, TierError>> + Send + 'static>(
         &self,
         key: K,

@@ -1,5 +1,5 @@
-//! Builds the client of a store. The library would ask the cloud's metadata service when it has no credentials, so each source
-//! must have all that it needs.
+//! Builds the client of a store. Without credentials, the library would ask the cloud's metadata service, so the configured
+//! source of credentials is checked to be complete.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,11 +21,11 @@ use crate::progress::Transport;
 use crate::settings::{Credentials, Kind, Location, Settings};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// Of the library, for throttling and lost connections. Longer failures are retried by the caller, which reports them.
+/// The library's own retries, for throttling and lost connections. Longer failures are retried by the caller, which reports them.
 const RETRIES: usize = 3;
 const RETRY_LIMIT: Duration = Duration::from_secs(10);
 
-/// Variables and their values. No `Debug`, since these are secret.
+/// The credentials, by the names of their environment variables. No `Debug`, since these are secret.
 #[derive(Default, PartialEq, Eq)]
 pub struct Variables(BTreeMap<&'static str, String>);
 
@@ -88,7 +88,7 @@ pub fn variables(settings: &Settings) -> Result<Variables, TierError> {
         )));
     };
     found.extend(optional.iter().filter_map(read));
-    // They become headers, and the library panics if they cannot.
+    // These values become HTTP headers, and the library panics if a header is invalid.
     let is_header = |name: &str| name.starts_with("AWS_") || name.starts_with("AZURE_STORAGE_");
     if let Some((name, _)) =
         found.iter().find(|(name, value)| is_header(name) && value.contains(char::is_control))

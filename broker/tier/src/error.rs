@@ -6,7 +6,7 @@ use std::io;
 use chronik_core::tier::FormatError;
 use thiserror::Error;
 
-/// Statuses and codes that the services document as worth a retry. All others below 500 need a person.
+/// Statuses and codes that the services document as worth a retry. All others below 500 need an administrator.
 const RETRIABLE: [&str; 14] = [
     "408",
     "429",
@@ -25,7 +25,7 @@ const RETRIABLE: [&str; 14] = [
 ];
 const DENIED: [&str; 6] =
     ["401", "403", "AccessDenied", "ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
-/// These have status 403, but nothing to do with credentials.
+/// Codes that come with status 403, but have nothing to do with credentials.
 const FORBIDDEN: [&str; 3] = ["InvalidObjectState", "RequestTimeTooSkewed", "RetentionPolicyNotMet"];
 const MESSAGE_CHARS_MAX: usize = 200;
 
@@ -59,7 +59,8 @@ impl TierError {
         }
     }
 
-    /// For a request about `key`. The library's text is not used whole: responses repeat the signed request, with its token.
+    /// Classifies the error of a request about `key`. The library's text is not used whole: responses repeat
+    /// the signed request, with its token.
     pub(crate) fn of(error: &object_store::Error, key: &str) -> TierError {
         let causes = || std::iter::successors(error.source(), |&cause| cause.source());
         let cause = causes().last().map_or_else(|| error.to_string(), ToString::to_string);
@@ -94,7 +95,7 @@ impl TierError {
     }
 }
 
-/// What the service has answered. The library has it only as text.
+/// The service's error response, parsed from the library's error text.
 struct Response<'a> {
     /// With its reason, as in `403 Forbidden`.
     status: Option<&'a str>,

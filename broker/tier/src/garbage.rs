@@ -9,7 +9,7 @@ use chronik_protocol::ids::Offset;
 use crate::store::Listing;
 use crate::{Directory, Reader, TierError};
 
-/// Whose objects are below a prefix.
+/// Which cluster has written the objects below a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ownership {
     Own,
@@ -44,14 +44,14 @@ impl<'a> Garbage<'a> {
         Ok(Garbage { reader, dir, mark, ownership, listing, pending: None, reached: 0 })
     }
 
-    /// Their keys in the next page of the listing.
+    /// The keys of the garbage in the next page of the listing. `None` at its end.
     pub async fn next_page(&mut self) -> Result<Option<Vec<String>>, TierError> {
         let Some(page) = self.listing.next_ordered_page().await? else {
             return Ok(self.judge_pending(None).await?.map(|key| vec![key]));
         };
         let mut garbage = Vec::new();
         for listed in page {
-            // Later ones may have been committed since the mark.
+            // Objects of later generations may have been committed since the mark.
             let (ownership, mark) = (self.ownership, self.mark);
             let is_old = |id: &ObjectId| ownership != Ownership::Own || id.generation < mark.generation;
             if let Some(id) = ObjectId::parse(Arc::default(), listed.name(), listed.size).filter(is_old) {
@@ -73,7 +73,7 @@ impl<'a> Garbage<'a> {
         else {
             return Ok(Some(key));
         };
-        // Mostly there is only one object for an offset, and the manifest need not be read.
+        // Usually there is only one object for an offset, and the manifest need not be read.
         if self.ownership == Ownership::Own && !overlaps || self.dir.object_key(&id) == key {
             return Ok(None);
         }

@@ -1,4 +1,4 @@
-//! What is where, below the prefix of `chronik.tier.url`.
+//! The layout of the keys below the prefix of `chronik.tier.url`.
 //!
 //! ```text
 //! CLUSTER/owner/UUID                                       tells clusters with the same id apart
@@ -18,7 +18,7 @@ pub fn backups_key(cluster: &str) -> String {
     format!("{cluster}/metadata")
 }
 
-/// Stands for a cluster in the keys of the objects that it has copied.
+/// The prefix of the objects that a cluster has copied from another one. It takes the place of the cluster's id in their keys.
 pub fn copies_key(cluster: &str) -> String {
     format!("{cluster}/copies")
 }

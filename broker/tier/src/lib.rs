@@ -1,5 +1,5 @@
-//! The inside of the program `chronik`, not a stable interface: the object store of the tier, what is where in it, and reading from
-//! it. Formats and decisions are in `chronik_core::tier`. It knows nothing of partitions on a broker.
+//! The inside of the program `chronik`, not a stable interface: the object store of the tier, the layout of its keys, and
+//! reading from it. Formats and decisions are in `chronik_core::tier`. It knows nothing of partitions on a broker.
 
 mod backups;
 mod cache;

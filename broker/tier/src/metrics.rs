@@ -1,9 +1,9 @@
-//! What a broker asks of the store.
+//! The metrics of a broker's requests to the store.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
-/// Those with labels have `operation`: `put`, `get`, `copy`, `list` or `delete`.
+/// `requests` and `errors` have the label `operation`: `put`, `get`, `copy`, `list` or `delete`.
 #[derive(Clone, Debug)]
 pub struct StoreMetrics {
     pub requests: Family<[(&'static str, &'static str); 1], Counter>,
@@ -13,7 +13,7 @@ pub struct StoreMetrics {
 }
 
 impl Default for StoreMetrics {
-    /// With all series, so that the first error shows as an increase.
+    /// Creates all series, so that the first error shows as an increase.
     fn default() -> StoreMetrics {
         let (requests, errors, uploaded_bytes, downloaded_bytes) = Default::default();
         let metrics = StoreMetrics { requests, errors, uploaded_bytes, downloaded_bytes };

@@ -15,11 +15,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::lock;
 
 const STALL_LIMIT: Duration = Duration::from_secs(20);
-/// Buffers hide the progress of this many bytes. They get the time that they take at the rate below.
+/// Network buffers can hide the progress of this many bytes. The stall limit is extended by their time at the rate below.
 const HIDDEN_BYTES_MAX: u64 = 4 << 20;
 const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 const PIECE_BYTES: usize = 64 << 10;
-/// Each takes a connection.
+/// The maximum number of concurrent uploads. Each takes a connection.
 pub const UPLOADS_MAX: u32 = 32;
 
 /// When a request has last advanced, and the longest time for which it had not.
@@ -92,7 +92,7 @@ impl UploadWindow {
     }
 }
 
-/// As an extension of a request: its body, whose progress is to be reported.
+/// A request extension with the body of an upload, and the [`Progress`] to advance while it is sent.
 #[derive(Clone)]
 pub(crate) struct WatchedBody(pub Vec<Bytes>, pub Progress);
 

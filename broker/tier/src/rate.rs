@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-/// How soon a waiting task notices another limit.
+/// How soon a waiting task notices a change of the limit.
 const STEP: Duration = Duration::from_millis(500);
 
-/// Unlimited at first.
+/// A limit in bytes per second. There is none until [`RateLimit::set`].
 #[derive(Debug)]
 pub struct RateLimit {
     bytes_per_second: AtomicU64,
-    /// The last transfer, which the next one pays for: its start and its size.
+    /// The start and the size of the last transfer, which determine when the next one may begin.
     last: Mutex<(Instant, u64)>,
 }
 

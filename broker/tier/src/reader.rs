@@ -16,15 +16,15 @@ use tokio::sync::Semaphore;
 use crate::cache::{Cache, Need};
 use crate::{Directory, RateLimit, Store, TierError};
 
-/// Most footers are shorter, and take one request.
+/// The bytes read from an object's end to get its footer. Most footers are shorter, and take one request.
 const TAIL_BYTES: u64 = 16 << 10;
 /// The chunks that are downloaded ahead of a reader. At 50 ms for a request, that is enough for 250 MB/s.
 const CHUNKS_AHEAD: usize = 12;
-/// For a partition with small objects: those that are downloaded ahead.
+/// The number of objects that are downloaded ahead, if they are small.
 const OBJECTS_AHEAD: usize = CHUNKS_AHEAD;
-/// Each takes a connection.
+/// The maximum number of concurrent downloads. Each takes a connection.
 const DOWNLOADS_MAX: usize = 32;
-/// The part of the memory for footers.
+/// Footers get the memory divided by this.
 const FOOTERS_PART: usize = 8;
 
 /// The object that has an offset, or the next one after it.
@@ -38,7 +38,7 @@ pub struct Located {
 /// Reads through caches. Downloads run on a runtime of their own, and continue if their reader does not wait.
 pub struct Reader {
     pub store: Arc<Store>,
-    /// For records.
+    /// Limits the downloads of records, not those of footers.
     pub rate: RateLimit,
     downloads: Semaphore,
     footers: Cache<String, Arc<Footer>>,
@@ -107,7 +107,7 @@ impl Reader {
         self.chunks.get((dir.object_key(id), chunk.position), chunk.len as usize, download).await
     }
 
-    /// The entries that a page stands for. If its object is lost, the one before tells where all others are.
+    /// The entries that a page stands for. If its object is lost, they are rebuilt from the previous object's footer.
     pub async fn expand(self: &Arc<Self>, dir: &Directory, page: &Entry) -> Result<Manifest, TierError> {
         let manifest = match (self.footer(dir, &page.object).await, &page.previous) {
             (Err(lost), Some(previous)) if lost.is_lost_object() => {
@@ -172,7 +172,7 @@ impl Reader {
         entries.boxed()
     }
 
-    /// `None` at the end of the page.
+    /// Finds the object for `offset`. `None` at the end of the page.
     pub async fn locate(
         self: &Arc<Self>,
         dir: &Directory,

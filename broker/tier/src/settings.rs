@@ -10,13 +10,13 @@ pub struct Settings {
     pub location: Option<Location>,
     pub endpoint: Option<Url>,
     pub region: Option<String>,
-    /// `None`: with an endpoint, or if the bucket's name has dots.
+    /// If `None`, path style is used with an endpoint, or if the bucket's name has dots.
     pub path_style: Option<bool>,
     pub azure_account: Option<String>,
     pub ca_file: Option<PathBuf>,
     pub credentials: Option<Credentials>,
     pub memory_bytes: usize,
-    /// Smaller objects than the memory allows, for the simulator.
+    /// Limits objects to a smaller size than the memory allows, for the simulator.
     pub object_bytes_max: Option<usize>,
 }
 
@@ -41,7 +41,7 @@ const SCHEMES: [(&str, Kind); 3] = [("s3", Kind::S3), ("gs", Kind::Google), ("az
 pub enum Credentials {
     /// Keys in the environment.
     Environment,
-    /// A file for each of these variables, as in a mounted Secret.
+    /// A file for each environment variable, as in a mounted Secret.
     Directory(PathBuf),
     /// The service account of a pod.
     WorkloadIdentity,

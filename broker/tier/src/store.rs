@@ -47,9 +47,9 @@ pub struct Store {
     puts_fall_back: AtomicBool,
     deletes_fall_back: AtomicBool,
     uploads: UploadWindow,
-    /// One at a time, since each may take 20 connections.
+    /// Allows one deletion at a time, since each may take 20 connections.
     deletions: Semaphore,
-    /// Those of a client that could be built.
+    /// The credentials of the current client; `None` if no client could be built.
     variables: Mutex<Option<Variables>>,
     metrics: StoreMetrics,
 }
@@ -154,7 +154,7 @@ impl Store {
         Ok(())
     }
 
-    /// The bytes do not pass through this broker.
+    /// Copies an object of `bytes` within the store. Its bytes do not pass through this broker.
     pub async fn copy(&self, from: &str, to: &str, bytes: u64) -> Result<(), TierError> {
         let (client, path) = (self.client()?, Path::from(to));
         self.request("copy", from, &Progress::new(bytes), client.copy(&Path::from(from), &path)).await?;
@@ -163,7 +163,7 @@ impl Store {
             Ok(copy) if copy.size == bytes => Ok(()),
             Ok(copy) if copy.size > 0 => Err(TierError::Damaged(from.to_string(), FormatError::NoFooter)),
             Ok(_) | Err(TierError::Missing(_)) => {
-                Err(TierError::Unavailable(format!("it has not completed the copy of {from}")))
+                Err(TierError::Unavailable(format!("the server-side copy of {from} is incomplete")))
             }
             Err(e) => Err(e),
         }
@@ -228,7 +228,7 @@ impl Store {
         Ok(())
     }
 
-    /// The random names that clusters with this id have left.
+    /// The random names with which clusters of this id have claimed the store.
     pub async fn owners(&self, cluster: &str) -> Result<Vec<String>, TierError> {
         Ok(self.list(&owners_key(cluster)).await?.iter().map(|object| object.name().to_string()).collect())
     }
@@ -269,7 +269,7 @@ impl Store {
         self.request("delete", "", &progress, delete).await
     }
 
-    /// Deletes the objects below a prefix whose keys are chosen.
+    /// Deletes the objects below a prefix for whose keys `is_chosen` is true.
     pub async fn delete_where(
         &self,
         prefix: &str,
@@ -304,7 +304,7 @@ impl Listing<'_> {
         Ok(Some(page.into_iter().map(|it| Listed { key: it.location.to_string(), size: it.size }).collect()))
     }
 
-    /// In the order of the keys. For that, a directory is read whole.
+    /// The next page in the order of the keys. A directory is read whole, since it lists in any order.
     pub async fn next_ordered_page(&mut self) -> Result<Option<Vec<Listed>>, TierError> {
         match self.store.settings.location {
             Some(Location::Directory(_)) if self.objects.is_some() => self.rest().await.map(Some),

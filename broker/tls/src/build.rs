@@ -36,7 +36,7 @@ impl Loaded {
         let versions = [("TLSv1.3".to_owned(), &TLS13), ("TLSv1.2".to_owned(), &TLS12)];
         let versions: Vec<&'static SupportedProtocolVersion> = selected(settings, PROTOCOLS, &versions)?;
         let identity = identity(&material, &provider)?;
-        let no_suite = || format!("{CIPHER_SUITES} has none for {PROTOCOLS}");
+        let no_suite = || format!("no usable cipher suite: {CIPHER_SUITES} has none for {PROTOCOLS}");
         let (mut server, mut client) = (None, None);
         if role != Role::Client {
             let mut config = ServerConfig::builder_with_provider(provider.clone())
@@ -88,11 +88,11 @@ fn identity(material: &Material, provider: &CryptoProvider) -> Result<Option<Arc
     let pair =
         CertifiedKey::from_der(material.chain.clone(), key.clone_key(), provider).map_err(|e| match e {
             Error::InconsistentKeys(_) => {
-                anyhow!("the private key is not that of {}, which comes first", describe(own))
+                anyhow!("the private key is not that of {}, which is the first in the chain", describe(own))
             }
             Error::InvalidCertificate(e) => anyhow!("{} {}", describe(own), rejection(&e)),
             _ => anyhow!(
-                "the private key is none of RSA with 2048 to 8192 bits, ECDSA P-256, P-384, P-521 and Ed25519"
+                "unsupported private key; use RSA with 2048 to 8192 bits, ECDSA P-256, P-384 or P-521, or Ed25519"
             ),
         })?;
     Ok(Some(Arc::new(pair.into())))
@@ -128,7 +128,8 @@ fn provider(settings: &Settings) -> Result<CryptoProvider> {
     })
 }
 
-/// Those that a key lists, or all. Lists for Java often have older entries, too, which are left out.
+/// The entries of `all` that the setting `key` lists; all of them if it is empty. Lists for Java often have obsolete entries,
+/// which are ignored.
 fn selected<T: Copy>(settings: &Settings, key: &str, all: &[(String, T)]) -> Result<Vec<T>> {
     let (name, list) = settings.get(key).unwrap_or_default();
     let is_listed =

@@ -7,7 +7,7 @@ use x509_cert::der::{AnyRef, Decode};
 use crate::material::{Content, Password};
 
 pub const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
-/// The only one since Java 1.2.
+/// The only version since Java 1.2.
 const VERSION: usize = 2;
 const KEY_ENTRY: usize = 1;
 const TRUSTED_ENTRY: usize = 2;
@@ -15,7 +15,7 @@ const TRUSTED_ENTRY: usize = 2;
 const HASH_PREFIX: &[u8] = b"Mighty Aphrodite";
 const DAMAGED: &str = "the JKS store is damaged";
 
-/// As in Java, certificates can be read without a password, and that of the store is the default for keys.
+/// As in Java, certificates can be read without a password, and the store's password is the default for keys.
 pub fn add(content: &mut Content, bytes: &[u8], of_store: Password<'_>, of_key: Password<'_>) -> Result<()> {
     let (body, hash) = bytes.split_last_chunk::<SHA1_OUTPUT_LEN>().context(DAMAGED)?;
     if of_store.value.is_some_and(|password| sha1(password, &[HASH_PREFIX, body]).as_ref() != hash) {

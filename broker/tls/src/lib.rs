@@ -40,7 +40,7 @@ const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 pub enum Role {
     Server,
     Client,
-    /// Both, and the other end always needs a certificate.
+    /// Both server and client. The other end always needs a certificate.
     Peer,
 }
 
@@ -51,7 +51,7 @@ pub struct Tls {
     loaded: ArcSwap<Loaded>,
 }
 
-/// Without the settings, which may contain a private key.
+/// Omits the settings, which may contain a private key.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Tls({:?})", self.role)
@@ -98,12 +98,12 @@ impl Tls {
         Tls::new(self.settings.with(altered), self.role).map(drop)
     }
 
-    /// Subject, issuer and end of the own certificate.
+    /// Subject, issuer and expiry of this end's certificate.
     pub fn describe(&self) -> Option<String> {
         self.loaded.load().material.chain.first().map(|own| certificate::describe(own))
     }
 
-    /// When the own certificate expires.
+    /// When this end's certificate expires.
     pub fn expiry(&self) -> Option<SystemTime> {
         certificate::validity(self.loaded.load().material.chain.first()?).map(|valid| valid.end)
     }

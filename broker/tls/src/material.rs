@@ -21,7 +21,7 @@ pub struct Sources {
 
 #[derive(PartialEq)]
 struct Source {
-    /// Names it in messages.
+    /// Names the source in messages.
     origin: String,
     bytes: Vec<u8>,
 }
@@ -65,7 +65,7 @@ fn read_file(path: &str) -> Result<Vec<u8>> {
 
 /// What the files and settings contain.
 pub struct Material {
-    /// The own certificate, then those of its issuers.
+    /// This end's certificate, then those of its issuers.
     pub chain: Vec<CertificateDer<'static>>,
     pub key: Option<PrivateKeyDer<'static>>,
     pub trusted: Vec<CertificateDer<'static>>,
@@ -84,7 +84,7 @@ impl Material {
         own.certificates.dedup();
         ensure!(
             own.keys.len() <= 1,
-            "there are {} private keys; keep the one of the certificate",
+            "there are {} private keys; keep only the one that belongs to the certificate",
             own.keys.len()
         );
         if let Some((name, _)) = TRUST.iter().find_map(|key| settings.get(key)) {
@@ -114,7 +114,7 @@ impl<'a> Password<'a> {
         Password { name: found.map_or(key, |(name, _)| name), value: found.map(|(_, value)| value) }
     }
 
-    /// The error when it does not open `what`.
+    /// The error for when this password does not decrypt `what`.
     pub fn mismatch(self, what: &str) -> anyhow::Error {
         match self.value {
             Some(_) => anyhow::anyhow!("{} is wrong, or {what} is damaged", self.name),
@@ -155,14 +155,14 @@ impl Content {
         }
     }
 
-    /// An entry of a store that is trusted.
+    /// Adds a trusted certificate entry of a store.
     pub fn add_trusted(&mut self, certificate: &[u8]) {
         if self.purpose == Purpose::Trust {
             self.certificates.push(certificate.to_vec().into());
         }
     }
 
-    /// An entry of a store with a private key, as PKCS #8. As in Java, its own certificate is trusted, but not its issuers.
+    /// Adds an entry of a store with a private key, as PKCS #8. As in Java, its own certificate is trusted, but not its issuers.
     pub fn add_key_entry(&mut self, chain: &[&[u8]], key: impl FnOnce() -> Result<Vec<u8>>) -> Result<()> {
         let count = if self.purpose == Purpose::Trust { 1 } else { chain.len() };
         self.certificates.extend(chain.iter().take(count).map(|certificate| certificate.to_vec().into()));

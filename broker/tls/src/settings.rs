@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The keys for the own certificate.
+/// The keys for this end's certificate.
 pub const IDENTITY: [&str; 5] = [
     "ssl.keystore.location",
     "ssl.keystore.certificate.chain",
@@ -21,7 +21,7 @@ pub const PROTOCOLS: &str = "ssl.enabled.protocols";
 pub const CIPHER_SUITES: &str = "ssl.cipher.suites";
 pub const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
 
-/// All keys. A listener that sets one of a group inherits no other one of it, or it would trust more than it says.
+/// All keys. A listener that sets one key of a group inherits no other key of that group, or it would trust more than it says.
 pub const KEYS: [&[&str]; 11] = [
     &IDENTITY,
     &TRUST,
@@ -55,7 +55,7 @@ impl Settings {
         Settings(groups.collect())
     }
 
-    /// These settings, with each group of keys replaced of which `altered` has one.
+    /// These settings, with a whole group of keys replaced if `altered` has any key of it.
     pub(crate) fn with(&self, altered: &Settings) -> Settings {
         let groups = KEYS.iter().flat_map(|group| {
             let from = if group.iter().any(|key| altered.0.contains_key(key)) { altered } else { self };

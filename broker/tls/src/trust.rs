@@ -11,13 +11,13 @@ use crate::Role;
 use crate::certificate::{describe, is_authority, issuer_der};
 use crate::material::Material;
 
-/// The trusted certificates, in verifiers of rustls. Those take each certificate that they are given for an authority.
+/// The trusted certificates, in verifiers of rustls. These treat each certificate that they are given as an authority.
 #[derive(Debug)]
 pub struct Trust<V: ?Sized> {
     /// Knows all trusted certificates, so it must not judge a chain.
     pub all: Arc<V>,
     authorities: Option<Arc<V>>,
-    /// Those that are no authorities.
+    /// The trusted certificates that are not authorities. Each is trusted only for itself.
     pinned: Vec<CertificateDer<'static>>,
 }
 

@@ -28,7 +28,7 @@ fn note_rejected(certificate: &[u8]) {
 /// Runs `work`, which makes a handshake. If TLS has caused its error, also says in plain words what was wrong.
 ///
 /// # Errors
-/// That of `work`.
+/// The error of `work`, with the explanation if there is one.
 pub async fn explained<T, E: StdError + 'static>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, (E, Option<String>)> {
@@ -38,7 +38,9 @@ pub async fn explained<T, E: StdError + 'static>(
         let why = tls_cause(&e).map(|cause| match (cause, rejected) {
             (Error::InvalidCertificate(e), Some(certificate)) => format!("{certificate} {}", rejection(e)),
             (Error::NoCertificatesPresented, _) => "the client has sent no certificate".to_owned(),
-            (Error::AlertReceived(alert), _) => format!("the other side has refused it ({alert:?})"),
+            (Error::AlertReceived(alert), _) => {
+                format!("the other side has refused it with a TLS alert ({alert:?})")
+            }
             (Error::InvalidMessage(InvalidMessage::InvalidContentType), _) => {
                 "the other side does not use TLS".to_owned()
             }
@@ -61,7 +63,7 @@ pub fn rejection(e: &CertificateError) -> String {
     let text = e.to_string();
     match e {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired, or that of an issuer has".to_owned()
+            "has expired, or one of its issuers has".to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet".to_owned()
@@ -71,7 +73,7 @@ pub fn rejection(e: &CertificateError) -> String {
         }
         // Both are what `openssl` makes without further options.
         _ if text.contains("CaUsedAsEndEntity") => {
-            "is that of an authority; issue one with basicConstraints=CA:FALSE".to_owned()
+            "is a CA certificate; issue one with basicConstraints=CA:FALSE".to_owned()
         }
         _ if text.contains("UnsupportedCertVersion") => {
             "is X.509 version 1; issue it with an extension, such as subjectAltName".to_owned()

@@ -11,8 +11,8 @@ use crate::wal::Pacer;
 use crate::wal::files::sync_dir;
 use crate::wal::filesystem::overwrite_in_place;
 
-/// Creates a directory with its parents, unless it exists, and makes their names durable. Without that, a power failure may take
-/// the directory away with all that was flushed in it.
+/// Creates a directory with its parents, unless it exists, and makes their names durable. Without that, a power failure may
+/// lose the directory, with all files that were flushed in it.
 pub fn create_dir(dir: &Path) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
     let device = std::fs::metadata(dir)?.dev();

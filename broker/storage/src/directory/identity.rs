@@ -15,7 +15,7 @@ use super::durable;
 const FILE: &str = "chronik.identity.json";
 const LOCK: &str = "chronik.lock";
 const FORMAT: u32 = 1;
-/// The member with the checksum of all others. Earlier versions neither write nor read it.
+/// The JSON member with the checksum of all other members. Earlier versions neither write nor read it.
 const CHECKSUM: &str = "crc32c";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub struct DirIdentity {
     /// Whether the cluster's metadata was created on this disk, which must happen only once.
     #[serde(default)]
     pub bootstrapped: bool,
-    /// Which disk of the metadata quorum this is: given by the cluster that it has joined, 0 if it founded the cluster.
+    /// Tells this broker's successive disks apart in the metadata quorum. Assigned when the disk joins; 0 if it founded the cluster.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
 }
@@ -76,7 +76,7 @@ pub enum IdentityError {
     )]
     WalMissing { path: PathBuf, wal: DiskUuid },
     #[error(
-        "{}: this directory holds the data of Apache Kafka, which Chronik cannot read. Name an empty directory, and copy the topics with MirrorMaker 2",
+        "{}: this directory holds the data of Apache Kafka, which Chronik cannot read. Set chronik.data.dir to an empty directory, and copy the topics with MirrorMaker 2",
         .0.display()
     )]
     KafkaDirectory(PathBuf),

@@ -61,7 +61,7 @@ impl<'a> LocalReplica<'a> {
 pub struct LedPartition<'a> {
     replica: LocalReplica<'a>,
     pub in_sync_replicas: usize,
-    /// How many of them `acks=all` needs.
+    /// How many in-sync replicas `acks=all` needs.
     pub min_in_sync: usize,
 }
 

@@ -160,7 +160,7 @@ impl PartitionHandle for Partition {
     fn is_whole(&self) -> bool {
         let state = self.state();
         let log = &state.log;
-        // Otherwise this follower does not know yet where the records are that it has deleted.
+        // Until its metadata has caught up, a follower does not know that the records it has deleted are in the tier.
         let knows_start = log.log_start() <= log.tier().map_or(0, |tier| tier.end());
         let is_current = !log.awaits_tier() && (knows_start || !self.settings().topic.tier.uploads);
         state.closed().is_none() && !log.is_incomplete() && !log.is_truncating() && is_current

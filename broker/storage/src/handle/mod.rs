@@ -53,7 +53,7 @@ pub struct Produced {
     pub result: Result<Accepted, Refused>,
     /// How long the batch has waited for room, if at all.
     pub waited: Option<Duration>,
-    /// Those of the partition's WAL profile.
+    /// The metrics of the partition's WAL profile.
     pub metrics: Arc<ProfileMetrics>,
 }
 
@@ -62,14 +62,14 @@ pub struct Produced {
 pub struct Offsets {
     /// The first offset, which may be in the tier.
     pub log_start: Offset,
-    /// The first one that this broker has itself.
+    /// The first offset on this broker's disk.
     pub local_start: Offset,
     /// Where the next upload begins, if the partition uses the tier.
     pub tier_end: Option<Offset>,
     pub last_stable: Offset,
     /// As consumers see it: with `ack: quorum`, not all in-sync replicas have flushed that far.
     pub high_watermark: Offset,
-    /// The end of what `acks=all` was answered for.
+    /// The end of the records that were acknowledged for `acks=all`.
     pub acknowledged: Offset,
     pub log_end: Offset,
     pub leader_epoch: LeaderEpoch,
@@ -89,8 +89,8 @@ pub trait PartitionHandle: Send + Sync {
     ) -> BoxFuture<'a, Produced>;
 
     /// Appends one of the broker's own batches, such as a transaction's marker, in the order of the calls. It never waits for
-    /// room, and may use the reserved disk space. The result resolves when the batch is committed, or to an error if that will
-    /// not be known here.
+    /// room, and may use the reserved disk space. The result resolves when the batch is committed, or to an error if this
+    /// broker cannot confirm that.
     ///
     /// # Errors
     /// If the partition accepts no records at the moment, or the batch is of an old epoch of its producer or coordinator.
@@ -101,7 +101,7 @@ pub trait PartitionHandle: Send + Sync {
     /// handle a rejection when they append it.
     ///
     /// # Errors
-    /// Those of the append.
+    /// As [`PartitionHandle::append_own`].
     fn check_own_append(&self, batch: &[u8], verified: Verified) -> Result<(), Refused>;
 
     /// The verification that a producer's records need before they are appended: its coordinator must confirm, after this
@@ -117,7 +117,7 @@ pub trait PartitionHandle: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
-    /// Whether the log lacks records that are in the tier. Nobody may read it until that is over, even at its leader.
+    /// Whether the log lacks records that are in the tier. Until it has them, nobody may read it, even at its leader.
     fn awaits_tier(&self) -> bool {
         false
     }
@@ -132,7 +132,7 @@ pub trait PartitionHandle: Send + Sync {
     /// The result resolves when the records below `end`, which were acknowledged, are committed. `None` if they already are.
     fn until_committed(&self, end: Offset) -> Option<Confirmation>;
 
-    /// Has this replica leave the ISR, drop its log, and copy the leader's.
+    /// Makes this replica leave the ISR, discard its log, and fetch it again from the leader.
     ///
     /// # Errors
     /// See [`ResyncRefused`]; nothing has changed then.
@@ -143,7 +143,7 @@ pub trait PartitionHandle: Send + Sync {
 
     fn offsets(&self) -> Offsets;
 
-    /// The start of the log that no failover takes back.
+    /// The committed log start offset, which no failover can lower.
     fn committed_start(&self) -> Offset;
 
     /// The size of the log, in segments and in the write-ahead log.
@@ -153,7 +153,7 @@ pub trait PartitionHandle: Send + Sync {
     /// nobody may read it at a follower.
     fn is_whole(&self) -> bool;
 
-    /// The broker from which a consumer should read `offset` instead, if this one leads, but is not near to it (KIP-392).
+    /// The broker from which a consumer should read `offset` instead, if this broker leads but is not near the consumer (KIP-392).
     fn preferred_read_replica(&self, offset: Offset, is_near: &dyn Fn(BrokerId) -> bool) -> Option<BrokerId>;
 
     /// Reads complete batches, starting with the one that contains `from`, and ending before `to`. Returns at
@@ -166,7 +166,7 @@ pub trait PartitionHandle: Send + Sync {
         min_one: bool,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>>;
 
-    /// The same for `isolation.level=read_committed`: `to` must not be above the last stable offset, and the
+    /// Like [`PartitionHandle::read`], for `isolation.level=read_committed`: `to` must not be above the last stable offset, and the
     /// result lists the aborted transactions.
     fn read_committed(
         &self,

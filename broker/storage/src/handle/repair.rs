@@ -11,7 +11,7 @@ use crate::handle::PartitionHandle;
 use crate::partition::Partition;
 use crate::partition::repair::source::{RepairAnswer, RepairRequest, SourceError};
 
-/// The records in one answer. A larger batch comes alone.
+/// The maximum size of an answer, unless its only batch is larger.
 const ANSWER_BYTES: usize = 1 << 20;
 
 /// Answers a damaged replica.
@@ -44,7 +44,7 @@ pub async fn read_for_repair(
         false => partition.read(start, end, ANSWER_BYTES, true),
     };
     let read = read.await?;
-    // Records that were deleted meanwhile must not be taken for compacted ones.
+    // Records that were deleted meanwhile must not be mistaken for compacted ones.
     let cleaned_to = (before, check()?);
     let (transactions, mut batches) = (Transactions::new(read.aborted), Vec::new());
     for piece in read.pieces {

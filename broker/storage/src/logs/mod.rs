@@ -35,10 +35,10 @@ use crate::wal::{Entry, LoggedRun, WalClient};
 /// The maximum number of idempotent producers tracked per partition.
 const PRODUCERS_MAX: usize = 100_000;
 
-/// See the module's documentation.
+/// Owns the partitions of this broker, and the threads that maintain them.
 pub struct LogManager {
     broker_id: BrokerId,
-    /// The epoch of the broker's last incarnation, until this one has registered. What was decided for that one does not count.
+    /// The epoch of the broker's last incarnation, until this one has registered. Until then, the metadata's leaderships are ignored.
     last_epoch: Option<BrokerEpoch>,
     pub queues: Arc<ReplicaQueues>,
     pub disk: Arc<Disk>,
@@ -186,7 +186,7 @@ impl LogManager {
         let io = |source| OpenError::Io { path: dir.clone(), source };
         let mut producers = found.segment_producers;
         let closed = if let Some(why) = found.fenced {
-            // Copy the records around the gap into segments, so that the log's files can be reused.
+            // Write the records around the gap to segments, so that the log's files can be reused.
             for run in &found.salvaged {
                 let read = self.disk.wal.read(run.span.position, run.span.len as usize).map_err(io)?;
                 if let Some(bytes) = read {
@@ -294,7 +294,7 @@ impl LogManager {
                 self.update_leadership(partition, topic);
             }
         };
-        // Not before they can be found: other tasks are told of a new role.
+        // Only now that the partitions are in the map: a new role wakes tasks that look them up.
         created.iter().for_each(update);
         match changes.brokers_changed.contains(&self.broker_id) {
             true => partitions.values().for_each(update),
@@ -303,7 +303,7 @@ impl LogManager {
         for topic in &changes.topic_configs_changed {
             for partition in partition_ids(topic).filter_map(|id| partitions.get(&id)) {
                 partition.set_settings(self.settings(topic));
-                // `min.insync.replicas` may be another.
+                // `min.insync.replicas` may have changed.
                 update(partition);
             }
         }
@@ -334,8 +334,7 @@ impl LogManager {
         });
     }
 
-    /// The partition, if this broker has a replica of it, or the empty log of one that has moved away.
-    /// To be called once, on a broker with a peer listener.
+    /// Lets repairs fetch from other replicas. To be called once, on a broker with a peer listener.
     pub fn set_repair_sources(&self, replicas: Box<dyn Replicas>) {
         let _ = self.disk.repairs.replicas.set(replicas);
     }
@@ -344,12 +343,12 @@ impl LogManager {
     pub fn repair(&self) -> impl Future<Output = ()> + use<> {
         crate::upkeep::repair::run(self.disk.clone(), self.partitions.clone())
     }
-
+    /// The partition, if this broker has a replica of it, or the empty log of a replica that has moved away.
     pub fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
         self.partitions.load().get(&id).cloned()
     }
 
-    /// All such partitions.
+    /// All partitions that [`LogManager::get`] finds.
     pub fn all(&self) -> Vec<Arc<Partition>> {
         self.partitions.load().values().cloned().collect()
     }
@@ -369,7 +368,7 @@ impl LogManager {
         }
     }
 
-    /// Forgets the least recent producers if the partitions know too many. Returns how many each may keep then.
+    /// Forgets the least recent producers if the partitions know too many. Returns the limit per partition, if any were forgotten.
     pub fn limit_producers(&self, budget: ProducerBudget) -> Option<usize> {
         let all = self.all();
         let limit = budget.limit(all.iter().map(|it| it.state().log.producers().len()).collect())?;
@@ -377,8 +376,8 @@ impl LogManager {
         (removed > 0).then_some(limit)
     }
 
-    /// The partitions whose replica here must not be in sync, because committed records may be missing in it. Those without
-    /// other replicas are not among them.
+    /// The partitions whose replica here must not be in sync, because committed records may be missing in it. Partitions
+    /// without other replicas are not included.
     pub fn damaged(&self) -> BTreeMap<TopicId, Vec<i32>> {
         let mut damaged: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
         for partition in self.partitions.load().values() {

@@ -53,7 +53,7 @@ pub fn open(data_dir: &Path, options: WalOptions, producers: ProducerBudget) -> 
     Ok(Opened { wal, partitions })
 }
 
-/// How far the logs of a stopped broker go. Writes nothing.
+/// The log ends of a stopped broker's partitions. Writes nothing.
 pub fn inspect(
     data_dir: &Path,
     wal_dir: &Path,

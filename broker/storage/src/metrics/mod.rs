@@ -55,7 +55,7 @@ impl StorageMetrics {
         }
     }
 
-    /// The same, unless the profile has never been used.
+    /// The metrics of one WAL profile, unless it has never been used.
     pub fn existing_profile(&self, name: &str) -> Option<Arc<ProfileMetrics>> {
         self.profiles.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }

@@ -45,7 +45,7 @@ impl TrafficByTopic {
     pub fn of(&self, topic: TopicId) -> Arc<Traffic> {
         let mut topics = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         topics.get(&topic).and_then(Weak::upgrade).unwrap_or_else(|| {
-            // Before the table grows, it loses the topics that are gone.
+            // Before the table grows, remove the topics that have no partition here any more.
             if topics.len() == topics.capacity() {
                 topics.retain(|_, traffic| traffic.strong_count() > 0);
             }

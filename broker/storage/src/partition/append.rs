@@ -29,7 +29,7 @@ enum RequiredSpace {
 
 impl Partition {
     /// Assigns offsets to a validated batch and submits it to the write-ahead log. The caller must have reserved room for it
-    /// in the queues. With `until`, the result says when the batch is that far.
+    /// in the queues. With `until`, the result confirms when the batch has reached that stage.
     pub fn append(
         self: &Arc<Self>,
         batch: &BatchSummary,
@@ -71,14 +71,14 @@ impl Partition {
         }
     }
 
-    /// Must be called without the lock, since it may ask the file system.
+    /// Refuses producers if this disk, or that of a required follower, is full. May ask the file system, so no lock may be held.
     pub(super) fn check_space_for(&self, bytes: u64) -> Result<(), Refused> {
         if !self.disk.space.admits(bytes) {
             return Err(Refused::Storage(free_space::REFUSED.to_string()));
         }
         if self.has_full_replica.load(Ordering::Relaxed) {
             return Err(Refused::Storage(format!(
-                "on a replica that min.insync.replicas needs, {}",
+                "a follower that min.insync.replicas requires is out of disk space: {}",
                 free_space::REFUSED
             )));
         }
@@ -98,7 +98,7 @@ impl Partition {
             self.check_space_for(body.len() as u64)?;
         }
         let mut body = stamped(batch, body)?;
-        // Followers get it before the write-ahead log has made its copy.
+        // With early acknowledgements, followers get the batch before the write-ahead log has made its copy.
         let ahead = self.acknowledges_early.load(Ordering::Relaxed).then(|| BytesMut::from(&body[..]));
         let mut state = self.state();
         check_writable(&state)?;

@@ -65,7 +65,7 @@ impl Partition {
     /// Waits for room in the queues of the profile and of the broker, and reserves it.
     pub(crate) async fn reserve(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
         while let Some(pause) = self.pause() {
-            // It ends early if this broker does not lead any more.
+            // The pause ends early if this broker loses the leadership.
             tokio::time::sleep(pause.min(PAUSE_STEP)).await;
         }
         profile.queue.admit(records, bytes).await;
@@ -75,8 +75,8 @@ impl Partition {
         reservation
     }
 
-    /// Reserves room for batches that the broker itself writes, even if the queues are full: it cannot wait, since others
-    /// wait for it. The number of these batches is bounded by the requests that cause them.
+    /// Reserves room for batches that the broker itself writes, even if the queues are full: other brokers and
+    /// clients wait for these batches. The number of these batches is bounded by the requests that cause them.
     pub(crate) fn force_reserve(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
         profile.queue.force(records, bytes);
         self.disk.queue.force(records, bytes);
@@ -85,7 +85,7 @@ impl Partition {
         reservation
     }
 
-    /// Room that has been reserved in the profile's queue only.
+    /// A reservation that so far holds room in the profile's queue only.
     fn reservation(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
         Reservation {
             disk: self.disk.clone(),

@@ -1,4 +1,4 @@
-//! The partitions that have changed since a task has last looked.
+//! The partitions that have changed since a task last took them.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -50,12 +50,12 @@ impl ChangedPartitions {
         self.partitions().is_empty()
     }
 
-    /// Has all tasks check again what they wait for.
+    /// Wakes all waiting tasks, so that they check their conditions again.
     pub fn wake(&self) {
         self.added.notify_waiters();
     }
 
-    /// Waits until the changed partitions are as wanted.
+    /// Waits until `wanted` is true for the set of changed partitions.
     pub async fn until(&self, wanted: impl Fn(&HashSet<TopicIdPartition>) -> bool) {
         loop {
             // Created before the check, so that nothing is missed.

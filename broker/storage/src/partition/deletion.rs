@@ -21,7 +21,7 @@ impl Partition {
         if (state.log.deletable_end(self.settings().topic.tier.is_enabled)..state.log.high_watermark())
             .contains(&offset.saturating_sub(1))
         {
-            // The tier was turned on after the client's request began. It asks again.
+            // The tier was turned on after the client's request began. The client retries.
             return Err(DeleteRefused::NotServed);
         }
         self.begin_deletion(&mut state, offset)?;

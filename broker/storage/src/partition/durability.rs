@@ -40,7 +40,7 @@ impl WalClient for Partition {
             Ok(Effect::LogStart) => {
                 self.listeners.wake();
                 if has_other_replicas {
-                    // Followers delete the same, and a leader must know which of them has what.
+                    // Followers delete the same, and the leader must learn their log start offsets.
                     self.notify_subscribers();
                 }
                 // Files whose records are all deleted are removed after the next checkpoint. Their space may be needed soon.

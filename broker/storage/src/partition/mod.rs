@@ -54,11 +54,11 @@ pub(super) struct OnDisk {
     pub producers: ProducerStateMap,
     /// Everything below this offset has been compacted.
     pub cleaned_to: Offset,
-    /// Since when records cannot be copied into the segments, for another reason than a full disk.
+    /// Since when writes to the segments have been failing, for another reason than a full disk.
     pub failing_since: Option<Instant>,
 }
 
-/// See the module's documentation.
+/// This broker's replica of one partition.
 pub struct Partition {
     me: Weak<Partition>,
     pub id: TopicIdPartition,
@@ -69,7 +69,7 @@ pub struct Partition {
     state: Mutex<State>,
     /// `None` if there is only one replica.
     pub(super) assignment: Mutex<Option<Assignment>>,
-    /// Until then, producers wait for a replica that does not keep up.
+    /// Until this time of the steady clock, producers wait for a follower that does not keep up.
     pub(super) paused_until_ms: AtomicI64,
     /// Producers are refused, because the disk of a replica that must stay in sync is full.
     pub(super) has_full_replica: AtomicBool,
@@ -81,7 +81,7 @@ pub struct Partition {
     pub(super) compaction_holds: AtomicU32,
     on_disk: Mutex<OnDisk>,
     pub(super) listeners: Listeners,
-    /// Whether the segment writer's list contains this partition, because it has data that is only in the WAL.
+    /// Whether this partition is queued for the segment writer, because it has data that is only in the WAL.
     is_queued_for_writer: AtomicBool,
 }
 
@@ -230,7 +230,7 @@ impl Partition {
         runs
     }
 
-    /// The state of the producers at the end of the segments, or after it if an earlier attempt to copy got further. It
+    /// The state of the producers at the end of the segments, or after it if an earlier attempt to write them got further. It
     /// includes records that were deleted before they reached a segment.
     pub(super) fn segment_producers(&self) -> ProducerStateMap {
         self.segment_producers_and_end().0
@@ -266,14 +266,13 @@ impl Partition {
         self.state().uncopied_bytes()
     }
 
-    /// Marks the partition as removed from the segment writer's list. Returns true if it must be added again, since it has
-    /// new data to copy.
+    /// Marks the partition as taken from the segment writer's queue. Returns true if it has new data, and must be queued again.
     pub(super) fn dequeue_from_writer(&self) -> bool {
         self.is_queued_for_writer.store(false, Ordering::SeqCst);
         self.oldest_needed().is_some() && !self.is_queued_for_writer.swap(true, Ordering::SeqCst)
     }
 
-    /// Adds the partition to the segment writer's list, if it is not there yet.
+    /// Queues the partition for the segment writer, unless it is queued already.
     pub(super) fn queue_for_writer(self: &Arc<Self>) {
         if !self.is_queued_for_writer.swap(true, Ordering::SeqCst) {
             self.disk.queue_for_writer(self.clone());

@@ -36,7 +36,7 @@ impl Refused {
 pub enum DeleteRefused {
     #[error("the offset is beyond the high watermark")]
     OutOfRange,
-    #[error("the partition is not served here")]
+    #[error("the partition is not served by this broker")]
     NotServed,
     #[error("{0}")]
     Storage(String),
@@ -45,7 +45,7 @@ pub enum DeleteRefused {
 /// When an append may be acknowledged.
 pub enum Acknowledge {
     Now,
-    /// When this resolves.
+    /// When the confirmation resolves.
     When(Confirmation),
 }
 

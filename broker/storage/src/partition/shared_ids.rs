@@ -19,7 +19,7 @@ use super::read::with_records;
 use super::waiting::Confirmation;
 use super::{Accepted, Partition, ReadError, Refused};
 
-/// For the original, which may be in the tier. The producer's connection waits meanwhile.
+/// The time limit for reading the original batch, which may be in the tier. The producer's connection waits meanwhile.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 
 /// For each record, a hash of its place in the batch, its key, value and headers. Some clients give a retry new timestamps. Blocks.
@@ -81,7 +81,7 @@ impl Partition {
             Ok(Some(true)) => Ok(duplicate),
             Ok(Some(false)) => Err(AppendError::from(ProducerError::SharedId { id }).into()),
             Ok(None) => Err(AppendError::from(ProducerError::UnverifiedRetry { id }).into()),
-            Err(e) => Err(Refused::Storage(format!("the batch cannot be compared with its original: {e}"))),
+            Err(e) => Err(Refused::Storage(format!("cannot compare a retried batch with its original: {e}"))),
         }
     }
 
@@ -97,7 +97,7 @@ impl Partition {
         }))
     }
 
-    /// Whether `body` has the records of the original. `None` if some of those are gone, and the others do not differ.
+    /// Whether `body` has the records of the original batch. `None` if some of them are gone, and the remaining ones match.
     async fn has_same_records(
         self: &Arc<Self>,
         header: BatchHeader,

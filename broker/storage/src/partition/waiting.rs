@@ -1,5 +1,5 @@
-//! How a request waits for its records. The partition ends the wait: the records are durable or committed, whichever the
-//! request asked for, or it says why that will not be known here.
+//! How a request waits for its records. The partition ends the wait when the records are durable or committed, whichever the
+//! request asked for, or with the reason why this broker cannot confirm that.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -41,7 +41,7 @@ pub struct Confirmation {
 }
 
 impl Confirmation {
-    /// `for_others` if it takes other brokers, which may never answer.
+    /// `for_others` is true if the wait depends on other brokers, which may never answer.
     pub fn begin(for_others: bool) -> (Waiter, Confirmation) {
         let (waiter, ended) = oneshot::channel();
         (waiter, Confirmation { ended, for_others })

@@ -33,7 +33,7 @@ pub(super) struct Health {
     found_ms: Option<i64>,
     /// The damaged parts, in the order of the file.
     damaged: Vec<Damaged>,
-    /// It is being appended to, and has to be closed after that, for a repair.
+    /// The segment has unsynced batches, and is closed after their sync, so that it can be repaired.
     pub closes: bool,
 }
 

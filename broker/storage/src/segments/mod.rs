@@ -33,7 +33,7 @@ use self::health::Health;
 use self::index::{Entry, Indexed};
 use crate::wal::files::sync_dir;
 
-/// The directories below the data directory with one for each topic: the usual one, and the fallback.
+/// The directories below the data directory that have a subdirectory for each topic: the usual one, and the fallback.
 pub const ROOTS: [&str; 2] = ["topics", "fallback"];
 
 /// Removes a file, if it exists.
@@ -127,9 +127,10 @@ pub struct Segments {
     /// Whether new files are created in `fallback_dir`. After a restart, `dir` is tried again.
     uses_fallback: bool,
     segments: BTreeMap<Offset, Segment>,
-    /// The file being written, and whether its directory entry is synced.
+    /// The file being written, and its base offset.
     active: Option<(Offset, File)>,
     unsynced: Option<Unsynced>,
+    /// Whether the directory entry of the active file still has to be synced.
     dir_dirty: bool,
     /// The newest file is closed, too.
     sealed: bool,
@@ -188,7 +189,7 @@ impl Segments {
         [self.dir.clone(), self.fallback_dir.clone()]
     }
 
-    /// Creates further files in the fallback directory. Returns that, unless it is in use already.
+    /// Creates further files in the fallback directory. Returns that directory, unless it is in use already.
     pub fn use_fallback(&mut self) -> Option<&Path> {
         self.seal();
         (!std::mem::replace(&mut self.uses_fallback, true)).then_some(&self.fallback_dir)
@@ -275,7 +276,7 @@ impl Segments {
     }
 
     /// Closes the newest file if it was started more than `age_ms` ago by the broker's clock, even if nothing is appended.
-    /// Also if it was started in the future: then the clock was set back, and would keep the file open until it is there.
+    /// Also if it was started in the future: then the clock was set back, and the file would stay open until it has caught up.
     pub fn close_old(&mut self, age_ms: i64, now_ms: i64) {
         let Some(newest) = self.segments.values().next_back().filter(|_| self.unsynced.is_none()) else {
             return;

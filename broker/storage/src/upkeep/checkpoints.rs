@@ -12,7 +12,8 @@ use crate::directory::durable;
 use crate::partition::disk::Disk;
 
 pub const CHECKPOINT_FILE: &str = "checkpoint";
-/// A checkpoint has no base while the write-ahead log is this many times as large: 256 KiB by default.
+/// A checkpoint is written whole, without a base, while the write-ahead log is at least this many times as large: by default, up
+/// to 256 KiB.
 const WAL_BYTES_PER_WHOLE_BYTE: u64 = 4096;
 
 #[derive(Debug, Error)]
@@ -43,7 +44,7 @@ pub(crate) struct CheckpointWriter {
     whole_bytes: usize,
     /// The total size of the checkpoints that were written with the current base.
     change_bytes: usize,
-    /// Whether no other base is left, also of earlier runs.
+    /// Whether all bases but the current one are removed, including those of earlier runs.
     are_old_bases_removed: bool,
 }
 
@@ -53,7 +54,7 @@ impl CheckpointWriter {
         let bytes = self.encode(disk, checkpoint, pressure);
         durable::replace_on_full_disk(&disk.data_dir, CHECKPOINT_FILE, &bytes, disk.wal.pacer(), pressure)?;
         self.change_bytes += bytes.len();
-        // Without space for the next checkpoint, nothing could be deleted from a full disk. After a start, that is a whole one.
+        // Without space for the next checkpoint, nothing could be deleted from a full disk. The first one after a start is whole.
         if let Err(e) =
             durable::reserve_space(&disk.data_dir, CHECKPOINT_FILE, self.whole_bytes.max(bytes.len()))
         {
@@ -64,7 +65,7 @@ impl CheckpointWriter {
         Ok(bytes.len())
     }
 
-    /// The contents of the checkpoint's own file. A new base is written first when the changes have cost as much as it does.
+    /// The contents of the checkpoint's own file. A new base is written first when the changes since the last base add up to its size.
     fn encode(&mut self, disk: &Disk, checkpoint: &Checkpoint, pressure: Pressure) -> Vec<u8> {
         let level = disk.live.load().feature_level;
         if let Some(base) = self.base.as_ref().filter(|_| self.change_bytes < self.whole_bytes) {

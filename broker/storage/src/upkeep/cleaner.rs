@@ -1,5 +1,5 @@
 //! The log cleaner: compacts closed segments (`cleanup.policy=compact`), one partition at a time, the dirtiest first. A broker
-//! has one for the topics of clients, and one for internal topics, whose coordinators take longer to load the more is left.
+//! has one for the topics of clients, and one for internal topics, whose coordinators load slowly if compaction is late.
 //!
 //! It writes new files next to the old ones, syncs them and their directory, and only then replaces the old segments by
 //! the new ones. The old files are kept until the next checkpoint, since the current one still refers to them. So after a
@@ -33,7 +33,7 @@ use crate::wal::files::sync_dir;
 
 /// How long to wait before another attempt to compact a partition after an error.
 const RETRY_AFTER_ERROR: Duration = Duration::from_secs(600);
-/// The same after a segment was deleted during compaction, or has to be repaired first.
+/// How long to wait after a segment was deleted during compaction, or has to be repaired first.
 const RETRY_AFTER_DELETION: Duration = Duration::from_secs(5);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -46,12 +46,12 @@ pub(crate) enum PassError {
     Io(#[from] io::Error),
 }
 
-/// See the module's documentation.
+/// The state of one cleaner thread.
 pub struct Cleaner {
     disk: Arc<Disk>,
     partitions: Arc<PartitionMap>,
     metrics: CleanerMetrics,
-    /// Whether it compacts the topic of this name.
+    /// Whether this cleaner is responsible for the topic of this name.
     handles_topic: fn(&str) -> bool,
     /// Partitions that could not be compacted, and when to try again.
     failed: HashMap<TopicIdPartition, Instant>,
@@ -79,7 +79,7 @@ impl Cleaner {
         std::thread::Builder::new().name("cleaner".to_string()).spawn(move || cleaner.run())
     }
 
-    /// For all topics.
+    /// A cleaner for all topics.
     pub(crate) fn new(disk: Arc<Disk>, partitions: Arc<PartitionMap>, metrics: CleanerMetrics) -> Cleaner {
         Cleaner {
             disk,

@@ -41,7 +41,7 @@ enum VerifyError {
     Io(#[from] io::Error),
 }
 
-/// See the module's documentation.
+/// The state of the scrub's thread.
 pub struct Scrub {
     disk: Arc<Disk>,
     partitions: Arc<PartitionMap>,
@@ -56,7 +56,7 @@ pub struct Scrub {
     /// Whether the warning that the scrub is too slow has been logged.
     warned_slow: bool,
     throttle: Throttle,
-    /// When it began to read after the last pause.
+    /// When the scrub resumed reading after its last pause.
     reading_since: Instant,
 }
 

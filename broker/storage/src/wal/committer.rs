@@ -82,7 +82,7 @@ fn first_free_slot(options: &WalOptions, shared: &Shared) -> io::Result<u32> {
             shared.pool().add_free(slot);
             Ok(slot)
         }
-        (None, None) => Err(io::Error::other("no slot is free for a new WAL file")),
+        (None, None) => Err(io::Error::other("cannot add a WAL file: all file numbers are in use")),
     }
 }
 
@@ -130,7 +130,7 @@ struct Committer {
     timer: Timer,
     /// Groups that are being written: sequence, result, buffer.
     in_flight: JoinSet<(u64, io::Result<()>, Bytes)>,
-    /// Their sequences, and when they were sent; the oldest first.
+    /// The sequences of the groups in flight, and when they were sent; the oldest first.
     sent_at: VecDeque<(u64, Instant)>,
     /// Whether a file is being created or extended.
     preparing: Cell<bool>,
@@ -343,7 +343,7 @@ impl Committer {
         let (dir, file_bytes) = (self.options.dir.clone(), self.options.file_bytes);
         let (shared, base) = (self.shared.clone(), self.commit.file().base);
         self.prepare_file(move || {
-            // It must be ready before the current file is full.
+            // The new file must be ready before the current one is full.
             let used = || shared.delivered.load(Ordering::Acquire).saturating_sub(base.0);
             let pressure = || match shared.awaits_file.load(Ordering::Relaxed) {
                 true => Pressure::FULL,
@@ -358,7 +358,7 @@ impl Committer {
     /// Whether a free file has this length. If not, it is extended on a separate thread.
     fn is_long_enough(&self, slot: u32, file_bytes: u64) -> bool {
         if self.preparing.get() {
-            return false; // It has its length before it is filled.
+            return false; // A file that is being extended has its length before it is filled.
         }
         let path = files::path_of(&self.options.dir, slot);
         if std::fs::metadata(&path).is_ok_and(|file| file.len() >= file_bytes) {

@@ -76,7 +76,7 @@ fn hint(e: &io::Error) -> &'static str {
         Some(libc::ENOSYS) => "the kernel is older than io_uring",
         Some(libc::EPERM) => "a seccomp profile or kernel.io_uring_disabled forbids it",
         Some(libc::ENOMEM) => "the limit on locked memory (memlock) is too small",
-        _ => "the kernel refused a ring",
+        _ => "the kernel refused to set up an io_uring",
     }
 }
 

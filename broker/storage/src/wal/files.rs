@@ -94,7 +94,7 @@ pub fn create_zeroed(
 pub fn extend(path: &Path, file_bytes: u64, pacer: &Pacer) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let len = file.metadata()?.len();
-    // The log waits for it.
+    // Full pressure, since the log waits for this file.
     let result = fill_with_zeros(&file, file_bytes, pacer, &|| Pressure::FULL);
     if result.is_err() {
         let _ = file.set_len(len);

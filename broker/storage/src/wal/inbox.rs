@@ -18,7 +18,7 @@ pub enum Control {
     Stop,
 }
 
-/// Which entries wake the sleeping thread. Not waking it for those that it could not write yet saves a system call for each.
+/// Which entries wake the sleeping thread. Not waking it for entries that it could not write yet saves a system call for each.
 #[derive(Clone, Copy)]
 pub enum WakeFor {
     Any,
@@ -52,7 +52,7 @@ struct Waiting {
     wake_for: Option<WakeFor>,
 }
 
-/// See the module's documentation.
+/// The entries and messages that wait for the WAL thread.
 #[derive(Default)]
 pub struct Inbox {
     waiting: Mutex<Waiting>,

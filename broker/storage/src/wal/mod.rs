@@ -192,7 +192,7 @@ impl Recovering {
         let dir = options.dir.clone();
         let file_bytes = options.file_bytes;
         let thread = committer::start(options, recovered.end, shared.clone(), inbox.clone(), observer)?;
-        // The limit may have been lowered. Only now does a newer header than theirs record where the log continues.
+        // The limit may have been lowered. Surplus files can go only now that a newer header records where the log continues.
         let surplus = shared.pool().remove_surplus();
         for path in surplus.into_iter().map(|slot| files::path_of(&dir, slot)) {
             if let Err(e) = std::fs::remove_file(&path) {
@@ -292,7 +292,7 @@ impl Wal {
         pool.free() == 0 && pool.locate(self.delivered()).is_none_or(|(_, at)| at >= self.file_bytes / 4 * 3)
     }
 
-    /// The size of all files that it may have.
+    /// The total size of the WAL's files, at their maximum number.
     pub fn capacity(&self) -> u64 {
         self.fill().1 as u64 * self.file_bytes
     }

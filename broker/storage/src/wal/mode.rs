@@ -91,7 +91,7 @@ impl ModeChooser {
             let mode = WriteMode { in_flight: speed.in_flight(), ..self.chosen.load().mode };
             if self.allowed.contains(&mode) && mode != self.chosen.load().mode {
                 let reason = if speed == Speed::Fast { "flushes are fast" } else { "flushes are slow" };
-                // Not a line for the log: beside other work on the disk, this may happen every second.
+                // Not logged: with other work on the disk, this may happen every second.
                 self.chosen.store(Arc::new(ChosenMode { mode, reason: reason.to_string() }));
                 self.tuner.restart(mode, candidates(mode, &self.allowed));
             }

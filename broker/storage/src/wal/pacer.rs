@@ -10,7 +10,7 @@ use chronik_core::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
 
 /// A log that has written nothing for this long needs no pauses.
 const IDLE_AFTER_US: u64 = 1_000_000;
-/// Commits of offsets and reports of followers wait for the log, too.
+/// The longest pause between groups. It is limited since offset commits and followers wait for the log, too.
 const GROUP_INTERVAL_MAX_US: u64 = 500_000;
 
 pub struct Pacer {
@@ -37,7 +37,7 @@ impl Pacer {
         self.origin.elapsed().as_micros() as u64
     }
 
-    /// The log has flushed a group in this time. Called by its thread only.
+    /// Records the duration of a group's flush. Only the WAL thread calls this.
     pub(super) fn flushed(&self, flush_us: u64) {
         self.flush_us
             .store(usual_flush_us(self.flush_us.load(Ordering::Relaxed), flush_us), Ordering::Relaxed);

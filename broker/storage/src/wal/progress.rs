@@ -1,4 +1,4 @@
-//! How long a thread that writes has been at its oldest unfinished work. Others can read it while the thread hangs.
+//! The age of a thread's oldest unfinished write. Other threads can read it while that thread hangs.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

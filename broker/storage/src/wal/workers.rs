@@ -28,7 +28,7 @@ impl Workers {
         self.parked.load(Ordering::SeqCst) == 0
     }
 
-    /// Resolves when one of them has been without work, if only for a moment. For a single caller.
+    /// Resolves when a worker has been idle, if only for a moment. Only one task may wait at a time.
     pub async fn until_idle(&self) {
         let _awaited = Awaited(self);
         let has_parked = self.has_parked.notified();

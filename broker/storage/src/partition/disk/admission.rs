@@ -62,7 +62,7 @@ pub struct Admission {
     usage: Usage,
     /// The oldest first.
     waiters: Mutex<VecDeque<Waiter>>,
-    /// A waiter sets this before it reads the usage, and whoever lowers the usage reads it afterwards. So one sees the other.
+    /// A waiter sets this before it reads the usage, and a thread that lowers the usage reads it afterwards. So no wake-up is lost.
     has_waiters: AtomicBool,
 }
 

@@ -2,7 +2,7 @@
 //! (`chronik.disk.reserve.bytes`).
 //!
 //! Records need space twice: in the write-ahead log, which may have to grow for them, and later in a segment. So records that
-//! still have to be copied into segments count as if they were there already.
+//! still have to be written to segments count as if they were there already.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -14,26 +14,26 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// If the estimate says that the disk is full, it is checked at once, but not more often than this.
 const CHECK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
-/// What replicas leave of the reserve, or half of it if that is less.
+/// Followers that write from the reserve leave this much of it free, or half of it if that is less.
 const LAST_BYTES: u64 = 64 << 20;
 
 /// Uploaded segments are evicted to keep this part of the data disk free beyond the reserve, but at most so many times the reserve.
 const HEADROOM_PART: u64 = 10;
 const HEADROOM_RESERVES_MAX: u64 = 16;
 
-/// The reason for clients and administrators.
+/// Why produce requests are rejected, for clients and administrators.
 pub const REFUSED: &str = "the disk's free space is below chronik.disk.reserve.bytes";
 /// The reason why coordinators cannot write either.
 pub const EXHAUSTED: &str =
-    "the disk has no free space, and the rest of the write-ahead log is kept for deletions";
+    "the disk has no free space, and the rest of the write-ahead log is reserved for deletions";
 
 pub struct FreeSpace {
     data_dir: PathBuf,
     wal_dir: PathBuf,
     reserve_bytes: u64,
-    /// What producers may write until the next check. Negative if the reserve is already in use.
+    /// The bytes that producers may write until the next check. Negative if the reserve is already in use.
     available_bytes: AtomicI64,
-    /// The most room that was asked for in vain since the disk had enough.
+    /// The largest request for space that was refused since the disk last had enough.
     refused_bytes: AtomicI64,
     /// Durable records that are in the write-ahead log, but not in a segment yet.
     uncopied_bytes: AtomicU64,
@@ -122,7 +122,7 @@ impl FreeSpace {
         self.lacks_space_for_segments.load(Ordering::Relaxed)
     }
 
-    /// Replaces a part of the records that are not in a segment yet.
+    /// Notes that a partition's bytes that are not in a segment yet have changed from `before` to `after`.
     pub fn update_wal_only_bytes(&self, before: u64, after: u64) {
         self.uncopied_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }

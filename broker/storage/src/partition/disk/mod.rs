@@ -33,7 +33,7 @@ use crate::partition::Partition;
 use crate::threads::throttle::StopSignal;
 use crate::wal::Wal;
 
-/// See the module's documentation.
+/// The storage resources that all partitions of a broker share.
 pub struct Disk {
     pub wal: Wal,
     pub profiles: Arc<ProfileTable>,

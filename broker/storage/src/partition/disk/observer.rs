@@ -14,7 +14,7 @@ use crate::wal::{GroupStats, WalObserver};
 /// At a high rate, records would leave the cache before the segment writer wakes up by itself.
 const WAKE_WRITER_BYTES: u64 = 16 << 20;
 
-/// Observes the write-ahead log for records: releases room in the queues, and updates metrics.
+/// Observes the data WAL: releases room in the queues, and updates metrics.
 pub struct DataObserver {
     pub profiles: Arc<ProfileTable>,
     pub queue: Arc<Admission>,

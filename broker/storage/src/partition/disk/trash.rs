@@ -1,7 +1,7 @@
 //! Frees the space of obsolete segments in pieces. A file system that frees a gigabyte at once can delay the write-ahead log's
 //! flushes by 100 ms, above all if it is mounted with `discard`.
 //!
-//! A large file is first moved to the directory `trash`, so that its name is free at once. What a crash or a stop leaves there is
+//! A large file is first moved to the directory `trash`, so that its name is free at once. Files that a crash or a stop leaves there are
 //! removed after the next start.
 
 use std::fs::{self, File};
@@ -54,7 +54,7 @@ impl Trash {
     }
 }
 
-/// Removes what the last run has left. To be called before the write-ahead log is opened, which may need the space.
+/// Removes the files that the last run has left in the trash. To be called before the write-ahead log is opened, which may need the space.
 pub fn clear(data_dir: &Path) {
     let dir = data_dir.join(DIR);
     if let Err(e) = unless_missing(fs::remove_dir_all(&dir)) {
@@ -106,7 +106,7 @@ impl Disk {
         result
     }
 
-    /// Whatever is left of the file is freed when it is closed.
+    /// Unlinks a file, and shrinks it in pieces. If that ends early, the rest is freed when the file is closed.
     fn free(&self, path: &Path, began: Instant) -> io::Result<()> {
         let is_regular = fs::symlink_metadata(path)?.is_file();
         let file = is_regular.then(|| File::options().write(true).open(path).ok()).flatten();

@@ -155,7 +155,7 @@ impl Partition {
         Err(ReadError::Storage("the records were moved repeatedly while they were read".to_string()))
     }
 
-    /// Runs a read of segments like [`threads::Readers::run`], and has the damage repaired that it finds.
+    /// Runs a read of segments like [`threads::Readers::run`], and requests a repair if it finds damage.
     async fn read_or_repair<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -286,7 +286,7 @@ impl Partition {
 
     /// Finds the first record with the latest timestamp below the offset `to`.
     pub(crate) async fn latest_record(self: Arc<Self>, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
-        // The newest records first: they may be copied into a segment meanwhile.
+        // The newest records first: they may be written to a segment meanwhile.
         let (log_start, mut parts) = {
             let state = self.state();
             let runs = state.log.tail().runs();
@@ -303,7 +303,7 @@ impl Partition {
             if bound <= latest {
                 break;
             }
-            // What is remembered may be the timestamp of a record that was deleted or compacted, or is not visible yet.
+            // The recorded maximum may be the timestamp of a record that was deleted or compacted, or is not visible yet.
             latest = match self.clone().search_time(bound, from, up_to).await? {
                 Some(_) => bound,
                 None => self.clone().latest_between(from, up_to, latest).await?,
@@ -458,8 +458,8 @@ pub fn with_records<T>(batch: &Bytes, read: impl FnOnce(RecordIter<'_>) -> T) ->
     Ok(read(RecordIter::new(&opened).map_err(io::Error::other)?))
 }
 
-/// The latest timestamp of the records from `from` on, if it is later than `latest`. Begins with the newest batch: mostly
-/// no other one has to be decompressed then.
+/// The latest timestamp of the records from `from` on, if it is later than `latest`. Begins with the newest batch, so that
+/// usually no other batch has to be decompressed.
 pub(super) fn latest_in(pieces: &[Bytes], from: Offset, mut latest: i64) -> io::Result<i64> {
     for piece in pieces.iter().rev() {
         let batches: Vec<_> = Batches::new(piece, Crc::Skip).flatten().collect();

@@ -40,14 +40,14 @@ pub enum ReadError {
     #[error("offset {offset} is outside of the log, {log_start} to {log_end}")]
     OutOfRange { offset: Offset, log_start: Offset, log_end: Offset },
     /// The partition is being deleted or moved to another leader.
-    #[error("this broker does not lead the partition now")]
+    #[error("this broker is no longer the leader of the partition")]
     NotLeader,
     #[error("the partition's data cannot be read: {0}")]
     Storage(String),
     /// These records are known to be damaged, which has already been logged.
     #[error("the partition's data is damaged: {0}")]
     Damaged(String),
-    /// These records are damaged, and will probably be there again in a moment.
+    /// These records are damaged, and their repair is expected to finish soon.
     #[error("a damaged segment is being repaired")]
     Repairing,
     /// The reason has already been logged.

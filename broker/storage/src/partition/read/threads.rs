@@ -41,7 +41,7 @@ impl Readers {
 }
 
 impl Drop for Readers {
-    /// It may be dropped by a task, which must not wait for threads.
+    /// Does not wait for the threads, since an async task may drop the pool.
     fn drop(&mut self) {
         if let Some(Ok(runtime)) = self.0.take() {
             runtime.shutdown_background();

@@ -12,10 +12,11 @@ use self::source::{Replicas, Source};
 use super::changed::ChangedPartitions;
 use crate::partition::Partition;
 
+/// The state of a partition whose repair has failed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RepairFailure {
     FailingSince(Instant),
-    /// It has been logged, and consumers get errors.
+    /// The failure has been logged, and consumers get errors.
     Reported,
 }
 

@@ -1,4 +1,4 @@
-//! What a damaged replica asks of another one or of the tier, and the answer.
+//! The sources of a repair, other replicas or the tier, and the messages that fetch records from them.
 
 use std::ops::Range;
 use std::{fmt, io};
@@ -13,10 +13,10 @@ use crate::partition::{Partition, ReadError};
 
 /// The replicas on other brokers.
 pub trait Replicas: Send + Sync {
-    /// Those that can be asked for a partition's records, the best first.
+    /// The replicas that can be asked for a partition's records, the best first.
     fn others(&self, partition: TopicIdPartition) -> Vec<OtherReplica>;
 
-    /// Asks one of them. Blocks.
+    /// Sends a request to the replica on `broker`. Blocks.
     ///
     /// # Errors
     /// The reason why there is no answer.
@@ -42,7 +42,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// The best first.
+    /// All sources for a partition, the best first.
     pub fn all(partition: &Partition) -> Vec<Source> {
         let others = partition
             .disk
@@ -84,7 +84,7 @@ impl fmt::Display for Source {
 pub struct RepairRequest {
     pub partition: TopicIdPartition,
     pub offsets: Range<Offset>,
-    /// The whole log is being copied. It must have no damage, and the range no undecided transactions.
+    /// The requester replaces its whole log. The source must have no damage, and the range no undecided transactions.
     pub is_whole_copy: bool,
 }
 
@@ -101,9 +101,9 @@ pub struct RepairAnswer {
 /// Why a replica does not send the records for a repair.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    #[error("its replica is damaged or incomplete")]
+    #[error("its replica is damaged or incomplete, too")]
     Damaged,
-    #[error("it can only send offsets from {} on and below {}", .0.start, .0.end)]
+    #[error("it can serve only offsets from {} up to, but not including, {}", .0.start, .0.end)]
     OutOfRange(Range<Offset>),
     #[error(transparent)]
     Read(#[from] ReadError),

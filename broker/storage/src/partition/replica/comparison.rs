@@ -31,13 +31,13 @@ impl Partition {
             .then(|| LogReport::of((assignment.queues.me, broker_epoch), &state.log))
     }
 
-    /// Deletes what the replicas with which this one was compared in `epoch` have deleted. They knew it to be committed.
+    /// Advances the log start offset to that of the replicas that were compared in `epoch`. They knew the deletion to be committed.
     pub fn catch_up_on_deletion(self: &Arc<Self>, epoch: LeaderEpoch, log_start: Offset) {
         let assignment = self.assignment();
         let mut state = self.state();
         if assignment.as_ref().is_some_and(|assignment| is_final(assignment, &state, epoch)) {
             state.set_commit_limit(log_start, answer);
-            // Without it, the replica is not elected.
+            // If the deletion fails, this replica is not elected.
             let _ = self.begin_deletion(&mut state, log_start);
         }
     }

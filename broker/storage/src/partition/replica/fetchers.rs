@@ -27,7 +27,7 @@ impl Default for Fetcher {
 impl Fetcher {
     /// The fetcher of a partition. Leader and follower must agree on it, so this is part of the protocol between brokers.
     pub fn of(partition: TopicIdPartition, count: u8) -> Fetcher {
-        // Not the remainder of the number: a leader often has every third partition.
+        // A hash instead of the partition number modulo `count`: a leader often has every third partition.
         let key = (partition.topic_id.0.as_u128() as u32).wrapping_add(partition.partition as u32);
         let index = (u64::from(key.wrapping_mul(0x9E37_79B9)) * u64::from(count)) >> 32;
         Fetcher { index: index as u8, count }

@@ -28,7 +28,7 @@ pub enum Appended {
     Records,
     /// There were no records to wait for, or this replica has caught up.
     NothingToWaitFor,
-    /// The answer does not continue this log. The follower has to ask again, when there is news.
+    /// The answer does not continue this log. The follower fetches again when the partition is queued.
     Mismatch,
 }
 
@@ -42,8 +42,8 @@ pub enum AppendRefused {
 }
 
 impl Partition {
-    /// What to ask the leader, if that is `leader`, and if this replica [is behind](Self::is_behind), or is not. `None` while
-    /// records are being removed or, if it is behind, written: the partition is queued for its fetcher afterwards.
+    /// The next fetch request, if this replica follows `leader`, and `behind` agrees with [`Self::is_behind`]. `None` during a
+    /// truncation, or while a replica that is behind flushes: the partition is queued for its fetcher afterwards.
     pub fn next_fetch(&self, leader: BrokerId, behind: bool) -> Option<Fetch> {
         let mut assignment = self.assignment();
         let Assignment { image, role: Role::Follower { follower, is_behind }, .. } = assignment.as_mut()?
@@ -84,7 +84,7 @@ impl Partition {
         Some((image.leader, image.isr.len() < *min_in_sync))
     }
 
-    /// The leader's answer has arrived.
+    /// Applies the leader's answer to a fetch request.
     ///
     /// # Errors
     /// The reason why this replica cannot continue at the moment.
@@ -101,7 +101,7 @@ impl Partition {
     }
 
     /// Whether a follower takes these records. If its disk is full, it tells the leader, which continues without it or refuses
-    /// producers. Until then, and where the partition depends on it, it takes them from the reserve. Markers, like
+    /// producers. Until then, and if `min.insync.replicas` depends on it, it uses the disk reserve. Markers, like
     /// the records of internal topics, need no free space: the write-ahead log is preallocated.
     fn has_space_for(&self, batches: &[u8]) -> bool {
         let bytes = batches.len() as u64;
@@ -177,7 +177,7 @@ impl Partition {
                 *matched_in = Some(image.leader_epoch);
                 let (writes, high_watermark) = self.replicate(&mut state, answer.found)?;
                 if *is_behind && !lacks_records && (!writes || state.log.log_end() >= high_watermark) {
-                    // From here on, it keeps up with those that are in sync, and may join them.
+                    // From here on, it fetches like an in-sync replica, and may join the ISR.
                     *is_behind = false;
                     *subscribers = vec![queues.fetcher(image.leader, false)];
                     subscribers.iter().for_each(|leader| leader.add(self.id));
@@ -206,7 +206,8 @@ impl Partition {
                 drop(assignment);
                 tracing::error!(
                     partition = self.name(),
-                    "this replica is fenced and keeps its records: {why}. `chronik cluster recopy` replaces them by the leader's"
+                    "this replica is fenced and keeps its records: {why}. To discard them and resynchronize it from the leader, run \
+                     `chronik cluster recopy`"
                 );
                 self.close(Closed::Fenced(why.to_string()));
                 Ok(Appended::Mismatch)
@@ -223,7 +224,7 @@ impl Partition {
             FetchResult::Records { .. } | FetchResult::Diverges { .. } => {
                 return tracing::info!(
                     partition,
-                    "the log ends at offset {log_end}, but the leader's at {end}: the rest was never committed, and is removed"
+                    "truncating the log from offset {log_end} to {end} to match the leader; the removed records were never committed"
                 );
             }
         };
@@ -231,11 +232,13 @@ impl Partition {
             RestartReason::Incomplete => {
                 tracing::warn!(
                     partition,
-                    "committed records may be missing in this replica: it is copied anew from broker {leader}"
+                    "resynchronizing this replica from broker {leader}, because it may lack committed records"
                 );
             }
             _ if log_end == 0 => tracing::debug!(partition, "this replica begins at offset {end}"),
-            _ => tracing::info!(partition, "this replica is copied anew from broker {leader}, since {why}"),
+            _ => {
+                tracing::info!(partition, "resynchronizing this replica from broker {leader}, because {why}")
+            }
         }
     }
 

@@ -16,11 +16,11 @@ use super::{Assignment, Role, answer, not_leader};
 use crate::clock::steady_ms;
 use crate::partition::{Partition, State};
 
-/// Beyond any time for which a replica may be out of sync.
+/// A lag limit that no replica exceeds, for proposals that must not remove a replica for its lag.
 const NEVER_MS: i64 = i64::MAX / 2;
 
 impl Partition {
-    /// The leader has learned something that may commit records.
+    /// Advances the high watermark as far as the followers allow, and wakes the tasks that wait for it.
     pub(super) fn commit(&self, state: &mut State, role: &Role, subscribers: &[Arc<FetcherQueues>]) {
         let Role::Leader { leader, .. } = role else { return };
         self.has_full_replica.store(leader.full_replica().is_some(), Ordering::Relaxed);
@@ -34,7 +34,7 @@ impl Partition {
         self.acknowledges_early.store(state.log.acknowledges_early(), Ordering::Relaxed);
     }
 
-    /// A follower says what it has. The result is where its next records begin, or where the logs differ. `None` if this broker
+    /// Handles a follower's fetch request. The result is where its next records begin, or where the logs differ. `None` if this broker
     /// does not lead the partition in the follower's epoch.
     pub fn fetched(
         &self,
@@ -53,7 +53,7 @@ impl Partition {
         }
         plant!(StaleIncarnationInSync => *known = broker_epoch);
         if std::mem::replace(known, broker_epoch) != broker_epoch {
-            // It may have lost its disk since (KIP-903).
+            // The follower has restarted, and may have lost its disk (KIP-903).
             leader.forget(follower);
         }
         let mut state = self.state();
@@ -67,7 +67,7 @@ impl Partition {
             drop(state);
             tracing::warn!(
                 partition = self.name(),
-                "broker {follower} has committed records that this replica lacks, and is to lead instead"
+                "transferring leadership to broker {follower}, because it has committed records that this replica lacks"
             );
             (*role, *successor) = (Role::None, Some((follower, broker_epoch)));
             self.take_role(assignment);
@@ -117,7 +117,7 @@ impl Partition {
         Hold::of(&state.log, wait_ms, needed_from.min(self.needed_by_tier(&state.log)))
     }
 
-    /// The in-sync replicas that this broker wants as the leader. `epoch_of` is for those that have not asked it yet.
+    /// The ISR change that this leader proposes, if any. `epoch_of` gives the broker epochs of followers that have not fetched yet.
     pub fn isr_change(
         &self,
         now_ms: i64,
@@ -141,7 +141,7 @@ impl Partition {
         Some((proposal, change))
     }
 
-    /// The controller has refused such a change.
+    /// Notes that the controller has refused a proposal of [`Partition::isr_change`].
     pub fn isr_refused(&self, proposal: &IsrProposal) {
         let mut assignment = self.assignment();
         let Some(Assignment { role, subscribers, .. }) = assignment.as_mut() else { return };
@@ -169,7 +169,7 @@ impl Partition {
         Some(leader.lag(&self.state().log))
     }
 
-    /// From where all replicas have the records, as far as this one knows as their leader.
+    /// The highest log start offset of all replicas, as far as this broker knows them as the leader.
     pub fn common_start(&self) -> Offset {
         let assignment = self.assignment();
         let of_others = match assignment.as_ref().map(|assignment| &assignment.role) {

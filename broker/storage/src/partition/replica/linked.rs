@@ -15,7 +15,7 @@ use crate::partition::waiting::Confirmation;
 use crate::partition::{Partition, Refused, State, check_own};
 use crate::wal::Pacer;
 
-/// Larger answers of a source are divided, so that other producers get their turn in between.
+/// Larger responses of a link's source are split into entries of this size, so that other producers get their turn in between.
 const ENTRY_BYTES: usize = 1 << 20;
 
 /// The log of a partition that is being copied.
@@ -96,7 +96,7 @@ impl Partition {
             if !markers.is_empty() {
                 tracing::warn!(
                     partition = self.name(),
-                    "aborting {} transactions that were open at the promotion",
+                    "aborting {} transactions of the link's source that were still open when the topic was promoted",
                     markers.len()
                 );
                 self.arc().append_markers(state, markers);

@@ -42,22 +42,22 @@ use crate::clock::steady_ms;
 use crate::wal::Entry;
 
 enum Role {
-    /// There is no leader, or the log is not ready yet for what was decided.
+    /// There is no leader, or the log is not ready yet for the role that the controller has assigned.
     None,
     Leader {
         leader: Leader,
-        /// The incarnation of each follower that has asked.
+        /// The incarnation of each follower that has fetched.
         followers: BTreeMap<BrokerId, BrokerEpoch>,
     },
     Follower {
         follower: Follower,
-        /// It is not in sync, and has not caught up yet.
+        /// This replica is outside the ISR, and has not caught up yet.
         is_behind: bool,
     },
 }
 
 impl Role {
-    /// Makes this replica, which is the image's leader, lead.
+    /// Starts to lead. The image must name this replica as the leader.
     fn lead(state: &mut State, image: &PartitionImage, min_in_sync: usize) -> Result<Role, LogError> {
         state.log.become_leader(image.leader_epoch)?;
         let leader = Leader::new(image.leader, image, min_in_sync, &state.log, steady_ms());
@@ -65,7 +65,7 @@ impl Role {
     }
 }
 
-/// What the controller has decided about a partition with several replicas, and what this broker does accordingly.
+/// The controller's metadata for a partition with several replicas, and this broker's role in it.
 pub(crate) struct Assignment {
     queues: Arc<ReplicaQueues>,
     image: PartitionImage,
@@ -74,9 +74,10 @@ pub(crate) struct Assignment {
     /// A follower that has committed records which this replica lacks. Until the controller has decided about that, this broker
     /// does not lead, in whichever epoch it is elected.
     successor: Option<(BrokerId, BrokerEpoch)>,
-    /// In this epoch, the leader lacks the records from this offset on, which are being saved. Meanwhile, this replica asks nothing.
+    /// Records that the current leader lacks, and that are being set aside. Meanwhile, this replica does not fetch.
     to_set_aside: Option<Divergence>,
-    /// The last epoch in which this replica has led, or has found that the leader has all its records, or they were saved or given up.
+    /// The last epoch in which this replica had no records that the leader lacks: it led, its log matched, or it set them aside
+    /// or discarded them.
     matched_in: Option<LeaderEpoch>,
     /// The queues of the brokers that are notified when records become durable.
     subscribers: Vec<Arc<FetcherQueues>>,
@@ -96,7 +97,7 @@ impl Partition {
         self.assignment.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The controller has decided about this partition, which has several replicas, or has had them.
+    /// Applies new metadata to a partition that has several replicas, or has had them.
     pub(crate) fn apply_assignment(
         &self,
         queues: &Arc<ReplicaQueues>,
@@ -127,7 +128,7 @@ impl Partition {
         self.take_role(assignment.insert(next));
     }
 
-    /// Leads or follows as decided, as soon as the log allows it.
+    /// Becomes leader or follower as assigned, if the log allows it. Otherwise it is called again later.
     fn take_role(&self, assignment: &mut Assignment) {
         self.paused_until_ms.store(0, Ordering::Relaxed);
         self.has_full_replica.store(false, Ordering::Relaxed);
@@ -196,7 +197,10 @@ impl Partition {
             Ok(()) => {}
             // This is tried again when the truncation is complete.
             Err(LogError::Truncating) => *role = Role::None,
-            Err(e) => tracing::error!(partition = self.name(), "cannot take its role: {e}"),
+            Err(e) => tracing::error!(
+                partition = self.name(),
+                "cannot become leader or follower in leader epoch {epoch}: {e}"
+            ),
         }
         if let Role::Leader { leader, .. } = role {
             leader.set_ack_rule(
@@ -211,8 +215,8 @@ impl Partition {
         self.abort_copied_transactions(&mut state);
         self.commit(&mut state, role, subscribers);
         drop(state);
-        // A follower has something to ask, and followers may have asked before this broker knew that it leads. Whoever was asked
-        // before learns that this is over.
+        // A new follower has to fetch, and a new leader may have fetches waiting from before it knew that it leads. The tasks
+        // of the previous role learn that it has ended.
         last.iter().chain(&*subscribers).for_each(|other| other.add(self.id));
     }
 
@@ -222,7 +226,7 @@ impl Partition {
         }
     }
 
-    /// The state of a log that leads, or was found to match its leader's. Any other may have records that the tier lacks.
+    /// The locked state, if this replica leads or was found to match its leader. Any other log may have records that the tier lacks.
     pub(crate) fn state_if_matched(&self) -> Option<MutexGuard<'_, State>> {
         let (assignment, state) = (self.assignment(), self.state());
         let has_matched = assignment.as_ref().is_some_and(|it| it.matched_in == Some(it.image.leader_epoch));
@@ -231,11 +235,11 @@ impl Partition {
         (is_steady && (log.leading().is_some() || has_matched)).then_some(state)
     }
 
-    /// There are new records, something has become durable, or the partition was closed.
+    /// Wakes the replication tasks, because records were appended or have become durable, or the partition was closed.
     pub fn notify_subscribers(&self) {
         let assignment = self.assignment();
         let Some(Assignment { role, subscribers, .. }) = assignment.as_ref() else { return };
-        // One that is behind reports when it has flushed everything, and asks for more at the same time.
+        // A follower that is behind reports when it has flushed everything, and asks for more at the same time.
         if matches!(role, Role::Follower { is_behind: true, .. }) {
             let state = self.state();
             if state.closed().is_none() && !is_flushed(&state) {

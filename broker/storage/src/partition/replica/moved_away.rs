@@ -15,7 +15,7 @@ use super::{Assignment, ReplicaQueues, not_leader};
 use crate::partition::Partition;
 
 impl Partition {
-    /// The partition has no replica on this broker.
+    /// Removes this replica, because the partition is no longer assigned to this broker.
     pub(crate) fn moved_away(self: &Arc<Self>, queues: &Arc<ReplicaQueues>, image: &PartitionImage) {
         plant!(MoveDeletesLostRecords => return self.discard(&mut self.assignment(), image.leader_epoch));
         if self.may_have_lost_records(image) {
@@ -44,7 +44,7 @@ impl Partition {
             false => None,
         };
         let mut assignment = self.assignment();
-        // Meanwhile the replica may have been back. Then its log was compared with a leader's, or is saved again.
+        // Meanwhile the replica may have been reassigned to this broker. Then its log was compared with a leader's, or is saved again.
         let is_unchanged =
             |now: &&Assignment| !now.image.replicas.contains(&now.queues.me) && content() == before;
         let Some(Assignment { queues, image, .. }) = assignment.as_ref().filter(is_unchanged) else { return };
@@ -57,13 +57,15 @@ impl Partition {
             Some(Err(e)) => {
                 tracing::error!(
                     partition = self.name(),
-                    "its replica has moved away after an unclean election, and cannot be set aside: {e}. It is kept, and this is tried again"
+                    "cannot set aside the records of a replica that was reassigned to another broker after an unclean election: {e}. \
+                     Keeping its log, and retrying"
                 );
                 return queues.set_aside.add_after(self.id, RETRY_AFTER);
             }
             Some(Ok(path)) => tracing::warn!(
                 partition = self.name(),
-                "its replica has moved away after an unclean election, and may have records that the others lack. All are saved in {}",
+                "this replica was reassigned to another broker after an unclean election, and may have records that the other \
+                 replicas lack. All its records are saved in {}",
                 path.display()
             ),
             None => {}
@@ -77,7 +79,7 @@ impl Partition {
         let mut state = self.state();
         let is_unused = subscribers.is_none() && state.log.leading().is_none();
         let is_empty = state.log.log_end() == 0 && state.closed().is_none();
-        // Once is enough. A log that was just opened may be incomplete because of damage, but knows only older epochs.
+        // The log is discarded only once. A log that was just opened may be incomplete because of damage, but knows only older epochs.
         let is_under_way =
             state.log.is_truncating() || state.log.is_incomplete() && state.log.epoch() == epoch;
         if is_unused && (is_empty || is_under_way) {
@@ -87,9 +89,15 @@ impl Partition {
             Ok(waiting) => {
                 waiting.into_iter().for_each(not_leader);
                 self.submit(EntryKind::Truncate, 0..0, epoch, 0, Bytes::new());
-                tracing::info!(partition = self.name(), "its replica has moved away, and is removed here");
+                tracing::info!(
+                    partition = self.name(),
+                    "this replica was reassigned to another broker, and is removed here"
+                );
             }
-            Err(e) => tracing::error!(partition = self.name(), "cannot remove its replica: {e}"),
+            Err(e) => tracing::error!(
+                partition = self.name(),
+                "cannot remove this replica after its reassignment: {e}"
+            ),
         }
         drop(state);
         self.listeners.wake();

@@ -11,26 +11,26 @@ use chronik_protocol::ids::BrokerId;
 use super::fetchers::FetcherQueues;
 use crate::partition::changed::ChangedPartitions;
 
-/// Whom the replicated partitions of this broker have something to tell.
+/// The partitions that need attention, queued by the task that is to handle them.
 #[derive(Debug, Default)]
 pub struct ReplicaQueues {
     pub me: BrokerId,
-    /// By the leader that this broker follows: partitions that have something to ask or to report, unless they are
+    /// By the leader that this broker follows: partitions that have a fetch request to send, unless they are
     /// [behind](ReplicaQueues::behind).
     leaders: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
     /// By follower: partitions led here that have new records, or a new high watermark.
     followers: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
     /// By the leader that this broker follows: partitions that are behind. They have a single fetcher.
     behind: Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>,
-    /// Partitions that have a change of their in-sync replicas to ask for.
+    /// Partitions that have an ISR change or a withdrawal to send to the controller.
     pub controller: Arc<ChangedPartitions>,
     /// Partitions that have records to [set aside](super::set_aside_pending).
     pub set_aside: Arc<ChangedPartitions>,
     /// Partitions whose logs have to be [compared](crate::partition::Partition::log_report) to find a leader.
     pub comparisons: Arc<ChangedPartitions>,
-    /// Brokers whose replicas are not proposed to the controller, unless they are needed.
+    /// Brokers that are being drained. Their replicas are not proposed for the ISR, unless they are needed.
     pub draining: ArcSwap<BTreeSet<BrokerId>>,
-    /// That of the cluster.
+    /// The cluster's feature level.
     pub feature_level: AtomicU16,
 }
 
@@ -55,7 +55,7 @@ impl ReplicaQueues {
         changes_for(&self.behind, leader)
     }
 
-    /// Where a follower of `leader` says that it has a request to send.
+    /// The queue of the fetcher that sends a follower's requests to `leader`.
     pub(super) fn fetcher(&self, leader: BrokerId, is_behind: bool) -> Arc<FetcherQueues> {
         if is_behind { self.behind(leader) } else { self.leader(leader) }
     }

@@ -1,6 +1,6 @@
 //! With `unclean.leader.election.enable`, a replica that has records which its new leader lacks saves them in a file, and
-//! removes them without an administrator. One that is to be replaced because it is incomplete cannot tell which these are, and saves
-//! all that is intact, after any unclean election. Nothing reads or removes these files.
+//! removes them without an administrator. A replica that is resynchronized because it is incomplete cannot tell which records
+//! these are, so after any unclean election it saves all intact ones. Nothing reads or removes these files.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -21,9 +21,9 @@ use crate::partition::disk::free_space;
 use crate::partition::read::salvage::salvage;
 use crate::wal::files::sync_dir;
 
-/// Below the data directory.
+/// The directory for these files, below the data directory.
 const DIRECTORY: &str = "set-aside";
-/// With partition, topic id and label, this fits into the name of a directory.
+/// A topic's name is cut to this length, so that it fits into a directory name with partition, topic id and label.
 const TOPIC_CHARS_MAX: usize = 170;
 const FLUSH_POLL: Duration = Duration::from_millis(50);
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub(super) struct Divergence {
     pub epoch: LeaderEpoch,
     /// The leader lacks the records from here on.
     pub end: Offset,
-    /// It has those before this offset. Of those in between, nothing is known yet.
+    /// The leader has the records before this offset. Whether it has those from here to `end` is not known yet.
     pub common_end: Offset,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Divergence {
 struct Saved {
     from: Offset,
     path: PathBuf,
-    /// Whether they can be cut off. Otherwise the whole log has to be replaced.
+    /// Whether the log can be truncated. Otherwise the replica has to be resynchronized.
     is_cut: bool,
     has_markers: bool,
 }
@@ -92,8 +92,8 @@ async fn set_aside_divergent(partition: &Arc<Partition>, found: Divergence) {
         Err(e) => {
             tracing::error!(
                 partition = partition.name(),
-                "after an unclean election, the records from offset {} on cannot be set aside: {e}. This replica keeps them, \
-                 and tries again. `chronik cluster recopy` replaces them by the leader's",
+                "after an unclean election, the records from offset {} on cannot be set aside: {e}. This replica keeps them, and \
+                 retries. To discard them and resynchronize it from the leader, run `chronik cluster recopy`",
                 found.end
             );
             return assignment.queues.set_aside.add_after(partition.id, RETRY_AFTER);
@@ -109,11 +109,12 @@ async fn set_aside_divergent(partition: &Arc<Partition>, found: Divergence) {
     }
     tracing::warn!(
         partition = partition.name(),
-        "after an unclean election, the leader may lack records. Those from offset {from} on are saved in {}, and {}{}",
+        "after an unclean election, the leader may lack records of this replica. The records from offset {from} on are saved in {}, \
+         and {}{}",
         path.display(),
-        if is_cut { "removed from the log" } else { "this replica is copied anew" },
+        if is_cut { "removed from the log" } else { "this replica is resynchronized from the leader" },
         if has_markers {
-            ". Transactions have ended in them: see `kafka-transactions find-hanging`"
+            ". They include transaction markers: check for hanging transactions with `kafka-transactions find-hanging`"
         } else {
             ""
         }
@@ -124,7 +125,8 @@ async fn set_aside_divergent(partition: &Arc<Partition>, found: Divergence) {
     }
 }
 
-/// Writes all that the next step removes, unless the leader is known to have it, into a file of Kafka's format.
+/// Saves the records that the truncation or resynchronization will remove, unless the leader is known to have them. The file has
+/// Kafka's format.
 async fn save(partition: &Arc<Partition>, found: Divergence) -> io::Result<Saved> {
     let end = flushed_end(partition).await;
     let mut survey = survey_of(partition, found.end, end).await?;
@@ -160,7 +162,7 @@ async fn flushed_end(partition: &Partition) -> Offset {
     end
 }
 
-/// Writes these offsets, which take this many bytes, into a directory whose name ends with `label`.
+/// Writes the records with these `offsets`, which take `bytes`, into a directory whose name ends with `label`.
 async fn store(
     partition: &Arc<Partition>,
     offsets: Range<Offset>,
@@ -170,7 +172,7 @@ async fn store(
     let Range { start: from, end } = offsets;
     // Filling the disk in each attempt would stop the producers of other topics.
     if !partition.disk.space.has_room_for(bytes) {
-        return Err(io::Error::other(format!("the disk has too little room for their {bytes} bytes")));
+        return Err(io::Error::other(format!("not enough free disk space for {bytes} bytes")));
     }
     let name = partition.name();
     let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
@@ -194,7 +196,7 @@ async fn store(
     .await?
 }
 
-/// Lets the log be cut, unless compaction may have removed earlier values in favour of the records that go.
+/// Allows the truncation and returns true, unless compaction may have removed earlier values in favour of the truncated records.
 fn prepare_cut(partition: &Partition, found: Divergence) -> bool {
     let is_compacted = partition.settings().topic.cleanup.compact;
     // The cleaner reads only closed segments, and only what is committed. The lock keeps another segment from being closed.
@@ -219,7 +221,7 @@ async fn survey_of(partition: &Arc<Partition>, from: Offset, end: Offset) -> io:
     .await?
 }
 
-/// Blocks.
+/// Writes the intact batches with these offsets to a new file. Blocks.
 fn write_intact(partition: &Arc<Partition>, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
     path.parent().map(fs::create_dir_all).transpose()?;
     let file = File::create(path)?;
@@ -232,7 +234,7 @@ fn write_intact(partition: &Arc<Partition>, offsets: Range<Offset>, path: &Path)
     if is_damaged {
         tracing::warn!(
             partition = partition.name(),
-            "some of the records that are set aside are damaged, and are left out"
+            "some of the records to set aside are damaged; only the intact ones are saved"
         );
     }
     writer.flush()

@@ -20,7 +20,10 @@ use crate::partition::{Partition, State};
 const POLL: Duration = Duration::from_millis(5);
 
 fn stale() -> io::Error {
-    io::Error::new(io::ErrorKind::Interrupted, "the partition has changed meanwhile")
+    io::Error::new(
+        io::ErrorKind::Interrupted,
+        "the partition's leader or log changed during recovery from the tier",
+    )
 }
 
 /// The steps by which the replica that was elected in `epoch` continues at the end of the tier.
@@ -62,7 +65,7 @@ impl Takeover<'_> {
             let path = save_whole(self.partition, &label).await?;
             tracing::warn!(
                 partition = self.partition.name(),
-                "this replica has other records than the tier. All are saved in {}",
+                "this replica's log diverges from the tier, and will be replaced. All its records are saved in {}",
                 path.display()
             );
         }
@@ -108,8 +111,8 @@ impl Takeover<'_> {
         }
     }
 
-    /// Begins to lead, if the log ends no earlier than the tier. Transactions that are decided there and still open here get their markers
-    /// first. `commits` tells the outcome by the producer.
+    /// Begins to lead, if the log ends no earlier than the tier. Transactions that are decided in the tier but open in the log
+    /// get their markers first. `commits` says whether a producer's transaction was committed.
     pub fn lead_after_tier(self, commits: impl Fn(ProducerId) -> bool) {
         let Ok((mut assignment, mut state)) = lock_if_elected(self.partition, self.epoch) else { return };
         let Some(assignment) = assignment.as_mut().filter(|it| it.successor.is_none()) else { return };

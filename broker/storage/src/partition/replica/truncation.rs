@@ -11,8 +11,8 @@ use super::answer;
 use crate::partition::{OnDisk, Partition};
 use crate::wal::LoggedRun;
 
-/// A `Truncate` entry is durable. The segment writer calls this, so that no segment is written at the same time. Returns
-/// whether log and segments were cut. If it cannot be verified where, the replica is copied anew instead.
+/// Applies a durable `Truncate` entry. The segment writer calls this, so that no segment is written at the same time. Returns
+/// whether log and segments were cut. If the place of the cut cannot be verified, the replica is resynchronized instead.
 pub(crate) fn truncate(partition: &Partition, run: LoggedRun) -> bool {
     let end = run.item.first;
     let is_cut = cut(partition, &mut partition.on_disk(), run);
@@ -66,12 +66,12 @@ fn verify_cut_in_wal(partition: &Partition, end: Offset) -> io::Result<()> {
     let bytes = bytes.unwrap_or_default();
     match Batches::new(&bytes, Crc::Skip).flatten().any(|(header, _)| header.next_offset() == end) {
         true => Ok(()),
-        false => Err(io::Error::other("no batch ends there")),
+        false => Err(io::Error::other("no batch ends at that offset")),
     }
 }
 
-/// A checkpoint with this [`truncated_at`](chronik_core::log::PartitionLog::truncated_at) is durable. It may complete a
-/// truncation.
+/// Completes a pending truncation, if it is the one that a durable checkpoint has recorded as
+/// [`truncated_at`](chronik_core::log::PartitionLog::truncated_at).
 pub(crate) fn complete(partition: &Partition, truncated_at: WalPosition) -> io::Result<()> {
     let is_complete = {
         let state = partition.state();

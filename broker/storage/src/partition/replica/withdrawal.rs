@@ -1,5 +1,5 @@
-//! Replicas that must not be elected any more leave the ISR through the controller (`controller/partitions/withdrawal.rs`), and are copied
-//! anew after that.
+//! Replicas that must not be elected any more leave the ISR through the controller (`controller/partitions/withdrawal.rs`), and are
+//! resynchronized after that.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,12 +15,12 @@ use super::Assignment;
 use super::set_aside::save_from;
 use crate::partition::{Partition, State};
 
-/// Why a replica is not copied anew.
+/// Why a replica cannot be resynchronized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ResyncRefused {
     #[error("no other replica of the partition is in sync")]
     NoOtherInSync,
-    #[error("this needs feature level {INTEGRITY_LEVEL}: run `chronik cluster upgrade`")]
+    #[error("resynchronizing a replica needs feature level {INTEGRITY_LEVEL}: run `chronik cluster upgrade`")]
     FeatureLevel,
 }
 
@@ -28,11 +28,11 @@ pub enum ResyncRefused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DivergentRecords {
     SetAside,
-    /// By an administrator.
+    /// An administrator has accepted their loss.
     Discard,
 }
 
-/// Whether the controller has to act before this replica is out of the way.
+/// Whether this replica has to ask the controller to exclude it from the ISR and from elections.
 pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
     let is_unfit = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
     match image.is_candidate(me) {
@@ -42,7 +42,7 @@ pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId)
 }
 
 impl Partition {
-    /// Has this replica leave the ISR, drop its log, and copy the leader's.
+    /// Makes this replica leave the ISR, discard its log, and fetch it again from the leader.
     ///
     /// # Errors
     /// See [`ResyncRefused`]; nothing has changed then.
@@ -64,16 +64,20 @@ impl Partition {
         Ok(())
     }
 
-    /// Stops serving a damaged replica. It is copied anew as soon as another one leads.
+    /// Stops serving a damaged replica. It is resynchronized as soon as another replica leads.
     pub(crate) fn fence_and_resynchronize(&self, why: String) {
-        tracing::error!(partition = self.name(), "this replica is fenced until it is copied anew: {why}");
+        tracing::error!(
+            partition = self.name(),
+            "this replica is fenced until it is resynchronized from another replica: {why}"
+        );
         self.state().log.withdraw();
         self.close(Closed::Fenced(why));
         self.take_role_again();
     }
 
-    /// As the leader, this replica cannot read the records that `follower` needs next. If they are uncommitted, nobody can repair them, and
-    /// no replica would ever be in sync again. So it sets them aside, and gives way to that follower, which has all that is committed.
+    /// Called when this leader cannot read the records that `follower` needs next. If they are uncommitted, nobody can repair them,
+    /// and no replica would ever be in sync again. So it sets them aside, and transfers leadership to that follower, which has all
+    /// committed records.
     pub fn yield_to(self: &Arc<Self>, follower: BrokerId, from: Offset) {
         let is_stuck = self.assignment().as_ref().is_some_and(|Assignment { queues, image, .. }| {
             let can_withdraw = queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL;
@@ -90,21 +94,21 @@ impl Partition {
     async fn set_aside_and_resynchronize(self: Arc<Self>, from: Offset, why: String) {
         match save_from(&self, from, "uncommitted").await {
             Ok(path) => self.fence_and_resynchronize(format!(
-                "{why}. The intact ones from there on are saved in {}",
+                "{why}. The intact records from that offset on are saved in {}",
                 path.display()
             )),
             Err(e) => {
                 tracing::error!(
                     partition = self.name(),
-                    "this replica is fenced and keeps its records: {why}, and the later ones cannot be set aside: {e}. `chronik cluster recopy` \
-                     replaces them by the leader's"
+                    "this replica is fenced and keeps its records: {why}, and the later ones cannot be set aside: {e}. To discard \
+                     them and resynchronize it from the leader, run `chronik cluster recopy`"
                 );
                 self.take_role_again();
             }
         }
     }
 
-    /// What to ask of the controller for this replica, if anything.
+    /// The withdrawal to send to the controller for this replica, if one is needed.
     pub fn withdrawal(&self) -> Option<Withdrawal> {
         let assignment = self.assignment();
         let Assignment { queues, image, successor, .. } = assignment.as_ref()?;

@@ -23,21 +23,21 @@ pub struct TieredLog {
     pub state: Arc<TierState>,
 }
 
-/// What the records from an offset on have as their latest timestamp.
+/// The latest timestamp of a partition's records in the tier, as far as their index shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LatestTimestamp {
-    /// The index does not tell it for the offsets below this one, whose chunk has deleted records, too.
+    /// `timestamp` does not cover the offsets below this one, because their chunk also has deleted records.
     pub known_from: Offset,
     pub timestamp: i64,
 }
 
 /// The store, and the active controller, as partitions need them.
 pub trait Tier: Send + Sync {
-    /// Whether the store is known to belong to this cluster's metadata. Until then, no segment gives way to its uploaded copy.
+    /// Whether the store is known to belong to this cluster's metadata. Until then, no segment is deleted because it is uploaded.
     fn is_verified(&self) -> bool;
 
     /// Returns batches from the one that contains `from` on, with their aborted transactions. A download that this starts continues if
-    /// the future is dropped. With `reads_ahead`, those of the next records are started, too.
+    /// the future is dropped. With `reads_ahead`, downloads of the next records are started, too.
     fn read(
         &self,
         log: TieredLog,
@@ -104,7 +104,7 @@ impl Partition {
         }
     }
 
-    /// Applies retention to this broker's records: all of it, or with the tier its local part. Returns the new start. Blocks.
+    /// Applies the topic's retention to this broker's records, or its local retention if it uses the tier. Returns the new start. Blocks.
     pub(crate) fn apply_retention(self: &Arc<Self>, now_ms: i64) -> Option<Offset> {
         let config = self.settings().topic.clone();
         let retention = config.tier.local.filter(|_| !config.cleanup.compact).unwrap_or(config.retention());
@@ -121,8 +121,8 @@ impl Partition {
         (self.begin_deletion(&mut state, to) == Ok(true)).then_some(to)
     }
 
-    /// The sections of this broker's log that have offsets from `offset` on. One that begins earlier has no bytes, so that none is
-    /// counted twice.
+    /// The sections of this broker's log that have offsets from `offset` on. A section that begins earlier counts as 0 bytes,
+    /// so that no byte is counted twice.
     pub async fn stretches_from(self: &Arc<Self>, offset: Offset) -> Result<Vec<Stretch>, ReadError> {
         let this = self.clone();
         let mut stretches = self.disk.readers.run(move || Ok(this.stretches())).await?;

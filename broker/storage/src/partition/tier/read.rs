@@ -1,4 +1,4 @@
-//! Reads for clients, which get from the tier what this broker has deleted, or cannot read.
+//! Reads for clients. Records that this broker has deleted, or cannot read, come from the tier.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::partition::{FoundOffset, Partition, ReadBytes, ReadError};
 struct Remote {
     tier: Arc<dyn Tier>,
     log: TieredLog,
-    /// This broker has those from here on.
+    /// This broker has the records from this offset on.
     end: Offset,
 }
 
@@ -45,7 +45,7 @@ impl Partition {
     /// For a repair: the first of the tier's batches with these offsets.
     pub(crate) async fn read_uploaded(self: Arc<Self>, offsets: Range<Offset>) -> Result<Bytes, ReadError> {
         let Some(state) = self.tier().filter(|it| it.head.is_some() && offsets.end <= it.end()) else {
-            return Err(ReadError::Damaged("these records are not uploaded".to_string()));
+            return Err(ReadError::Damaged("these records have not been uploaded to the tier".to_string()));
         };
         let Remote { tier, log, .. } = self.remote_up_to(state, offsets.end)?;
         let chunk = tier.read(log, offsets.start, false).await?.pieces.pop().unwrap_or_default();
@@ -83,11 +83,11 @@ impl Partition {
             let has_offset =
                 |chunk: &Bytes| BatchHeader::parse(chunk).is_ok_and(|first| first.base_offset <= from);
             if is_damaged && !read.pieces.iter().any(has_offset) {
-                // They were damaged before their upload.
+                // The records were damaged before their upload, so the tier lacks them, too.
                 return local;
             }
             let Some(chunk) = read.pieces.pop() else {
-                // A follower may not know the newest objects yet. At a leader, the records up to its own are lost.
+                // A follower may not know the newest objects yet. At a leader, the records before its local log start are lost.
                 self.state().log.leading().ok_or(ReadError::TierUnavailable)?;
                 from = remote.end;
                 continue;

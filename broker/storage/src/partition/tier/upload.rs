@@ -1,4 +1,4 @@
-//! What a leader's uploads take from its log.
+//! The offsets, batches and state that a leader reads from its log for uploads.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,13 +12,14 @@ use chronik_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::partition::{Partition, ReadError};
 
-/// Each object has a snapshot of the producers. A large one leaves out those that have been silent for far longer than clients retry.
+/// Each object has a snapshot of the producers. A large snapshot omits producers that have been idle for this long, which
+/// is far longer than clients retry.
 const PRODUCERS_SILENT_MS: i64 = 3_600_000;
 
 /// A leader's log at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Uploadable {
-    /// Once all deletions are durable.
+    /// The log start offset, once all pending deletions are durable.
     pub start: Offset,
     /// No later leader starts before this offset.
     pub committed_start: Offset,
@@ -61,7 +62,7 @@ impl Partition {
         })
     }
 
-    /// Reads about `max_bytes` of verified batches. Like a follower, the tier gets one at the start of each epoch.
+    /// Reads about `max_bytes` of verified batches. Like a follower, the tier gets a batch at the start of each epoch.
     ///
     /// # Errors
     /// When they cannot be read, or were deleted.
@@ -89,7 +90,7 @@ impl Partition {
         Ok(damage.iter().flat_map(|(_, parts)| parts).map(|part| part.from_offset..part.to_offset).collect())
     }
 
-    /// What the footer of an object with these offsets says of the log.
+    /// The aborted transactions and the log's state, for the footer of an object with these offsets.
     pub fn footer_state(&self, base: Offset, end: Offset) -> (Vec<AbortedTransaction>, StartState) {
         let (aborted, (state, producers), newest) = {
             let log = &self.state().log;
@@ -107,13 +108,13 @@ impl Partition {
         )
     }
 
-    /// For the time in which a new backup of a compacted log is made.
+    /// Keeps all tombstones and markers while a new backup of a compacted log is uploaded.
     pub fn hold_compaction(self: &Arc<Self>) -> CompactionHold {
         self.compaction_holds.fetch_add(1, Ordering::SeqCst);
         CompactionHold(self.clone())
     }
 
-    /// From where the backup still needs all tombstones and markers.
+    /// The offset from which the tier's backup of this log still needs all tombstones and markers.
     pub(crate) fn needed_by_tier(&self, log: &PartitionLog) -> Offset {
         let backup = log.tier().filter(|tier| tier.head.is_some() && self.settings().topic.tier.uploads);
         match self.compaction_holds.load(Ordering::SeqCst) {

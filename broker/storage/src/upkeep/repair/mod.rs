@@ -22,7 +22,7 @@ use crate::segments::Change;
 
 /// For this long, a repair that fails is tried every second, and consumers wait for it.
 const FAST_RETRY_PERIOD: Duration = Duration::from_secs(5);
-/// How often all remaining damage is tried: another replica may be there by then.
+/// How often all remaining damage is tried: another replica may be available by then.
 const RETRY_ALL_EVERY: Duration = Duration::from_secs(30);
 
 /// Repairs the partitions of a broker, until it is dropped.
@@ -89,7 +89,7 @@ fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
     }
 }
 
-/// Verifies the suspect segments, and repairs the damaged ones. Leaves out those that another thread is writing.
+/// Verifies the suspect segments, and repairs the damaged ones. Repairs nothing while the cleaner is rewriting segments.
 fn repair(partition: &Partition, metrics: &ScrubMetrics) -> io::Result<()> {
     let mut result = Ok(());
     let suspects = partition.on_disk().segments.close_suspects();

@@ -1,8 +1,8 @@
 //! Writes new revisions of damaged segments. As with the cleaner, they are synced before they replace the old files, which are
 //! kept until the next checkpoint. After a crash before that, the damage is found and repaired again.
 //!
-//! Mostly only the damaged parts are fetched. But each replica compacts on its own, and a mix of two logs could have a
-//! record without the tombstone or marker that follows it. So if no replica has a part [as it was here](Patch::fits), all
+//! Usually only the damaged parts are fetched. But each replica compacts on its own, and a mix of two logs could have a
+//! record without the tombstone or marker that follows it. So if no replica has a part [with the same batches](Patch::fits), all
 //! segments are replaced by the log of one replica.
 
 use std::collections::BTreeSet;
@@ -145,7 +145,7 @@ impl<'a> Rewrite<'a> {
         }
     }
 
-    /// Fetches a damaged part. Fails at the end unless the other replica has it as it was here.
+    /// Fetches a damaged part. Fails at the end unless the source has the same batches that this replica had.
     fn fetch_part(&self, source: Source, part: &Damaged, each: EachBatch<'_>) -> io::Result<()> {
         let kept = part.from_offset.max(self.partition.log_start())..part.to_offset;
         let mut patch = Patch::new(kept, part.to - part.at);
@@ -154,7 +154,7 @@ impl<'a> Rewrite<'a> {
             let epoch = self.partition.state().log.leader_epochs().epoch_for(header.last_offset());
             if epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
                 return Err(io::Error::other(format!(
-                    "offset {} has another epoch there",
+                    "its batch at offset {} has a different leader epoch",
                     header.base_offset
                 )));
             }
@@ -163,7 +163,7 @@ impl<'a> Rewrite<'a> {
         })?;
         match patch.fits(self.cleaned_to()) {
             true => Ok(()),
-            false => Err(io::Error::other("it has other batches in the damaged range")),
+            false => Err(io::Error::other("its batches in the damaged range differ from this replica's")),
         }
     }
 
@@ -198,7 +198,7 @@ impl<'a> Rewrite<'a> {
     fn replace_all(&mut self, source: Source, needed: Offset) -> io::Result<()> {
         let decided = self.partition.state().log.last_stable_offset();
         let mut old = {
-            // If it was copied from a leader, even the newest segment may lack tombstones.
+            // If it was replicated from a leader, even the newest segment may lack tombstones.
             let segments = &mut self.partition.on_disk().segments;
             segments.seal();
             segments.closed()
@@ -206,7 +206,7 @@ impl<'a> Rewrite<'a> {
         old.retain(|segment| segment.end_offset <= decided);
         let end = old.last().map_or(0, |segment| segment.end_offset);
         if end < needed || Some(end) < self.cleaned_to() {
-            return Err(io::Error::other("the segment has records that are not decided yet"));
+            return Err(io::Error::other("the segment has records above the last stable offset"));
         }
         let (began, mut cleaned_to) = (Instant::now(), BTreeSet::new());
         let revision = old.iter().map(|s| s.revision).max().unwrap_or(0);
@@ -228,7 +228,7 @@ impl<'a> Rewrite<'a> {
             && began.elapsed().as_millis() >= u128::from(tombstones_stay_ms.unsigned_abs())
         {
             return Err(io::Error::other(
-                "it was compacted during a copy that took over delete.retention.ms",
+                "its log was compacted during the repair, which took longer than delete.retention.ms",
             ));
         }
         self.replace(&old, &new, Some(end))
@@ -275,7 +275,7 @@ impl<'a> Rewrite<'a> {
         Ok(new)
     }
 
-    /// Puts the new files to use. With `copied_to`, the log below that offset is another replica's.
+    /// Puts the new files to use. With `replaced_to`, the log below that offset is another replica's.
     fn replace(
         &mut self,
         old: &[SegmentState],

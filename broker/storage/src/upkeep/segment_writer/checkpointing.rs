@@ -19,13 +19,13 @@ use crate::partition::replica::truncation;
 const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
 
 impl SegmentWriter {
-    /// Copies all data that is only in the WAL into segments, writes a checkpoint, and releases WAL files. Without `copy`,
-    /// only the checkpoint is written, which releases files that are no longer needed.
+    /// Writes all data that is only in the WAL to segments, writes a checkpoint, and releases WAL files. Without
+    /// `writes_segments`, only the checkpoint is written, which releases files that are no longer needed.
     pub(crate) fn checkpoint(&mut self, writes_segments: bool) -> io::Result<()> {
         self.checkpoint_at = Instant::now();
         let truncated = self.truncate();
         let written = if writes_segments { self.write_all_partitions() } else { Ok(()) };
-        // Write the checkpoint even if copying fails: it releases files, which may free the space that is missing.
+        // Write the checkpoint even if segments cannot be written: it releases files, which may free the space that is missing.
         let result = truncated.and(written).and(self.write_checkpoint());
         if self.truncating {
             // Until there is a checkpoint, these partitions cannot continue.
@@ -34,8 +34,8 @@ impl SegmentWriter {
         result
     }
 
-    /// Truncates the logs of followers. What is left of them is copied, since the next checkpoint says that everything of
-    /// these partitions that is in the write-ahead log so far does not count.
+    /// Truncates the logs of followers. Their remaining records are written to segments, since the next checkpoint
+    /// invalidates all earlier entries of these partitions in the write-ahead log.
     fn truncate(&mut self) -> io::Result<()> {
         let truncations = std::mem::take(&mut self.disk.work.lock().truncations);
         self.truncating |= !truncations.is_empty();
@@ -45,7 +45,7 @@ impl SegmentWriter {
                 .into_iter()
                 .filter_map(|(partition, run)| truncation::truncate(&partition, run).then_some(partition)),
         );
-        // Two threads must not copy the same partition.
+        // Two threads must not write the same partition.
         truncated.sort_by_key(|partition| partition.id);
         truncated.dedup_by_key(|partition| partition.id);
         // Nothing is appended to a log while it is being truncated.
@@ -73,10 +73,10 @@ impl SegmentWriter {
             files.into_iter().map(move |path| (path, due))
         }));
         plant!(DeleteBeforeLogged => self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path)));
-        // Read the positions before the states: if data is copied meanwhile, the position is only lower than necessary.
+        // Read the positions before the states: if data reaches segments meanwhile, the position is only lower than necessary.
         let is_wal_short = self.disk.wal.is_short();
         let needed = all.values().filter_map(|partition| {
-            // The entry that replaces such a log may be waiting for the very files that its unreadable records hold.
+            // An incomplete log does not count: the entry that replaces it may wait for the WAL files that its unreadable records hold.
             let log = &partition.state().log;
             log.oldest_needed().filter(|_| !(is_wal_short && log.is_incomplete() && log.awaits_replacement()))
         });

@@ -10,7 +10,7 @@ use crate::partition::{Partition, PartitionMap, State};
 /// A segment that the tier has, too.
 struct Uploaded<'a> {
     partition: &'a Arc<Partition>,
-    /// Not earlier than that of the segments before it.
+    /// When the segment was written, but not earlier than the segments before it.
     written_ms: i64,
     end: Offset,
     bytes: u64,
@@ -28,7 +28,7 @@ pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
     let (all, mut missing, mut evicted) = (partitions.load(), disk.space.missing_headroom(), 0);
     let mut segments = Vec::from_iter(all.values().flat_map(uploaded_segments));
     segments.sort_by_key(|it| (it.written_ms, it.partition.id, it.end));
-    // Those of an earlier call count until a checkpoint has released them.
+    // Segments that an earlier call has evicted count until a checkpoint has released them.
     for Uploaded { partition, end, bytes, .. } in segments {
         if missing == 0 {
             break;
@@ -51,7 +51,7 @@ fn evictable_end(partition: &Partition, state: &State) -> Option<Offset> {
     state.closed().is_none().then(|| page.extent.end.min(state.log.high_watermark()))
 }
 
-/// Also closes the only segment if a part of it is uploaded, so that all of it will be.
+/// The segments that can be evicted. A partition's only segment is closed if a part of it is uploaded, so that it can be later.
 fn uploaded_segments(partition: &Arc<Partition>) -> Vec<Uploaded<'_>> {
     let Some(limit) = partition.state_if_matched().and_then(|state| evictable_end(partition, &state)) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! The threads that copy partitions beside the segment writer's own while it is behind.
+//! Additional threads that write segments while the segment writer is behind.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};

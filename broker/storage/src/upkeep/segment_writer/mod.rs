@@ -1,7 +1,7 @@
-//! The segment writer: copies durable batches from the write-ahead log into segments, syncs them, writes a checkpoint, and
+//! The segment writer: writes durable batches from the write-ahead log to segments, syncs them, writes a checkpoint, and
 //! only then lets WAL files be reused (invariant 11).
 //!
-//! Partitions that grow fast are copied continuously, a few megabytes at a time. All others are copied together, when the log has
+//! Partitions that grow fast are written continuously, a few megabytes at a time. All others are written together, when the log has
 //! grown by most of the memory for recent records, so that nothing has to be read back from it. A checkpoint follows. It is also due
 //! when half of the WAL files are in use.
 
@@ -29,13 +29,13 @@ use super::checkpoints::CheckpointWriter;
 use crate::partition::disk::Disk;
 use crate::partition::{Partition, PartitionMap};
 
-/// A partition is copied without waiting for a checkpoint once it has this many bytes that are only in the WAL, or this part of
+/// A partition is written without waiting for a checkpoint once it has this many bytes that are only in the WAL, or this part of
 /// a larger cache.
 const WRITE_EARLY_BYTES: u64 = 4 << 20;
 const WRITE_EARLY_PART: u64 = 32;
-/// With a smaller cache, records are read back from the log rather than producers slowed down.
+/// The smallest write window. With a smaller cache, records are read back from the WAL instead of slowing producers down.
 const WRITE_WINDOW_BYTES_MIN: u64 = 64 << 20;
-/// With a large cache, copying all partitions takes seconds. A follower that has to truncate its log waits for at most this much.
+/// With a large cache, writing all partitions takes seconds. A follower that has to truncate its log waits for at most this much.
 const YIELD_AFTER_BYTES: usize = 128 << 20;
 const TICK: Duration = Duration::from_millis(100);
 /// The first retention check happens at most this long after the start, so that it also happens if the broker is restarted
@@ -44,7 +44,7 @@ const FIRST_RETENTION_CHECK: Duration = Duration::from_secs(30);
 /// The minimum interval of checkpoints that only release files.
 const RELEASE_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
-/// How often segments of compacted partitions are closed that are due before the next retention check.
+/// How often segments of compacted partitions are closed, if they are due before the next retention check.
 const CLOSE_EVERY: Duration = Duration::from_secs(1);
 const EVICT_EVERY: Duration = Duration::from_millis(500);
 
@@ -70,11 +70,11 @@ pub struct SegmentWriter {
     /// See [`SegmentWriter::closing_early`].
     closing_early: Option<Arc<[Arc<Partition>]>>,
     started: Instant,
-    /// The end of the log when the writer last began to copy all partitions, or at startup.
+    /// The end of the log when the writer last began to write all partitions, or at startup.
     written_to: WalPosition,
-    /// From this end of the log on, copying all partitions is followed by a checkpoint.
+    /// From this end of the log on, writing all partitions is followed by a checkpoint.
     next_checkpoint: WalPosition,
-    /// The position of the last checkpoint. No later one needs the log before it.
+    /// The position of the last checkpoint. No later checkpoint needs the log before it.
     released_to: WalPosition,
     write_rate: Rate,
     checkpoints: CheckpointWriter,
@@ -157,7 +157,7 @@ impl SegmentWriter {
         }
     }
 
-    /// Whether it is time to copy all partitions.
+    /// Whether it is time to write all partitions.
     fn is_behind(&self) -> bool {
         let lag = self.disk.wal.delivered().0.saturating_sub(self.written_to.0);
         lag >= copy_lag(self.write_window_bytes().min(self.disk.tail_bytes_max() as u64))
@@ -208,7 +208,7 @@ impl SegmentWriter {
         }
     }
 
-    /// Copies partitions that grow fast, and those whose newest records are to be compacted soon, without a checkpoint.
+    /// Writes partitions that grow fast, and those whose newest records are to be compacted soon, without a checkpoint.
     /// Recovery replays everything after the last checkpoint, even if it is already in the segments.
     pub(crate) fn write_early(&mut self) -> io::Result<()> {
         let unwritten = self.disk.work.lock().unwritten.clone();
@@ -229,7 +229,7 @@ impl SegmentWriter {
     }
 
     fn write_all_partitions(&mut self) -> io::Result<()> {
-        // Before the list is taken: whoever is added later has only later records.
+        // Read before the queue is taken: a partition that is queued later has only later records.
         let end = self.disk.wal.delivered();
         let mut unwritten = std::mem::take(&mut self.disk.work.lock().unwritten);
         let written = self.write_partitions(&unwritten, end, YIELD_AFTER_BYTES);
@@ -241,7 +241,7 @@ impl SegmentWriter {
         written.map(drop)
     }
 
-    /// The part of the write-ahead log within which records are to be copied, in bytes: what is still in memory.
+    /// The part of the write-ahead log within which records should reach their segments, in bytes: the part that is still in memory.
     fn write_window_bytes(&self) -> u64 {
         (self.disk.tail_bytes_max() as u64).max(WRITE_WINDOW_BYTES_MIN).min(self.disk.wal.capacity() / 4)
     }
@@ -260,7 +260,7 @@ impl SegmentWriter {
         }
     }
 
-    /// The pressure on work that keeps the writer from copying.
+    /// The pressure on work that keeps the writer from writing segments.
     fn upkeep_pressure(&self) -> Pressure {
         if self.is_behind() { Pressure::FULL } else { self.urgency() }
     }

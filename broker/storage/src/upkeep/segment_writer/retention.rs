@@ -20,7 +20,7 @@ impl SegmentWriter {
         }
     }
 
-    /// The partitions whose segments may have to be closed early. All others are looked at only after a change.
+    /// The partitions whose segments may have to be closed early. The list is rebuilt only after partitions or settings change.
     pub(crate) fn closing_early(&mut self) -> Arc<[Arc<Partition>]> {
         let has_changed = std::mem::take(&mut self.disk.work.lock().partitions_changed);
         let known = self.closing_early.take().filter(|_| !has_changed);

@@ -1,4 +1,4 @@
-//! Copies partitions in turns of a few megabytes, always those with the oldest records first. The age of these records says
+//! Writes partitions in turns of a few megabytes, always those with the oldest records first. The age of these records says
 //! how far the writer is behind, and so how much it yields to the write-ahead log (`core/wal/pacing`).
 
 use std::cmp::Reverse;
@@ -17,7 +17,8 @@ use super::{SegmentWriter, is_full};
 use crate::partition::Partition;
 use crate::partition::replica::DivergentRecords;
 
-/// What the partitions copy together in one turn, unless a large cache makes their pieces larger. Until its end, their records count twice as used space.
+/// The bytes that all partitions of one turn write together, unless a large cache makes their pieces larger. Until the turn ends,
+/// these records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
 /// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
 const THREADS: usize = 16;
@@ -34,15 +35,15 @@ struct Turn {
 #[derive(Default)]
 struct Written {
     bytes: usize,
-    /// Without the pauses.
+    /// The time spent writing, without the pauses.
     worked: Duration,
 }
 
 impl SegmentWriter {
-    /// Gives each partition turns until its records before `end` are in segments. Returns the first error. An error of one partition must not hold up the
-    /// others, but a full disk concerns them all.
+    /// Gives each partition turns until its records before `end` are in segments. Returns the first error. An error of one
+    /// partition must not hold up the others, but a full disk concerns them all.
     ///
-    /// A truncation that waits for its checkpoint ends the work once `yield_after_bytes` are copied. Then the result is false.
+    /// A truncation that waits for its checkpoint ends the work once `yield_after_bytes` are written. Then the result is false.
     pub(super) fn write_partitions(
         &mut self,
         partitions: &[Arc<Partition>],
@@ -81,7 +82,7 @@ impl SegmentWriter {
         first_error.map_or(Ok(queue.is_empty()), Err)
     }
 
-    /// Copies a part of each of these partitions at the same time.
+    /// Writes a part of each of these partitions at the same time.
     fn take_turns(
         &mut self,
         partitions: Vec<&Arc<Partition>>,
@@ -109,8 +110,8 @@ impl SegmentWriter {
 }
 
 impl Turn {
-    /// Takes a partition's turn. Records that cannot be copied keep the write-ahead log of all partitions from being reused. So
-    /// after a while it gets a new file, and more is done if the log runs short.
+    /// Takes a partition's turn. Records that cannot be written keep the shared WAL files from being reused. So after
+    /// [`WRITE_RETRY_PERIOD`] the partition gets a new segment, and [`free_wal_of`] is called if the WAL is nearly full.
     fn take(self, partition: &Arc<Partition>) -> io::Result<Written> {
         let written = self.write_pieces(partition);
         let mut on_disk = partition.on_disk();
@@ -160,7 +161,7 @@ impl Turn {
 }
 
 /// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
-/// if that does not help either, by copying the replica anew.
+/// if that does not help either, by resynchronizing the replica.
 fn free_wal_of(partition: &Partition, cause: &io::Error) {
     plant!(CheckpointBlocked => return);
     if partition.disk.live.load().feature_level >= INTEGRITY_LEVEL
@@ -168,20 +169,21 @@ fn free_wal_of(partition: &Partition, cause: &io::Error) {
     {
         return tracing::error!(
             partition = partition.name(),
-            "new segments are written to {}, since the partition cannot write to its directory: {cause}",
+            "new segments are written to {}, because the partition cannot write to its directory: {cause}. Repair that \
+             directory, and restart the broker",
             dir.display()
         );
     }
     resynchronize(partition, cause);
 }
 
-/// The replica is served until the controller has another leader for it.
+/// Starts a resynchronization. The replica is served until the controller has elected another leader.
 fn resynchronize(partition: &Partition, cause: &io::Error) {
     let is_pending = partition.state().log.is_incomplete();
     if !is_pending && partition.resynchronize(DivergentRecords::SetAside).is_ok() {
         tracing::error!(
             partition = partition.name(),
-            "this replica is copied anew, since it cannot write its segments: {cause}"
+            "resynchronizing this replica from another one, because it cannot write its segments: {cause}"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Copies a partition's durable batches from the write-ahead log into its segments, one chunk at a time. Records may be
+//! Writes a partition's durable batches from the write-ahead log to its segments, one chunk at a time. Records may be
 //! appended and deleted between any two chunks.
 
 use std::io;
@@ -9,7 +9,7 @@ use chronik_core::log::{self, CopiedBatches};
 use crate::partition::Partition;
 use crate::segments::{Chunk, Limits};
 
-/// The cause of an error that no other directory for the segments avoids.
+/// Marks an error as one of the WAL, so that the fallback directory would not help.
 #[derive(Debug, thiserror::Error)]
 #[error("its records in the write-ahead log cannot be read: {0}")]
 pub struct UnreadableWal(io::Error);
@@ -37,12 +37,12 @@ impl<'a> SegmentWrite<'a> {
         }
     }
 
-    /// Whether there are runs to copy.
+    /// Whether there are runs left to write.
     pub fn has_more(&self) -> bool {
         self.partition.state().log.runs_from(self.state.next()).next().is_some()
     }
 
-    /// Copies runs of about `max_bytes`, and returns their size: 0 if there was nothing to copy. After an error, the caller must
+    /// Writes runs of about `max_bytes`, and returns their size: 0 if there was nothing to write. After an error, the caller must
     /// abandon the unsynced part of the segments.
     pub fn chunk(&mut self, max_bytes: usize, now_ms: i64) -> io::Result<usize> {
         let max_bytes = max_bytes.min(usize::try_from(self.limits.bytes / 2).unwrap_or(max_bytes)).max(1);
@@ -59,7 +59,7 @@ impl<'a> SegmentWrite<'a> {
                     .map_err(|e| io::Error::other(UnreadableWal(e)))?
                     .ok_or_else(|| {
                     io::Error::other(format!(
-                        "WAL position {} was recycled before it was copied",
+                        "WAL position {} was reused before it reached a segment",
                         run.span.position
                     ))
                 })?,
@@ -76,7 +76,7 @@ impl<'a> SegmentWrite<'a> {
         Ok(run_bytes)
     }
 
-    /// Syncs the segments. From then on, the copied batches are read from there.
+    /// Syncs the segments. From then on, the written batches are read from there.
     pub fn finish(self) -> io::Result<()> {
         let (producers, end) = self.state.finish();
         let mut on_disk = self.partition.on_disk();
@@ -119,7 +119,7 @@ mod tests {
         }
     }
 
-    /// Records may be deleted at any time during copying, and up to any offset, also within a batch. Afterwards the state of
+    /// Records may be deleted at any time during a write, and up to any offset, also within a batch. Afterwards the state of
     /// all producers is complete, both in the checkpoint and after a recovery from checkpoint and log.
     #[test]
     fn deletion_during_a_write_keeps_the_producers_state() {
