@@ -261,7 +261,7 @@ const ISOLATION_LEVELS: std::ops::RangeInclusive<i8> = 0..=READ_COMMITTED;
 
 /// Replaces PRODUCER_FENCED by INVALID_PRODUCER_EPOCH for versions of a transactional API below `known_from`,
 /// which do not know it.
-fn fenced_before(known_from: i16, version: i16, error: ResponseError) -> ResponseError {
+fn fenced_error_for_version(known_from: i16, version: i16, error: ResponseError) -> ResponseError {
     match error {
         ResponseError::ProducerFenced if version < known_from => ResponseError::InvalidProducerEpoch,
         error => error,

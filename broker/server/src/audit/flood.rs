@@ -22,7 +22,7 @@ pub(super) enum Admission {
 
 /// The failures of the current minute.
 #[derive(Default)]
-pub(super) struct Flood {
+pub(super) struct FailureLimiter {
     began: Option<Instant>,
     /// How often each line was repeated.
     repeated: BTreeMap<String, u64>,
@@ -32,7 +32,7 @@ pub(super) struct Flood {
     omitted: BTreeMap<Option<IpAddr>, u64>,
 }
 
-impl Flood {
+impl FailureLimiter {
     pub fn admit(&mut self, now: Instant, address: IpAddr, fields: &str) -> Admission {
         self.began.get_or_insert(now);
         if let Some(count) = self.repeated.get_mut(fields) {
@@ -55,7 +55,7 @@ impl Flood {
 
     /// Ends the minute, and returns the fields of the lines that say what was not written.
     pub fn end(&mut self) -> Vec<String> {
-        let Flood { repeated, omitted, .. } = std::mem::take(self);
+        let FailureLimiter { repeated, omitted, .. } = std::mem::take(self);
         let repeated = repeated.into_iter().filter(|(_, count)| *count > 0);
         let omitted = omitted.into_iter().map(|(address, count)| {
             encode(&json!({ "event": "omitted", "address": address, "count": count }))

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use chronik_protocol::ids::BrokerId;
 pub use event::{Actor, Event, Kind, Outcome, TEXT_CHARS_MAX};
-use flood::{Admission, Flood};
+use flood::{Admission, FailureLimiter};
 pub use output::{AuditConfig, Destination};
 use serde_json::json;
 
@@ -48,7 +48,7 @@ struct State {
     bytes: usize,
     /// Lines that had no room, since the last report of that.
     lost: u64,
-    flood: Flood,
+    flood: FailureLimiter,
     is_closed: bool,
 }
 

@@ -31,7 +31,7 @@ fn texts_of_clients_stay_text_and_are_cut() {
 
 #[test]
 fn a_flood_of_failures_is_counted_and_does_not_hide_other_addresses() {
-    let (mut flood, start) = (Flood::default(), Instant::now());
+    let (mut flood, start) = (FailureLimiter::default(), Instant::now());
     let mut written = |address: u32, count: usize| {
         let mut admit =
             |n| flood.admit(start, IpAddr::from(address.to_be_bytes()), &format!("\"n\":\"{address}-{n}\""));

@@ -58,7 +58,7 @@ pub struct PartitionStatus {
     pub log_start: Offset,
     pub has_records: bool,
     /// The result has an error, a diverging epoch, or another replica to read from.
-    pub is_special: bool,
+    pub is_urgent: bool,
 }
 
 #[derive(Debug)]
@@ -106,13 +106,13 @@ impl Session {
 
     /// Whether the response must contain the partition. Remembers the status that the client then knows. A
     /// partition with records moves to the end of the order, so that it cannot starve the others.
-    fn has_news(&mut self, key: &PartitionKey, status: &PartitionStatus) -> bool {
+    fn must_include(&mut self, key: &PartitionKey, status: &PartitionStatus) -> bool {
         let Some(place) = self.places.get(key).copied() else { return false };
         let Some(cached) = self.partitions.get_mut(&place) else { return false };
         let changed = cached.high_watermark != status.high_watermark || cached.log_start != status.log_start;
         cached.high_watermark = status.high_watermark;
         cached.log_start = status.log_start;
-        if status.is_special {
+        if status.is_urgent {
             // The next result after an error always counts as changed.
             cached.high_watermark = -1;
         }
@@ -121,7 +121,7 @@ impl Session {
         {
             self.append(cached);
         }
-        changed || status.has_records || status.is_special
+        changed || status.has_records || status.is_urgent
     }
 }
 
@@ -230,7 +230,7 @@ impl FetchSessions {
         now: Instant,
     ) -> i32 {
         let mut sessions = lock(&self.sessions);
-        if sessions.len() >= self.max && !self.make_room(&mut sessions, partitions.len(), now) {
+        if sessions.len() >= self.max && !self.evict_one(&mut sessions, partitions.len(), now) {
             return 0;
         }
         let id = loop {
@@ -251,7 +251,7 @@ impl FetchSessions {
             partitions: BTreeMap::new(),
         };
         for (wanted, status) in partitions {
-            let high_watermark = if status.is_special { -1 } else { status.high_watermark };
+            let high_watermark = if status.is_urgent { -1 } else { status.high_watermark };
             session.append(Cached { wanted, high_watermark, log_start: status.log_start });
         }
         sessions.insert(id, Arc::new(Mutex::new(session)));
@@ -261,7 +261,7 @@ impl FetchSessions {
 
     /// Evicts a session by Kafka's rule: the least recently used one, if it has been unused for long enough;
     /// otherwise the smallest one that is old enough, if the new session is larger.
-    fn make_room(&self, sessions: &mut HashMap<i32, Arc<Mutex<Session>>>, size: usize, now: Instant) -> bool {
+    fn evict_one(&self, sessions: &mut HashMap<i32, Arc<Mutex<Session>>>, size: usize, now: Instant) -> bool {
         let facts: Vec<(Instant, Instant, usize, i32)> = sessions
             .values()
             .map(|s| lock(s))
@@ -298,7 +298,7 @@ fn first_four(id: Uuid) -> [u8; 4] {
 
 /// Returns the session's id, and for each partition whether the response must contain it. Fails if another
 /// request of the session has arrived in the meantime.
-pub fn select_news(
+pub fn select_changed(
     session: &Mutex<Session>,
     epoch: i32,
     results: &[(&PartitionKey, PartitionStatus)],
@@ -307,7 +307,7 @@ pub fn select_news(
     if session.epoch != epoch {
         return Err(ResponseError::InvalidFetchSessionEpoch);
     }
-    let news = results.iter().map(|(key, status)| session.has_news(key, status)).collect();
+    let news = results.iter().map(|(key, status)| session.must_include(key, status)).collect();
     Ok((session.id, news))
 }
 
@@ -330,7 +330,7 @@ mod tests {
     }
 
     fn status(high_watermark: i64) -> PartitionStatus {
-        PartitionStatus { high_watermark, log_start: 0, has_records: false, is_special: false }
+        PartitionStatus { high_watermark, log_start: 0, has_records: false, is_urgent: false }
     }
 
     fn sessions(max: usize) -> FetchSessions {
@@ -409,9 +409,9 @@ mod tests {
                 panic!("rejected")
             };
             let keys: Vec<_> = wanted.iter().map(|w| &w.key).zip(results).collect();
-            select_news(&session, epoch, &keys).unwrap().1
+            select_changed(&session, epoch, &keys).unwrap().1
         };
-        let error = PartitionStatus { is_special: true, high_watermark: -1, ..status(0) };
+        let error = PartitionStatus { is_urgent: true, high_watermark: -1, ..status(0) };
         assert_eq!(news(1, [status(0); 3]), [false; 3]);
         assert_eq!(news(2, [status(0), status(4), error]), [false, true, true]);
         // The end of an error is reported once.
@@ -428,13 +428,13 @@ mod tests {
             panic!("rejected")
         };
         let full = PartitionStatus { has_records: true, ..status(9) };
-        select_news(&session, epoch, &[(&wanted[0].key, full), (&wanted[1].key, status(0))]).unwrap();
+        select_changed(&session, epoch, &[(&wanted[0].key, full), (&wanted[1].key, status(0))]).unwrap();
         let Context::Incremental { wanted, .. } = all.begin(fields(id, 2), vec![], &[], now) else {
             panic!("rejected")
         };
         assert_eq!(wanted.iter().map(|w| w.key.partition).collect::<Vec<_>>(), [1, 2, 0]);
         // The first of the two requests fails now.
-        assert_eq!(select_news(&session, epoch, &[]), Err(ResponseError::InvalidFetchSessionEpoch));
+        assert_eq!(select_changed(&session, epoch, &[]), Err(ResponseError::InvalidFetchSessionEpoch));
     }
 
     #[test]

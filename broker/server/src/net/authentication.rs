@@ -18,7 +18,7 @@ use crate::api::{self, Close, Frame, Reply, Request, RequestHead, RequestPermit}
 use crate::audit::{Actor, Event, Kind, Outcome};
 use crate::broker::{Broker, ConnectionInfo};
 use crate::logging::LineLimit;
-use crate::sasl::{AuthError, Exchange, Proved, Sasl};
+use crate::sasl::{AuthError, AuthenticatedUser, Exchange, Sasl};
 
 /// For the first authentication only: the answers of a later one may wait behind those of long requests.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ pub fn log_failure(broker: &Broker, conn: &ConnectionInfo, why: &str) {
 }
 
 /// Returns only if the client has not authenticated in time.
-pub async fn overdue(broker: &Broker, conn: &ConnectionInfo) {
+pub async fn timed_out(broker: &Broker, conn: &ConnectionInfo) {
     Box::pin(tokio::time::sleep(TIME_LIMIT)).await;
     if conn.authenticated.get().is_some() {
         return std::future::pending().await;
@@ -249,11 +249,11 @@ impl<'a> Session<'a> {
             return Err(StepError::NoHandshake);
         };
         let (mechanism, image) = (exchange.mechanism, self.broker.metadata.image());
-        let (answer, proved) = exchange
+        let (answer, authenticated) = exchange
             .step(message, &image)
             .await
             .map_err(|cause| StepError::Rejected { mechanism: mechanism.name.clone(), cause })?;
-        let Some(Proved { user, valid_for }) = proved else { return Ok((answer, None)) };
+        let Some(AuthenticatedUser { user, valid_for }) = authenticated else { return Ok((answer, None)) };
         if user.starts_with(RESERVED_PREFIX) {
             return Err(StepError::ReservedName(user));
         }

@@ -62,7 +62,7 @@ impl Budget {
 }
 
 /// A reservation in the budget, released when dropped.
-struct Share {
+struct Reservation {
     budget: Arc<Admission>,
     requests: u64,
     bytes: u64,
@@ -70,7 +70,7 @@ struct Share {
     overcommit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.release(self.requests, self.bytes);
     }
@@ -289,7 +289,7 @@ async fn serve_requests(
             reader.await;
             return;
         }
-        () = authentication::overdue(&broker, &conn), if has_sasl => return,
+        () = authentication::timed_out(&broker, &conn), if has_sasl => return,
     };
     responses.close();
     if let Shutdown::Drain = shutdown {
@@ -305,7 +305,7 @@ struct Reader<'a> {
     activity: &'a Activity,
     responses: &'a Responses,
     /// The reservation for the bytes in the buffer.
-    held: Option<Share>,
+    held: Option<Reservation>,
     overcommit: Option<tokio::sync::OwnedSemaphorePermit>,
     client_id: ClientId,
     /// On a listener with SASL.
@@ -416,7 +416,7 @@ impl Reader<'_> {
                 Some(share) => share.bytes = steps,
                 None => {
                     let budget = budget.clone();
-                    self.held = Some(Share { budget, requests: 0, bytes: steps, overcommit: None });
+                    self.held = Some(Reservation { budget, requests: 0, bytes: steps, overcommit: None });
                 }
             }
             return;
@@ -426,18 +426,18 @@ impl Reader<'_> {
     }
 
     /// Splits up to `at_most` bytes off the buffer's reservation.
-    fn split_held(&mut self, at_most: u64) -> Share {
+    fn split_held(&mut self, at_most: u64) -> Reservation {
         let held = self.held.as_mut().map_or(0, |share| {
             let taken = share.bytes.min(at_most);
             share.bytes -= taken;
             taken
         });
-        Share { budget: self.budget.requests.clone(), requests: 0, bytes: held, overcommit: None }
+        Reservation { budget: self.budget.requests.clone(), requests: 0, bytes: held, overcommit: None }
     }
 
     /// Reserves budget for a request. What was reserved while its frame arrived is reused, and not released
     /// in between.
-    async fn admit(&mut self, cost: u64) -> Share {
+    async fn admit(&mut self, cost: u64) -> Reservation {
         let mut share = self.split_held(cost);
         let rest = cost - share.bytes;
         let budget = &self.budget.requests;

@@ -13,11 +13,11 @@ use crate::broker::Broker;
 const HELD_MAX: usize = 100;
 
 /// Stands before one listener.
-pub struct Gate(Arc<Semaphore>);
+pub struct CreationRateLimiter(Arc<Semaphore>);
 
-impl Gate {
-    pub fn new() -> Gate {
-        Gate(Arc::new(Semaphore::new(HELD_MAX)))
+impl CreationRateLimiter {
+    pub fn new() -> CreationRateLimiter {
+        CreationRateLimiter(Arc::new(Semaphore::new(HELD_MAX)))
     }
 
     /// Returns the connection when the broker's rate allows it; `None` if its address is over its quota.

@@ -9,11 +9,11 @@ use crate::config::Config;
 
 /// For segments, snapshots, the metadata WAL, listeners and runtimes. A segment is open only while a thread works on it, so this
 /// follows the number of threads, and not that of partitions.
-const OWN: usize = 256;
+const BROKER_DESCRIPTORS: usize = 256;
 /// For the connections to the tier's store, and its threads.
-const TIER: usize = 96;
+const TIER_DESCRIPTORS: usize = 96;
 /// The connections from other brokers get the limit divided by this. Those to them get as much.
-const PEERS_PART: usize = 8;
+const PEERS_DIVISOR: usize = 8;
 const PEERS_MAX: usize = 1_000;
 /// With fewer, a broker is of no use.
 const CLIENTS_MIN: usize = 16;
@@ -29,7 +29,7 @@ pub fn raise_limit() -> usize {
 
 /// How many connections the ports may have.
 #[derive(Clone, Copy, Debug)]
-pub struct Shares {
+pub struct DescriptorLimits {
     limit: usize,
     /// On all Kafka listeners together.
     pub clients: usize,
@@ -37,21 +37,21 @@ pub struct Shares {
     pub peers: usize,
 }
 
-impl Shares {
+impl DescriptorLimits {
     /// # Errors
     /// If this limit of open files leaves too little for clients.
-    pub fn of(config: &Config, limit: usize) -> Result<Shares> {
+    pub fn of(config: &Config, limit: usize) -> Result<DescriptorLimits> {
         // Each may be open for reading.
         let wal_files = usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1))?;
         let admin = config.admin_listen.as_ref().map_or(0, |_| chronik_service::http::CONNECTIONS_MAX);
-        let peers = config.peer_listener.as_ref().map_or(0, |_| PEERS_MAX.min(limit / PEERS_PART));
-        let tier = config.tier.location.as_ref().map_or(0, |_| TIER);
-        let reserved = OWN + wal_files + admin + 2 * peers + tier;
+        let peers = config.peer_listener.as_ref().map_or(0, |_| PEERS_MAX.min(limit / PEERS_DIVISOR));
+        let tier = config.tier.location.as_ref().map_or(0, |_| TIER_DESCRIPTORS);
+        let reserved = BROKER_DESCRIPTORS + wal_files + admin + 2 * peers + tier;
         ensure!(
             limit >= reserved + CLIENTS_MIN,
             "the limit of open files is {limit}, and the broker needs {reserved} without any client, {wal_files} of them for its WAL files; raise the hard limit (ulimit -Hn, LimitNOFILE)"
         );
-        Ok(Shares { limit, clients: limit - reserved, peers })
+        Ok(DescriptorLimits { limit, clients: limit - reserved, peers })
     }
 
     /// Tells the administrator if `max.connections` cannot be reached.

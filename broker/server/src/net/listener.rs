@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use super::connection::{self, Activity, Budget, CloseReason};
-use super::creation_rate::Gate;
+use super::creation_rate::CreationRateLimiter;
 use crate::broker::{Broker, ConnectionInfo};
 
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ impl Connections {
 
     /// Accepts until the task is dropped.
     pub async fn accept(self: Arc<Self>, listener: TcpListener, name: Arc<str>) {
-        let gate = Gate::new();
+        let limiter = CreationRateLimiter::new();
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
@@ -66,7 +66,8 @@ impl Connections {
                         );
                         continue;
                     };
-                    if let Some(accepted) = gate.pass(&self.broker, (stream, descriptor), peer.ip()).await {
+                    if let Some(accepted) = limiter.pass(&self.broker, (stream, descriptor), peer.ip()).await
+                    {
                         self.open_connection(accepted, peer, &name);
                     }
                 }

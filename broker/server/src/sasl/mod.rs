@@ -77,7 +77,7 @@ pub enum Verifier {
 }
 
 /// Who a client is.
-pub struct Proved {
+pub struct AuthenticatedUser {
     pub user: String,
     /// How long its token is still valid.
     pub valid_for: Option<Duration>,
@@ -102,13 +102,17 @@ impl Exchange<'_> {
         &mut self,
         message: &[u8],
         image: &MetadataImage,
-    ) -> Result<(String, Option<Proved>), AuthError> {
+    ) -> Result<(String, Option<AuthenticatedUser>), AuthError> {
         let message = str::from_utf8(message).map_err(|_| AuthError::Malformed)?;
         let (answer, user) = match (&self.mechanism.verifier, self.challenge.take()) {
             (Verifier::Plain(passwords), _) => {
                 let (user, password) = messages::plain(message).ok_or(AuthError::Malformed)?;
                 let known = passwords.get(user).map(String::as_bytes);
-                verdict(user, known.is_some(), is_equal(password.as_bytes(), known.unwrap_or_default()))?;
+                password_result(
+                    user,
+                    known.is_some(),
+                    constant_time_eq(password.as_bytes(), known.unwrap_or_default()),
+                )?;
                 (String::new(), user.to_owned())
             }
             (Verifier::PlainStored, _) => {
@@ -124,12 +128,12 @@ impl Exchange<'_> {
             (Verifier::Scram(_), Some(challenge)) => (challenge.verify(message, image)?, challenge.user),
             (Verifier::OAuth(oauth), _) => return Ok((String::new(), Some(oauth.verify(message).await?))),
         };
-        Ok((answer, Some(Proved { user, valid_for: None })))
+        Ok((answer, Some(AuthenticatedUser { user, valid_for: None })))
     }
 }
 
 /// Callers do the same work for an unknown user as for a wrong password, and decide only here.
-fn verdict(user: &str, exists: bool, is_right: bool) -> Result<(), AuthError> {
+fn password_result(user: &str, exists: bool, is_right: bool) -> Result<(), AuthError> {
     match (exists, is_right) {
         (true, true) => Ok(()),
         (true, false) => Err(AuthError::WrongPassword(user.to_owned())),
@@ -138,7 +142,7 @@ fn verdict(user: &str, exists: bool, is_right: bool) -> Result<(), AuthError> {
 }
 
 /// Compares in a time that does not tell where secrets differ.
-fn is_equal(given: &[u8], secret: &[u8]) -> bool {
+fn constant_time_eq(given: &[u8], secret: &[u8]) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
     hmac::verify(&key, given, hmac::sign(&key, secret).as_ref()).is_ok()
 }

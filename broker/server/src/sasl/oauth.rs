@@ -10,7 +10,7 @@ use chronik_storage::clock::now_ms;
 use serde_json::Value;
 
 use super::key_set::KeySet;
-use super::{AuthError, Proved};
+use super::{AuthError, AuthenticatedUser};
 
 /// Checks the tokens of one listener.
 pub struct OAuth {
@@ -19,7 +19,7 @@ pub struct OAuth {
 }
 
 impl OAuth {
-    pub(super) async fn verify(&self, message: &str) -> Result<Proved, AuthError> {
+    pub(super) async fn verify(&self, message: &str) -> Result<AuthenticatedUser, AuthError> {
         let (acts_as, token) = messages::bearer(message).ok_or(AuthError::Malformed)?;
         let token = Token::parse(token).ok_or(AuthError::NotSignedJwt)?;
         let is_signed = || self.keys.current().iter().any(|key| token.verify(key).is_some());
@@ -35,7 +35,7 @@ impl OAuth {
         if acts_as.is_some_and(|name| name != user) {
             return Err(AuthError::Malformed);
         }
-        Ok(Proved { user, valid_for: Some(Duration::from_millis(left_ms)) })
+        Ok(AuthenticatedUser { user, valid_for: Some(Duration::from_millis(left_ms)) })
     }
 }
 

@@ -8,7 +8,7 @@ use chronik_client::{Beginning, Login};
 use chronik_core::security::users::messages::{ServerFirst, escape};
 use chronik_core::security::users::{ITERATIONS, ScramMechanism};
 
-use super::{PLAIN, is_equal, scram};
+use super::{PLAIN, constant_time_eq, scram};
 
 /// Authenticates with a password.
 #[derive(Clone)]
@@ -100,7 +100,7 @@ impl Login for PasswordLogin {
             (Some(mechanism), None) => {
                 self.prove(mechanism, answer).map(Some).ok_or("an unacceptable SCRAM challenge")
             }
-            (_, Some(expected)) if is_equal(answer.as_bytes(), expected.as_bytes()) => Ok(None),
+            (_, Some(expected)) if constant_time_eq(answer.as_bytes(), expected.as_bytes()) => Ok(None),
             _ => Err("the server has not proved that it knows this user"),
         }
     }

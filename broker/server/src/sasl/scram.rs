@@ -10,7 +10,7 @@ use chronik_core::security::users::{Credential, ITERATIONS, ScramMechanism};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use super::{AuthError, is_equal, verdict};
+use super::{AuthError, constant_time_eq, password_result};
 
 pub(super) const CLIENT_KEY: &str = "Client Key";
 
@@ -105,9 +105,12 @@ pub(super) async fn verify_password(
     let is_right = tokio::task::spawn_blocking(move || {
         let salted = salted_password(mechanism, &password, &known.salt, known.iterations);
         drop(turn);
-        is_equal(&credential(mechanism, &salted, &known.salt, known.iterations).stored_key, &known.stored_key)
+        constant_time_eq(
+            &credential(mechanism, &salted, &known.salt, known.iterations).stored_key,
+            &known.stored_key,
+        )
     });
-    verdict(user, exists, is_right.await.unwrap_or(false))
+    password_result(user, exists, is_right.await.unwrap_or(false))
 }
 
 /// What the server remembers between the client's two messages.
@@ -160,7 +163,11 @@ impl Challenge {
         let signature = sign(self.mechanism, &credential.stored_key, &transcript);
         let proof = BASE64_STANDARD.decode(last.proof).ok().filter(|proof| proof.len() == signature.len());
         let client_key = xor(&proof.ok_or(AuthError::Malformed)?, &signature);
-        verdict(&self.user, exists, is_equal(&hash(self.mechanism, &client_key), &credential.stored_key))?;
+        password_result(
+            &self.user,
+            exists,
+            constant_time_eq(&hash(self.mechanism, &client_key), &credential.stored_key),
+        )?;
         Ok(server_final(self.mechanism, &credential, &transcript))
     }
 }

@@ -1,7 +1,7 @@
 //! Where handlers ask what a client may do.
 //!
 //! A handler gets the body of its request only together with an [`Access`] ([`Request::open`]), unless its API is listed in
-//! [`FOR_EVERYBODY`]. It asks before it looks whether a resource exists, so that a denial does not tell.
+//! [`UNRESTRICTED_APIS`]. It asks before it looks whether a resource exists, so that a denial does not tell.
 
 mod denials;
 #[cfg(test)]
@@ -25,7 +25,7 @@ use crate::broker::{Broker, ConnectionInfo};
 use crate::group::host_of;
 
 /// The APIs for which Kafka asks for no right.
-pub(super) const FOR_EVERYBODY: [ApiKey; 5] = [
+pub(super) const UNRESTRICTED_APIS: [ApiKey; 5] = [
     ApiKey::ApiVersions,
     ApiKey::SaslHandshake,
     ApiKey::SaslAuthenticate,
@@ -178,7 +178,7 @@ impl Request {
     /// Decodes the body of an API that needs no right. With an authorizer, it fails for all others.
     pub fn decode<T: Decodable>(&mut self) -> Result<T, Close> {
         let api_key = self.head.api_key;
-        if standing(self).is_some() && !FOR_EVERYBODY.iter().any(|key| *key as i16 == api_key) {
+        if standing(self).is_some() && !UNRESTRICTED_APIS.iter().any(|key| *key as i16 == api_key) {
             return Err(Close(format!("the handler of API key {api_key} does not ask the authorizer")));
         }
         self.decode_body()

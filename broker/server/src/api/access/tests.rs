@@ -101,7 +101,9 @@ async fn every_api_denies_a_client_without_rights_in_every_version() {
     // A denied request that went on to the controller would wait for these.
     let slots = nobody.broker.change_slots.clone().acquire_many_owned(CHANGES_MAX as u32).await;
     let mut answered = Vec::new();
-    for api in TABLE.iter().filter(|api| !FOR_EVERYBODY.contains(&api.key) && !FILTERING.contains(&api.key)) {
+    for api in
+        TABLE.iter().filter(|api| !UNRESTRICTED_APIS.contains(&api.key) && !FILTERING.contains(&api.key))
+    {
         let shape = REQUESTS.iter().flatten().find(|shape| shape.api_key == api.key as i16).unwrap();
         for version in (api.min..=api.max).filter(|version| shape.versions.contain(*version)) {
             let mut denied = false;

@@ -25,17 +25,20 @@ pub const API: Api =
 pub(crate) const CHANGE_MS: i32 = 30_000;
 
 /// The resources of a request that alters settings, with the number of times each is listed.
-pub(crate) struct Names<'a> {
+pub(crate) struct ResourceChecks<'a> {
     times: BTreeMap<(i8, &'a str), usize>,
     /// The result of [`listener_tls::check`].
     tls: Result<(), ControllerError>,
 }
 
-impl<'a> Names<'a> {
-    pub fn of(resources: impl Iterator<Item = (i8, &'a str)>, tls: Result<(), ControllerError>) -> Names<'a> {
+impl<'a> ResourceChecks<'a> {
+    pub fn of(
+        resources: impl Iterator<Item = (i8, &'a str)>,
+        tls: Result<(), ControllerError>,
+    ) -> ResourceChecks<'a> {
         let mut times = BTreeMap::new();
         resources.for_each(|resource| *times.entry(resource).or_default() += 1);
-        Names { times, tls }
+        ResourceChecks { times, tls }
     }
 
     /// Rejects a resource that is listed more than once.
@@ -58,7 +61,7 @@ impl<'a> Names<'a> {
         let invalid_request = |why: String| Err(ControllerError::new(ResponseError::InvalidRequest, why));
         self.check_unique(resource_type, name)?;
         let resource = config_resource(resource_type, name)?;
-        access.require(Operation::AlterConfigs, protected_as(resource_type, name))?;
+        access.require(Operation::AlterConfigs, acl_resource(resource_type, name))?;
         match &resource {
             ConfigResource::Topic(name) if name.is_empty() => {
                 return invalid_request("Default topic resources are not allowed.".to_string());
@@ -77,7 +80,7 @@ impl<'a> Names<'a> {
 }
 
 /// The resource whose ACLs apply to these settings.
-pub(crate) fn protected_as(resource_type: i8, name: &str) -> Resource<'_> {
+pub(crate) fn acl_resource(resource_type: i8, name: &str) -> Resource<'_> {
     match resource_type {
         TOPIC => Resource::Topic(name),
         GROUP => Resource::Group(name),
@@ -112,8 +115,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let this_broker = request.addressee();
     request.later(async move {
         let tls = tls.await;
-        let names = Names::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)), tls);
-        let parsed: Vec<_> = body.resources.iter().map(|r| parse(&access, r, &names, this_broker)).collect();
+        let checks =
+            ResourceChecks::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)), tls);
+        let parsed: Vec<_> = body.resources.iter().map(|r| parse(&access, r, &checks, this_broker)).collect();
         let changes: Vec<NewSettings> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;
         let decided = broker
@@ -139,10 +143,10 @@ type NewSettings = (ConfigResource, Vec<(String, Option<String>)>);
 fn parse(
     access: &Access,
     resource: &AlterConfigsResource,
-    names: &Names<'_>,
+    checks: &ResourceChecks<'_>,
     this_broker: BrokerId,
 ) -> Result<NewSettings, ControllerError> {
-    let known = names.check(access, resource.resource_type, &resource.resource_name, this_broker)?;
+    let known = checks.check(access, resource.resource_type, &resource.resource_name, this_broker)?;
     let settings =
         resource.configs.iter().map(|c| (c.name.to_string(), c.value.as_ref().map(|v| v.to_string())));
     Ok((known, settings.collect()))

@@ -50,15 +50,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-/// Removes the topics for which `ask` fails, and returns their results.
+/// Removes the topics for which `authorize` fails, and returns their results.
 pub(crate) fn take_denied<T, R>(
     topics: &mut Vec<T>,
     name_of: fn(&T) -> &String,
-    ask: impl Fn(&str) -> Result<(), ControllerError>,
+    authorize: impl Fn(&str) -> Result<(), ControllerError>,
 ) -> Vec<(String, Result<R, ControllerError>)> {
     let mut denied = Vec::new();
     topics.retain(|topic| {
-        let Err(e) = ask(name_of(topic)) else { return true };
+        let Err(e) = authorize(name_of(topic)) else { return true };
         denied.push((name_of(topic).clone(), Err(e)));
         false
     });

@@ -15,7 +15,7 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::messages::{ApiKey, DescribeConfigsRequest, DescribeConfigsResponse};
 
-use super::alter_configs::protected_as;
+use super::alter_configs::acl_resource;
 use super::broker_logger;
 use crate::api::access::Operation;
 use crate::api::{Api, Close, Reply, Request, text};
@@ -33,7 +33,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
         let show = |e| setting(e, body.include_synonyms, body.include_documentation, version);
-        let protected = protected_as(resource.resource_type, &resource.resource_name);
+        let protected = acl_resource(resource.resource_type, &resource.resource_name);
         let described = match access.require(Operation::DescribeConfigs, protected) {
             Err(e) => Err((e.code, e.message)),
             Ok(()) if resource.resource_type == BROKER_LOGGER => {

@@ -10,7 +10,7 @@ use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsRe
 use kafka_protocol::messages::{ApiKey, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use kafka_protocol::protocol::Decodable;
 
-use super::alter_configs::{CHANGE_MS, Names, outcomes};
+use super::alter_configs::{CHANGE_MS, ResourceChecks, outcomes};
 use super::{broker_logger, listener_tls};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
@@ -25,9 +25,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let this_broker = request.addressee();
     request.later(async move {
         let tls = tls.await;
-        let names = Names::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)), tls);
+        let checks =
+            ResourceChecks::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)), tls);
         let stored = body.resources.iter().filter(|r| r.resource_type != BROKER_LOGGER);
-        let parsed: Vec<_> = stored.map(|r| parse(&access, r, &names, this_broker)).collect();
+        let parsed: Vec<_> = stored.map(|r| parse(&access, r, &checks, this_broker)).collect();
         let changes: Vec<(ConfigResource, Vec<ConfigOp>)> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;
         let decided = broker
@@ -43,7 +44,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 continue;
             }
             // Log levels belong to this process, and are not stored in the metadata.
-            let altered = names
+            let altered = checks
                 .check_unique(BROKER_LOGGER, &resource.resource_name)
                 .and_then(|()| access.require(Operation::AlterConfigs, Resource::Cluster))
                 .and_then(|()| broker_logger::alter(resource, this_broker, validate_only));
@@ -69,10 +70,10 @@ pub(crate) fn has_loggers(request: &Request) -> bool {
 fn parse(
     access: &Access,
     resource: &AlterConfigsResource,
-    names: &Names<'_>,
+    checks: &ResourceChecks<'_>,
     this_broker: BrokerId,
 ) -> Result<(ConfigResource, Vec<ConfigOp>), ControllerError> {
-    let known = names.check(access, resource.resource_type, &resource.resource_name, this_broker)?;
+    let known = checks.check(access, resource.resource_type, &resource.resource_name, this_broker)?;
     Ok((known, ops(resource)?))
 }
 

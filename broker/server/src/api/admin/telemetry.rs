@@ -33,9 +33,9 @@ fn get(mut request: Request) -> Result<Reply, Close> {
     let client = client(&request, if id.is_nil() { Uuid::new_v4() } else { id });
     let instance_id = client.instance_id;
     let image = request.broker.metadata.image();
-    let asked = request.broker.metrics.clients.lock().ask(steady_ms(), &image, client);
+    let subscription = request.broker.metrics.clients.lock().ask(steady_ms(), &image, client);
     let response = GetTelemetrySubscriptionsResponse::default();
-    let response = match asked {
+    let response = match subscription {
         Ok(assignment) => response
             .with_client_instance_id(instance_id)
             .with_subscription_id(assignment.subscription_id)
@@ -152,12 +152,12 @@ mod tests {
         let fixture = Fixture::new().await;
         fixture.alter_config(CLIENT_METRICS, "m", "metrics", Some("org.apache.kafka.")).await;
         for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
-            let asked = ask(&fixture, Uuid::nil()).await;
-            assert_eq!(asked.requested_metrics, [text("org.apache.kafka.")]);
-            let id = asked.client_instance_id;
+            let subscription = ask(&fixture, Uuid::nil()).await;
+            assert_eq!(subscription.requested_metrics, [text("org.apache.kafka.")]);
+            let id = subscription.client_instance_id;
             let request = PushTelemetryRequest::default()
                 .with_client_instance_id(id)
-                .with_subscription_id(asked.subscription_id)
+                .with_subscription_id(subscription.subscription_id)
                 .with_compression_type(codec as i8)
                 .with_metrics(codec.compress(&lag()).unwrap().into());
             let response: PushTelemetryResponse = fixture.call(0, &request).await;
@@ -185,10 +185,10 @@ mod tests {
             (0, 0, Bytes::from_static(b"not OTLP"), 87),
         ];
         for (other_subscription, codec, metrics, code) in cases {
-            let asked = ask(&fixture, Uuid::nil()).await;
+            let subscription = ask(&fixture, Uuid::nil()).await;
             let request = PushTelemetryRequest::default()
-                .with_client_instance_id(asked.client_instance_id)
-                .with_subscription_id(asked.subscription_id ^ other_subscription)
+                .with_client_instance_id(subscription.client_instance_id)
+                .with_subscription_id(subscription.subscription_id ^ other_subscription)
                 .with_compression_type(codec)
                 .with_metrics(metrics);
             let response: PushTelemetryResponse = fixture.call(0, &request).await;
@@ -196,8 +196,8 @@ mod tests {
             // Once more is too early; asking is, too, unless the error tells the client to.
             let again: PushTelemetryResponse = fixture.call(0, &request).await;
             assert_eq!(again.error_code, 89);
-            let asked = ask(&fixture, asked.client_instance_id).await;
-            assert_eq!(asked.error_code, if [117, 76].contains(&code) { 0 } else { 89 });
+            let subscription = ask(&fixture, subscription.client_instance_id).await;
+            assert_eq!(subscription.error_code, if [117, 76].contains(&code) { 0 } else { 89 });
         }
         let reserved: PushTelemetryResponse = fixture.call(0, &PushTelemetryRequest::default()).await;
         assert_eq!(reserved.error_code, 42);

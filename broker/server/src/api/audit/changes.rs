@@ -14,33 +14,33 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::*;
 use serde_json::{Value, json};
 
-use super::{Change, Changes, Describe, short};
+use super::{Change, Changes, Describe, shortened};
 use crate::api::newer_versions::{DeletedGroups, Markers, Unchanged};
 
 /// `None` for APIs that only read, and for the daily work of producers and consumers.
 pub(super) fn of(api: ApiKey) -> Option<Describe> {
     Some(match api {
-        ApiKey::CreateTopics => |both| both.read(create_topics),
-        ApiKey::DeleteTopics => |both| both.read(delete_topics),
-        ApiKey::CreatePartitions => |both| both.read(create_partitions),
-        ApiKey::DeleteRecords => |both| both.read(delete_records),
-        ApiKey::AlterConfigs => |both| both.read(alter_configs),
-        ApiKey::IncrementalAlterConfigs => |both| both.read(incremental_alter_configs),
-        ApiKey::CreateAcls => |both| both.read(create_acls),
-        ApiKey::DeleteAcls => |both| both.read(delete_acls),
-        ApiKey::AlterClientQuotas => |both| both.read(alter_quotas),
-        ApiKey::AlterUserScramCredentials => |both| both.read(alter_users),
-        ApiKey::DeleteGroups => |both| both.read(delete_groups),
-        ApiKey::OffsetDelete => |both| both.read(delete_offsets),
-        ApiKey::AlterShareGroupOffsets => |both| both.read(alter_share_offsets),
-        ApiKey::DeleteShareGroupOffsets => |both| both.read(delete_share_offsets),
-        ApiKey::WriteTxnMarkers => |both| both.read(write_markers),
-        ApiKey::ElectLeaders => |both| both.read(elect_leaders),
-        ApiKey::AlterPartitionReassignments => |both| both.read(reassign),
-        ApiKey::UpdateFeatures => |both| both.read(update_features),
-        ApiKey::UnregisterBroker => |both| both.read(unregister_broker),
-        ApiKey::AddRaftVoter => |both| both.read(add_voter),
-        ApiKey::RemoveRaftVoter => |both| both.read(remove_voter),
+        ApiKey::CreateTopics => |exchange| exchange.read(create_topics),
+        ApiKey::DeleteTopics => |exchange| exchange.read(delete_topics),
+        ApiKey::CreatePartitions => |exchange| exchange.read(create_partitions),
+        ApiKey::DeleteRecords => |exchange| exchange.read(delete_records),
+        ApiKey::AlterConfigs => |exchange| exchange.read(alter_configs),
+        ApiKey::IncrementalAlterConfigs => |exchange| exchange.read(incremental_alter_configs),
+        ApiKey::CreateAcls => |exchange| exchange.read(create_acls),
+        ApiKey::DeleteAcls => |exchange| exchange.read(delete_acls),
+        ApiKey::AlterClientQuotas => |exchange| exchange.read(alter_quotas),
+        ApiKey::AlterUserScramCredentials => |exchange| exchange.read(alter_users),
+        ApiKey::DeleteGroups => |exchange| exchange.read(delete_groups),
+        ApiKey::OffsetDelete => |exchange| exchange.read(delete_offsets),
+        ApiKey::AlterShareGroupOffsets => |exchange| exchange.read(alter_share_offsets),
+        ApiKey::DeleteShareGroupOffsets => |exchange| exchange.read(delete_share_offsets),
+        ApiKey::WriteTxnMarkers => |exchange| exchange.read(write_markers),
+        ApiKey::ElectLeaders => |exchange| exchange.read(elect_leaders),
+        ApiKey::AlterPartitionReassignments => |exchange| exchange.read(reassign),
+        ApiKey::UpdateFeatures => |exchange| exchange.read(update_features),
+        ApiKey::UnregisterBroker => |exchange| exchange.read(unregister_broker),
+        ApiKey::AddRaftVoter => |exchange| exchange.read(add_voter),
+        ApiKey::RemoveRaftVoter => |exchange| exchange.read(remove_voter),
         _ => return None,
     })
 }
@@ -128,14 +128,15 @@ fn create_partitions(request: CreatePartitionsRequest, response: CreatePartition
 fn delete_records(request: DeleteRecordsRequest, response: DeleteRecordsResponse) -> Changes {
     let results = response.topics.iter();
     let code = codes(
-        results
-            .flat_map(|t| t.partitions.iter().map(|p| ((short(&t.name), p.partition_index), p.error_code))),
+        results.flat_map(|t| {
+            t.partitions.iter().map(|p| ((shortened(&t.name), p.partition_index), p.error_code))
+        }),
         0,
     );
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.name, p)));
     let changes = partitions.map(|(topic, p)| {
         let details = json!({ "partition": p.partition_index, "before": p.offset });
-        Change::new("Topic", topic, details, code((short(topic), p.partition_index)))
+        Change::new("Topic", topic, details, code((shortened(topic), p.partition_index)))
     });
     changes.collect()
 }
@@ -276,7 +277,7 @@ fn delete_offsets(request: OffsetDeleteRequest, response: OffsetDeleteResponse) 
     let partitions = response.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (t.name.as_str(), p)));
     partitions
         .map(|(topic, p)| {
-            change(json!({ "topic": short(topic), "partition": p.partition_index }), p.error_code)
+            change(json!({ "topic": shortened(topic), "partition": p.partition_index }), p.error_code)
         })
         .collect()
 }
@@ -293,7 +294,7 @@ fn alter_share_offsets(
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.topic_name, p)));
     let changes = partitions.map(|(topic, p)| {
         let details =
-            json!({ "topic": short(topic), "partition": p.partition_index, "offset": p.start_offset });
+            json!({ "topic": shortened(topic), "partition": p.partition_index, "offset": p.start_offset });
         Change::new("Group", &request.group_id, details, code((topic, p.partition_index)))
     });
     changes.collect()
@@ -306,7 +307,9 @@ fn delete_share_offsets(
     let code = codes(response.responses.iter().map(|t| (&t.topic_name, t.error_code)), response.error_code);
     let topics = request.topics.iter().map(|topic| &topic.topic_name);
     topics
-        .map(|topic| Change::new("Group", &request.group_id, json!({ "topic": short(topic) }), code(topic)))
+        .map(|topic| {
+            Change::new("Group", &request.group_id, json!({ "topic": shortened(topic) }), code(topic))
+        })
         .collect()
 }
 
@@ -352,12 +355,12 @@ fn reassign(
 ) -> Changes {
     let results = response.responses.iter();
     let results = results
-        .flat_map(|t| t.partitions.iter().map(|p| ((short(&t.name), p.partition_index), p.error_code)));
+        .flat_map(|t| t.partitions.iter().map(|p| ((shortened(&t.name), p.partition_index), p.error_code)));
     let code = codes(results, response.error_code);
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.name, p)));
     let changes = partitions.map(|(topic, p)| {
         let details = json!({ "partition": p.partition_index, "replicas": p.replicas.as_deref().map(ids) });
-        Change::new("Topic", topic, details, code((short(topic), p.partition_index)))
+        Change::new("Topic", topic, details, code((shortened(topic), p.partition_index)))
     });
     changes.collect()
 }

@@ -35,7 +35,7 @@ pub(super) fn actor(conn: &ConnectionInfo, client_id: Option<&str>) -> Actor {
 }
 
 /// As much of a name as a line shows, and one more character to show that it is cut. A request may repeat it for each partition.
-fn short(name: &str) -> &str {
+fn shortened(name: &str) -> &str {
     name.char_indices().nth(TEXT_CHARS_MAX + 1).map_or(name, |(end, _)| &name[..end])
 }
 
@@ -76,7 +76,7 @@ struct Change {
 
 impl Change {
     fn new(resource_type: &'static str, resource: &str, details: Value, code: i16) -> Change {
-        Change { resource_type, resource: short(resource).to_owned(), details, code }
+        Change { resource_type, resource: shortened(resource).to_owned(), details, code }
     }
 
     fn event(self, actor: &Actor, api: ApiKey) -> Event {

@@ -94,7 +94,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             .iter()
             .filter(|_| !matches!(visible_end, VisibleEnd::LogEnd))
             .filter_map(|(topic, index, p)| {
-                Some(((topic.clone(), *index), until_found(&broker, &image, topic, p)?))
+                Some(((topic.clone(), *index), until_visible(&broker, &image, topic, p)?))
             })
             .collect();
         let entries = group_by_topic(entries);
@@ -155,7 +155,7 @@ fn response(
 }
 
 /// Resolves when this request would find all records that were acknowledged before it. `None` if it would now.
-fn until_found(
+fn until_visible(
     broker: &Broker,
     image: &MetadataImage,
     topic: &str,

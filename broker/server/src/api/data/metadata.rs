@@ -43,7 +43,7 @@ struct View {
 }
 
 /// A broker that is known to lack changes of the metadata names no leaders. Its clients then ask another one.
-pub(crate) fn check_current(broker: &crate::broker::Broker) -> Result<(), Close> {
+pub(crate) fn check_metadata_is_current(broker: &crate::broker::Broker) -> Result<(), Close> {
     match broker.controller.as_ref().is_some_and(|controller| controller.is_outdated()) {
         true => Err(Close("the metadata of this broker is outdated".to_string())),
         false => Ok(()),
@@ -52,7 +52,7 @@ pub(crate) fn check_current(broker: &crate::broker::Broker) -> Result<(), Close>
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<MetadataRequest>()?;
-    check_current(&request.broker)?;
+    check_metadata_is_current(&request.broker)?;
     let version = request.head.version;
     let mut response = MetadataResponse::default();
     let wanted = match wanted(&body, version) {

@@ -16,7 +16,7 @@ pub const API: Api =
     Api { key: ApiKey::FindCoordinator, min: 0, max: 6, serve: crate::api::Serve::Call(serve) };
 
 /// From this version on, a request can contain several keys.
-const MANY: i16 = 4;
+const BATCHED_FROM: i16 = 4;
 
 /// Kafka's `CoordinatorType`.
 const GROUP: i8 = 0;
@@ -27,11 +27,12 @@ type CoordinatorAddress = Result<(i32, StrBytes, i32), ResponseError>;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<FindCoordinatorRequest>()?;
-    crate::api::data::metadata::check_current(&request.broker)?;
+    crate::api::data::metadata::check_metadata_is_current(&request.broker)?;
     let version = request.head.version;
     let (broker, conn) = (request.broker.clone(), request.conn.clone());
     request.later(async move {
-        let keys = if version < MANY { std::slice::from_ref(&body.key) } else { &body.coordinator_keys[..] };
+        let keys =
+            if version < BATCHED_FROM { std::slice::from_ref(&body.key) } else { &body.coordinator_keys[..] };
         let resource =
             |key| if body.key_type == GROUP { Resource::Group(key) } else { Resource::TransactionalId(key) };
         let all_denied = !keys.iter().any(|key| access.allows(Operation::Describe, resource(key)));
@@ -59,7 +60,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 Err(e) => (e.code(), -1, StrBytes::default(), -1),
             }
         };
-        if version < MANY {
+        if version < BATCHED_FROM {
             let found = find(&body.key);
             let message = found.as_ref().map_or_else(ToString::to_string, |_| "NONE".to_string());
             let (code, id, host, port) = fields(found);

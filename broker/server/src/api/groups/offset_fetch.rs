@@ -20,13 +20,13 @@ pub const API: Api = Api { key: ApiKey::OffsetFetch, min: 1, max: 10, serve: cra
 /// From this version on, the response has a top-level error.
 const TOP_LEVEL_ERROR: i16 = 2;
 /// From this version on, a request can contain several groups.
-const MANY: i16 = 8;
+const BATCHED_FROM: i16 = 8;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (WithTopicIds(body), access) = request.open::<WithTopicIds<OffsetFetchRequest>>()?;
     let version = request.head.version;
     let stable = body.require_stable;
-    let groups = if version < MANY { vec![only_group(body)] } else { body.groups };
+    let groups = if version < BATCHED_FROM { vec![only_group(body)] } else { body.groups };
     let image = request.broker.metadata.image();
     let coordinator = &request.broker.groups;
     let pending: Vec<_> = groups
@@ -74,7 +74,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             broker.metrics.error(API.key as i16, answer.error_code);
             answers.push((requested, answer));
         }
-        if version >= MANY {
+        if version >= BATCHED_FROM {
             let groups = answers.into_iter().map(|(_, answer)| answer).collect();
             return OffsetFetchResponse::default().with_groups(groups);
         }

@@ -7,7 +7,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, TopicName};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, fenced_before, text};
+use crate::api::{Api, Close, Reply, Request, fenced_error_for_version, text};
 use crate::broker::Broker;
 
 pub const API: Api =
@@ -22,7 +22,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let broker = request.broker.clone();
     request.later(async move {
         let added = add(&broker, &access, &body).await;
-        let code = added.err().map_or(0, |error| fenced_before(FENCED_FROM, version, error).code());
+        let code =
+            added.err().map_or(0, |error| fenced_error_for_version(FENCED_FROM, version, error).code());
         broker.metrics.error(API.key as i16, code);
         AddOffsetsToTxnResponse::default().with_error_code(code)
     })

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 };
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, fenced_before};
+use crate::api::{Api, Close, Reply, Request, fenced_error_for_version};
 use crate::broker::Broker;
 
 pub const API: Api =
@@ -79,13 +79,13 @@ async fn add(
     let Transaction { id, producer, verify_only, topics } = transaction;
     let image = broker.metadata.image();
     // A broker has judged the producers that it asks for.
-    let ask =
+    let authorize =
         |resource| if version < BROKERS_FROM { access.check(Operation::Write, resource) } else { Ok(()) };
-    let admitted = ask(Resource::TransactionalId(&id));
+    let admitted = authorize(Resource::TransactionalId(&id));
     let denied: BTreeMap<TopicName, ResponseError> = topics
         .iter()
         .filter_map(|topic| {
-            Some((topic.name.clone(), admitted.and_then(|()| ask(Resource::Topic(&topic.name))).err()?))
+            Some((topic.name.clone(), admitted.and_then(|()| authorize(Resource::Topic(&topic.name))).err()?))
         })
         .collect();
     let refusal =
@@ -111,7 +111,7 @@ async fn add(
         vec![added.err(); count]
     };
     let mut codes = errors.into_iter().map(|error| {
-        let code = error.map_or(0, |error| fenced_before(FENCED_FROM, version, error).code());
+        let code = error.map_or(0, |error| fenced_error_for_version(FENCED_FROM, version, error).code());
         broker.metrics.error(API.key as i16, code);
         code
     });

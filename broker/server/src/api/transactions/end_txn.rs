@@ -5,7 +5,7 @@ use chronik_coordinators::txn::{Producer, TransactionVersion};
 use kafka_protocol::messages::{ApiKey, EndTxnRequest, EndTxnResponse, ProducerId};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, fenced_before};
+use crate::api::{Api, Close, Reply, Request, fenced_error_for_version};
 
 pub const API: Api = Api { key: ApiKey::EndTxn, min: 0, max: 5, serve: crate::api::Serve::Call(serve) };
 
@@ -25,7 +25,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             Ok(()) => broker.txn.end(&body.transactional_id, producer, body.committed, client).await,
             Err(e) => Err(e),
         };
-        let code = ended.err().map_or(0, |error| fenced_before(FENCED_FROM, version, error).code());
+        let code =
+            ended.err().map_or(0, |error| fenced_error_for_version(FENCED_FROM, version, error).code());
         broker.metrics.error(API.key as i16, code);
         let response = EndTxnResponse::default().with_error_code(code);
         match ended {

@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, fenced_before};
+use crate::api::{Api, Close, Reply, Request, fenced_error_for_version};
 use crate::broker::Broker;
 
 pub const API: Api =
@@ -25,7 +25,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 .with_producer_id(ProducerId(producer.id.0))
                 .with_producer_epoch(producer.epoch.0),
             Err(error) => {
-                let code = fenced_before(FENCED_FROM, version, error).code();
+                let code = fenced_error_for_version(FENCED_FROM, version, error).code();
                 broker.metrics.error(API.key as i16, code);
                 InitProducerIdResponse::default()
                     .with_error_code(code)

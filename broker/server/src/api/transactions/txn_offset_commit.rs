@@ -37,7 +37,7 @@ const KNOWS_LOADING: i16 = 2;
 /// From this version on, clients know TRANSACTION_ABORTABLE.
 const KNOWS_ABORTABLE: i16 = 4;
 /// From this version on, the group's partition is added to the transaction.
-const ADDS: i16 = 5;
+const ADDS_FROM: i16 = 5;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (TxnOffsets(mut body, ids), access) = request.open()?;
@@ -114,7 +114,7 @@ async fn commit(
         partition,
     };
     let TransactionPartition { producer_id, producer_epoch, .. } = partition;
-    let if_missing = if version >= ADDS {
+    let if_missing = if version >= ADDS_FROM {
         IfMissing::Add
     } else if version >= KNOWS_ABORTABLE {
         IfMissing::Abortable
@@ -138,7 +138,7 @@ async fn commit(
         }
         Ok(verification)
     };
-    let patience = if version >= ADDS { PATIENCE } else { Duration::ZERO };
+    let patience = if version >= ADDS_FROM { PATIENCE } else { Duration::ZERO };
     let verification = until_complete(patience, verify).await?;
     let group_id = body.group_id.clone();
     let call = Call::TxnOffsetCommit(body, verification.unwrap_or(Verified::Not), version);

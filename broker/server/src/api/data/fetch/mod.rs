@@ -25,14 +25,14 @@ use crate::api::leader_hint::endpoints;
 use crate::api::quota::Account;
 use crate::api::{Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder};
 pub use crate::broker::fetch_sessions::FetchSessions;
-use crate::broker::fetch_sessions::{Context, PartitionKey, SessionFields, TopicKey, Wanted, select_news};
+use crate::broker::fetch_sessions::{Context, PartitionKey, SessionFields, TopicKey, Wanted, select_changed};
 use crate::broker::{Broker, ConnectionInfo};
 
 pub const API: Api = Api { key: ApiKey::Fetch, min: 4, max: 18, serve: crate::api::Serve::Call(serve) };
 
 /// Requests up to this size do not hold a permit, because they may have to wait behind a long poll on their
 /// connection. Larger ones hold it for their memory.
-const SMALL: usize = 64 << 10;
+const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
 /// From this version on, consumers can read from followers.
 const FROM_FOLLOWERS: i16 = 11;
@@ -41,7 +41,7 @@ const FROM_FOLLOWERS: i16 = 11;
 const BY_ID: i16 = 13;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    if request.body.len() <= SMALL {
+    if request.body.len() <= SMALL_REQUEST_BYTES {
         request.permit = RequestPermit::none();
     }
     let (body, access) = request.open::<FetchRequest>()?;
@@ -141,8 +141,9 @@ async fn fetch(
         }
         Context::Rejected(_) => &none,
     };
-    let asked = reader.max_bytes;
-    let most = asked.min(wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum());
+    let requested_bytes = reader.max_bytes;
+    let most =
+        requested_bytes.min(wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum());
     let most = usize::try_from(most).unwrap_or(0);
     let (pass, image, memory) = loop {
         let image = broker.metadata.image();
@@ -153,7 +154,7 @@ async fn fetch(
         let (limit, useful) = if memory.bytes() < most {
             (memory.bytes() as i64, memory.bytes() / 2)
         } else {
-            (asked, usize::MAX)
+            (requested_bytes, usize::MAX)
         };
         reader.max_bytes = limit;
         let mut pass = read_all(broker, &image, wanted, &reader).await;
@@ -208,7 +209,7 @@ fn compose(broker: &Arc<Broker>, user: &str, context: Context, pass: Pass) -> Fe
         }
         Context::Incremental { session, epoch, wanted } => {
             let keyed: Vec<_> = wanted.iter().map(|w| &w.key).zip(statuses).collect();
-            match select_news(&session, epoch, &keyed) {
+            match select_changed(&session, epoch, &keyed) {
                 Ok((id, included)) => (id, wanted, included),
                 Err(e) => {
                     broker.metrics.error(API.key as i16, e.code());

@@ -78,7 +78,7 @@ impl PartitionResult {
             high_watermark: response.high_watermark,
             log_start: response.log_start,
             has_records: response.records.iter().any(|r| !r.is_empty()),
-            is_special: response.error_code != 0
+            is_urgent: response.error_code != 0
                 || response.diverging.is_some()
                 || response.preferred_read_replica.is_some(),
         }
@@ -89,9 +89,9 @@ impl PartitionResult {
 /// records.
 pub async fn read_all(broker: &Broker, image: &MetadataImage, wanted: &[Wanted], reader: &Reader) -> Pass {
     let mut pass = Pass { results: Vec::with_capacity(wanted.len()), bytes: 0, urgent: false };
-    let mut room = reader.max_bytes;
+    let mut bytes_left = reader.max_bytes;
     for partition in wanted {
-        let result = match read_one(broker, image, partition, reader, room, pass.bytes == 0).await {
+        let result = match read_one(broker, image, partition, reader, bytes_left, pass.bytes == 0).await {
             Ok(result) => result,
             Err(error) => {
                 PartitionResult { response: rejected(image, partition, error), source: None, download: None }
@@ -99,8 +99,8 @@ pub async fn read_all(broker: &Broker, image: &MetadataImage, wanted: &[Wanted],
         };
         let bytes = result.response.records.iter().map(Bytes::len).sum::<usize>();
         pass.bytes += bytes;
-        room = room.saturating_sub_unsigned(bytes as u64).max(0);
-        pass.urgent |= result.status().is_special;
+        bytes_left = bytes_left.saturating_sub_unsigned(bytes as u64).max(0);
+        pass.urgent |= result.status().is_urgent;
         pass.results.push(result);
     }
     pass
@@ -111,7 +111,7 @@ async fn read_one(
     image: &MetadataImage,
     wanted: &Wanted,
     reader: &Reader,
-    room: i64,
+    bytes_left: i64,
     first: bool,
 ) -> Result<PartitionResult, ResponseError> {
     let PartitionKey { topic, partition } = &wanted.key;
@@ -190,7 +190,7 @@ async fn read_one(
     }
     let end = if reader.read_committed { offsets.last_stable } else { offsets.high_watermark };
     if wanted.offset < end && !reader.throttled {
-        let limit = usize::try_from(room.min(i64::from(wanted.max_bytes)));
+        let limit = usize::try_from(bytes_left.min(i64::from(wanted.max_bytes)));
         let limit = limit.map_err(|_| ResponseError::InvalidRequest)?;
         if limit == 0 && !first {
             return Ok(PartitionResult { response, source, download: None });

@@ -39,10 +39,10 @@ pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
         let partition = checked.partition.clone();
         let work = move || {
             let repacked = repack(&summary, &body, &limits, wanted, bytes_max, record_bytes_max);
-            let repacked = repacked.map_err(|unfit| match unfit {
-                Unfit::TooLarge => None,
-                Unfit::Batch(e, batch) => Some(Rejection::of_batch(&*partition, e, &batch, &limits)),
-                Unfit::Records(why) => {
+            let repacked = repacked.map_err(|error| match error {
+                RepackError::TooLarge => None,
+                RepackError::Batch(e, batch) => Some(Rejection::of_batch(&*partition, e, &batch, &limits)),
+                RepackError::Records(why) => {
                     Some(Rejection::of_log(&*partition, ResponseError::InvalidRecord, why))
                 }
             });
@@ -66,7 +66,7 @@ pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
 
 /// Why a batch cannot be repacked.
 #[derive(Debug, PartialEq)]
-enum Unfit {
+enum RepackError {
     /// Its records have more bytes than are allowed now.
     TooLarge,
     /// With the uncompressed batch, to find the records because of which it is rejected.
@@ -83,28 +83,28 @@ fn repack(
     wanted: Option<StoredCompression>,
     bytes_max: u64,
     record_bytes_max: Option<i32>,
-) -> Result<(BatchSummary, Bytes), Unfit> {
-    let unreadable = |e: std::io::Error| Unfit::Records(e.to_string());
+) -> Result<(BatchSummary, Bytes), RepackError> {
+    let unreadable = |e: std::io::Error| RepackError::Records(e.to_string());
     let records = decompress_up_to(bytes_max, summary.header.attributes, &body.slice(HEADER_LEN..));
     let records = records.map_err(|e| match e.kind() {
-        std::io::ErrorKind::FileTooLarge => Unfit::TooLarge,
+        std::io::ErrorKind::FileTooLarge => RepackError::TooLarge,
         _ => unreadable(e),
     })?;
     if let Some(max) = record_bytes_max.filter(|_| summary.compression != Compression::None) {
-        check_record_sizes(summary, &records, max).map_err(|e| Unfit::Batch(e, body.clone()))?;
+        check_record_sizes(summary, &records, max).map_err(|e| RepackError::Batch(e, body.clone()))?;
     }
     let summary = match summary.compression {
         Compression::None => *summary,
         _ => check_decompressed(summary, &records, limits).map_err(|e| {
             let any_size = BatchLimits { max_message_bytes: usize::MAX, ..*limits };
             let plain = summary.repacked(Compression::None, &records, &any_size);
-            Unfit::Batch(e, plain.map(|(_, batch)| batch.into()).unwrap_or_default())
+            RepackError::Batch(e, plain.map(|(_, batch)| batch.into()).unwrap_or_default())
         })?,
     };
     let Some(StoredCompression { codec, level }) = wanted else { return Ok((summary, body.clone())) };
     let packed = Codec::of(codec as i16).and_then(|codec| codec.compress_at(level, &records));
     let repacked = summary.repacked(codec, &packed.map_err(unreadable)?, limits);
-    let (summary, body) = repacked.map_err(|e| Unfit::Batch(e, body.clone()))?;
+    let (summary, body) = repacked.map_err(|e| RepackError::Batch(e, body.clone()))?;
     Ok((summary, body.into()))
 }
 
@@ -223,7 +223,7 @@ mod tests {
         };
         let gzip = batch(Compression::Gzip);
         let keyed = BatchLimits { needs_keys: true, ..limits() };
-        let Unfit::Batch(BatchError::NoKey(1), plain) = refused(&gzip, &keyed, None, 1 << 20) else {
+        let RepackError::Batch(BatchError::NoKey(1), plain) = refused(&gzip, &keyed, None, 1 << 20) else {
             panic!("accepted without a key");
         };
         assert_eq!(invalid_records(&plain, &keyed), [(1, BatchError::NoKey(1))]);
@@ -231,15 +231,18 @@ mod tests {
         let recent = BatchLimits { before_max_ms: 10, ..limits() };
         let error = refused(&gzip, &recent, to(Compression::Lz4), 1 << 20);
         assert!(
-            matches!(error, Unfit::Batch(BatchError::Timestamp { timestamp_ms, .. }, _) if timestamp_ms == NOW - 50)
+            matches!(error, RepackError::Batch(BatchError::Timestamp { timestamp_ms, .. }, _) if timestamp_ms == NOW - 50)
         );
-        assert_eq!(refused(&gzip, &limits(), to(Compression::Lz4), 100), Unfit::TooLarge);
+        assert_eq!(refused(&gzip, &limits(), to(Compression::Lz4), 100), RepackError::TooLarge);
         let mut damaged = gzip.to_vec();
         damaged.truncate(gzip.len() - 12);
         let length = (damaged.len() - 12) as i32;
         damaged[8..12].copy_from_slice(&length.to_be_bytes());
         let damaged = with_checksum(damaged);
-        assert!(matches!(refused(&damaged, &limits(), to(Compression::None), 1 << 20), Unfit::Records(_)));
+        assert!(matches!(
+            refused(&damaged, &limits(), to(Compression::None), 1 << 20),
+            RepackError::Records(_)
+        ));
     }
 
     #[test]
@@ -252,7 +255,7 @@ mod tests {
             let done = repack(&summary, &zstd, &limits, to(Compression::None), 1 << 20, None);
             assert_eq!(
                 done.err(),
-                (!fits).then(|| Unfit::Batch(BatchError::TooLarge { size: plain, max }, zstd.clone()))
+                (!fits).then(|| RepackError::Batch(BatchError::TooLarge { size: plain, max }, zstd.clone()))
             );
         }
     }

@@ -47,7 +47,7 @@ struct Waiting {
     notify: Arc<Notify>,
     partitions: Vec<(Arc<SharePartition>, ListenerId, ListenerId)>,
     /// Those whose leases are being renewed.
-    renewed: Vec<(TopicIdPartition, Arc<SharePartition>)>,
+    renewing: Vec<(TopicIdPartition, Arc<SharePartition>)>,
 }
 
 impl Waiting {
@@ -83,7 +83,7 @@ impl Fetch {
             let (memory, mut waiting) = (broker.fetch_memory.reserve(self.max_bytes), Waiting::default());
             let min_bytes = if is_last { 0 } else { self.min_bytes.min(memory.bytes() / 2) };
             let mut results = self.pass(broker, (min_bytes, memory.bytes()), &mut waiting).await;
-            let awaits_lease = !waiting.renewed.is_empty() && Instant::now() < lease_deadline;
+            let awaits_lease = !waiting.renewing.is_empty() && Instant::now() < lease_deadline;
             let all = results.values_mut().flatten();
             let mut pending: FuturesUnordered<_> = all.filter_map(|fetched| fetched.pending.take()).collect();
             results.retain(|_, result| !result.as_ref().is_ok_and(|fetched| fetched.acquired.is_empty()));
@@ -94,7 +94,7 @@ impl Fetch {
             let first = self.partitions.iter().find(|id| results.get(id).is_some_and(Result::is_ok));
             if first.is_some() || !awaits_lease && (is_last || results.values().any(is_urgent)) {
                 // Partitions that cannot be read lose their turn, too.
-                if let Some(first) = first.or(waiting.renewed.last().map(|(id, _)| id)) {
+                if let Some(first) = first.or(waiting.renewing.last().map(|(id, _)| id)) {
                     broker.shares.sessions().delivered(&self.key, *first);
                 }
                 let bytes = results.values().flatten().map(Fetched::bytes).sum();
@@ -104,7 +104,7 @@ impl Fetch {
             drop(memory);
             if awaits_lease {
                 let leased =
-                    Vec::from_iter(waiting.renewed.iter().map(|(_, partition)| partition.until_leased()));
+                    Vec::from_iter(waiting.renewing.iter().map(|(_, partition)| partition.until_leased()));
                 // The next pass finds those that are still missing.
                 let _ = timeout_at(lease_deadline.min(Instant::now() + LEASE), join_all(leased)).await;
                 continue;
@@ -140,11 +140,11 @@ impl Fetch {
             // Later partitions wait for the lease of the one whose turn it is. Otherwise a slow member would read only the partition
             // whose lease its acknowledgements renew.
             let (has_records, may_renew) =
-                (self.demand.records < records, waiting.renewed.len() < RENEWALS_MAX);
-            if !has_records && !waiting.renewed.is_empty() {
+                (self.demand.records < records, waiting.renewing.len() < RENEWALS_MAX);
+            if !has_records && !waiting.renewing.is_empty() {
                 // Theirs are renewed with it, since it may turn out to be unreadable.
                 waiting
-                    .renewed
+                    .renewing
                     .extend((may_renew && partition.prepare(&self.config)).then_some((*id, partition)));
                 continue;
             } else if has_records && max_bytes == 0 {
@@ -165,7 +165,7 @@ impl Fetch {
                     .for_each(|traffic| traffic.fetched.add(count, bytes as u64));
                 min_bytes = if count > 0 { 0 } else { min_bytes.saturating_sub(fetched.withheld) };
                 max_bytes = max_bytes.saturating_sub(bytes);
-                waiting.renewed.extend(fetched.awaits_lease.then_some((*id, partition)));
+                waiting.renewing.extend(fetched.awaits_lease.then_some((*id, partition)));
             }
             results.insert(*id, result);
         }
