@@ -361,5 +361,5 @@ fn varint<B: ByteBuf>(buf: &mut B) -> Result<u32> {
             return Ok(value);
         }
     }
-    bail!("the number is too long")
+    bail!("a varint is longer than 5 bytes")
 }

@@ -101,7 +101,7 @@ async fn response_of(reply: Reply) -> Result<Frame, Close> {
     match reply {
         Reply::Now(frame) => Ok(frame),
         Reply::Later(response) => response.await,
-        Reply::None => Err(Close("the request has no response".to_string())),
+        Reply::None => Err(Close("the request handler returned no response".to_string())),
     }
 }
 
@@ -140,7 +140,7 @@ async fn ask_controller(metadata: &MetadataStore, relayed: Relayed) -> Option<Fr
 /// Why this broker has not served a relayed request.
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
-    #[error("API key {api_key} version {version} is not one for the controller")]
+    #[error("API key {api_key} version {version} cannot be relayed to the active controller")]
     NotRelayable { api_key: i16, version: i16 },
     #[error("this broker is not the active controller")]
     NotController,

@@ -71,7 +71,7 @@ pub enum Reply {
 impl Reply {
     /// The response that a spawned task computes. If the task fails, the connection is closed.
     pub(super) fn of_task(work: JoinHandle<Result<Frame, Close>>) -> Reply {
-        let failed = |e| Err(Close(format!("the handler failed: {e}")));
+        let failed = |e| Err(Close(format!("the request handler failed: {e}")));
         Reply::Later(Box::pin(async move { work.await.unwrap_or_else(failed) }))
     }
 }
@@ -113,7 +113,7 @@ impl Frame {
 pub enum FrameError {
     #[error("response cannot be encoded: {0}")]
     Encode(String),
-    #[error("response of {0} bytes does not fit a frame")]
+    #[error("response of {0} bytes exceeds the maximum frame size")]
     TooLarge(usize),
 }
 
@@ -171,7 +171,7 @@ impl Responder {
         if let Some(metrics) = self.broker.metrics.api(api_key) {
             metrics.time.observe(took_us);
         }
-        encoded.map_err(|e| Close(format!("no response to API key {api_key} version {version}: {e}")))
+        encoded.map_err(|e| Close(format!("cannot respond to API key {api_key} version {version}: {e}")))
     }
 }
 

@@ -108,7 +108,7 @@ impl AuditLog {
         let waited = shared.changed.wait_timeout_while(state, CLOSE_LIMIT, |state| state.bytes > 0);
         let left = waited.unwrap_or_else(PoisonError::into_inner).0.bytes;
         if left > 0 {
-            tracing::warn!("the last {left} bytes of the audit log could not be written");
+            tracing::warn!("the last {left} bytes of the audit log could not be written before shutdown");
         }
     }
 }
@@ -136,7 +136,7 @@ impl Shared {
     fn write_until_closed(&self, mut write: output::Write) {
         while let Some((batch, lines)) = self.next_batch() {
             while let Err(e) = write(batch.as_bytes()) {
-                tracing::warn!("cannot write the audit log, and tries again: {e}");
+                tracing::warn!("cannot write the audit log, retrying: {e}");
                 std::thread::sleep(TICK);
             }
             self.metrics.lines.inc_by(lines);
@@ -150,7 +150,7 @@ impl Shared {
             self.changed.notify_all();
             drop(state);
             if lost > 0 {
-                tracing::warn!("lines of the audit log are lost, because it cannot be written fast enough");
+                tracing::warn!("audit log lines were dropped, because the log cannot be written fast enough");
             }
         }
     }

@@ -47,7 +47,9 @@ pub(super) fn open(config: &AuditConfig) -> io::Result<Option<Write>> {
 
 fn open_file(path: &Path) -> io::Result<File> {
     if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-        return Err(io::Error::other("this is not a regular file; for standard output, write stdout"));
+        return Err(io::Error::other(
+            "this is not a regular file; to log to standard output, use the value stdout",
+        ));
     }
     std::path::absolute(path)?.parent().filter(|dir| !dir.exists()).map(create_dir).transpose()?;
     OpenOptions::new().create(true).append(true).mode(0o640).open(path)

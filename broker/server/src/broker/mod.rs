@@ -178,7 +178,7 @@ impl Broker {
             }
             Err(_) => Err(ControllerError::new(
                 ResponseError::RequestTimedOut,
-                "The metadata change was not finished in time",
+                "Timed out waiting for the metadata change; it may still take effect",
             )),
         }
     }

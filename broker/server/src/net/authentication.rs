@@ -78,13 +78,13 @@ enum State<'a> {
 /// Why a message of the mechanism has ended the authentication.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
-    #[error("no handshake")]
+    #[error("a SASL message arrived without a SaslHandshake request")]
     NoHandshake,
     #[error("{mechanism}: {cause}")]
     Rejected { mechanism: String, cause: AuthError },
-    #[error("the name {0:?} is reserved, like all that begin with {prefix:?}", prefix = RESERVED_PREFIX)]
+    #[error("the user name {0:?} is reserved, like all names that begin with {prefix:?}", prefix = RESERVED_PREFIX)]
     ReservedName(String),
-    #[error("a connection of {first:?} cannot continue as {user:?}")]
+    #[error("a connection of user {first:?} cannot re-authenticate as {user:?}")]
     UserChanged { first: String, user: String },
 }
 
@@ -158,8 +158,8 @@ impl<'a> Session<'a> {
             let framed = [&(answer.len() as u32).to_be_bytes(), answer.as_bytes()].concat();
             return Ok(Reply::Now(Frame { pieces: vec![framed.into()] }));
         }
-        let facts =
-            guard::check_header(&frame).map_err(|_| "the client has sent no request of Kafka".to_owned())?;
+        let facts = guard::check_header(&frame)
+            .map_err(|_| "the client sent data that is not a Kafka request".to_owned())?;
         let (api_key, version, body) = (facts.api_key, facts.api_version, frame.slice(facts.header_bytes..));
         let is_served = api::is_served(api_key, version);
         if is_served && DECODED.iter().any(|key| *key as i16 == api_key) {
@@ -175,7 +175,7 @@ impl<'a> Session<'a> {
                 Ok(api::dispatch(request).await?)
             }
             (Ok(ApiKey::ApiVersions), State::Exchanging { .. }) if is_served => {
-                let why = "a request ApiVersions after SaslHandshake".to_owned();
+                let why = "unexpected ApiVersions request after SaslHandshake".to_owned();
                 let response = |code| api::Unchanged(ApiVersionsResponse::default().with_error_code(code));
                 respond(request, Some((ResponseError::IllegalSaslState, why)), response)
             }
@@ -184,14 +184,16 @@ impl<'a> Session<'a> {
                 self.authenticate(request).await
             }
             (_, State::Authenticated { .. }) => Err(format!(
-                "the session of {:?} has expired, and the client has not renewed it",
+                "the session of {:?} has expired, and the client did not re-authenticate",
                 self.conn.user()
             )
             .into()),
             (key, _) => {
                 let name = key.map_or("Other", api::name);
-                Err(format!("a request {name} before authentication; check the client's security.protocol")
-                    .into())
+                Err(format!(
+                    "unexpected {name} request before authentication; check the client's security.protocol"
+                )
+                .into())
             }
         }
     }
@@ -200,9 +202,10 @@ impl<'a> Session<'a> {
         let body: SaslHandshakeRequest = request.decode()?;
         let wanted = self.sasl.mechanisms.iter().find(|offered| offered.name == body.mechanism.as_str());
         let refusal = match (wanted, &self.state) {
-            (_, State::Exchanging { .. }) => {
-                Some((ResponseError::IllegalSaslState, "a second handshake".to_owned()))
-            }
+            (_, State::Exchanging { .. }) => Some((
+                ResponseError::IllegalSaslState,
+                "a second SaslHandshake request during authentication".to_owned(),
+            )),
             (None, _) => {
                 let name = format!("{:.20}", body.mechanism.as_str());
                 Some((
@@ -210,9 +213,10 @@ impl<'a> Session<'a> {
                     format!("{name:?} is not in sasl.enabled.mechanisms"),
                 ))
             }
-            (Some(wanted), State::Authenticated { mechanism, .. }) if wanted.name != *mechanism => {
-                Some((ResponseError::IllegalSaslState, "a connection cannot change its mechanism".to_owned()))
-            }
+            (Some(wanted), State::Authenticated { mechanism, .. }) if wanted.name != *mechanism => Some((
+                ResponseError::IllegalSaslState,
+                "the SASL mechanism cannot change on re-authentication".to_owned(),
+            )),
             (Some(wanted), _) => {
                 self.state =
                     State::Exchanging { exchange: Exchange::new(wanted), is_bare: request.head.version == 0 };

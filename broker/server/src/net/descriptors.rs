@@ -49,7 +49,7 @@ impl DescriptorLimits {
         let reserved = BROKER_DESCRIPTORS + wal_files + admin + 2 * peers + tier;
         ensure!(
             limit >= reserved + CLIENTS_MIN,
-            "the limit of open files is {limit}, and the broker needs {reserved} without any client, {wal_files} of them for its WAL files; raise the hard limit (ulimit -Hn, LimitNOFILE)"
+            "the limit of open files is {limit}, which leaves too few for client connections: the broker itself needs {reserved}, including {wal_files} for WAL files; raise the hard limit (ulimit -Hn, LimitNOFILE)"
         );
         Ok(DescriptorLimits { limit, clients: limit - reserved, peers })
     }

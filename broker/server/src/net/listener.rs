@@ -62,7 +62,7 @@ impl Connections {
                     let Ok(descriptor) = self.descriptors.clone().try_acquire_owned() else {
                         self.broker.metrics.network.connections_refused.inc();
                         tracing::warn!(
-                            "connection refused: clients have all the open files that the limit leaves them (ulimit -Hn, LimitNOFILE)"
+                            "connection refused: no file descriptors are left for clients; raise the hard limit of open files (ulimit -Hn, LimitNOFILE)"
                         );
                         continue;
                     };
@@ -72,7 +72,7 @@ impl Connections {
                     }
                 }
                 Err(e) => {
-                    tracing::warn!(listener = &*name, "accept: {e}");
+                    tracing::warn!(listener = &*name, "cannot accept a connection: {e}");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }

@@ -50,7 +50,7 @@ pub async fn accept(
 /// Why a client's certificate names no user.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    #[error("an unreadable certificate: {0}")]
+    #[error("cannot read the subject of the client certificate: {0}")]
     Unreadable(std::io::Error),
     #[error("ssl.principal.mapping.rules give no name for {0:?}")]
     Unmapped(String),

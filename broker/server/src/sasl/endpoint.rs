@@ -26,7 +26,10 @@ impl Endpoint {
         }
         let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "https" | "http"));
         let url = url.context("must be a URL that begins with https://, http:// or file:")?;
-        ensure!(url.username().is_empty() && url.password().is_none(), "must not contain a user");
+        ensure!(
+            url.username().is_empty() && url.password().is_none(),
+            "must not contain a user name or password"
+        );
         let tls = Tls::new(tls, Role::Client);
         // Plain HTTP needs it only if it is redirected to HTTPS.
         let tls = if url.scheme() == "https" { Some(tls?) } else { tls.ok() };
@@ -59,7 +62,10 @@ pub(super) async fn load_file(path: &Path) -> Result<Bytes> {
 pub(super) fn read_file(path: &Path) -> Result<Bytes> {
     let read = || {
         let found = std::fs::metadata(path)?;
-        ensure!(found.is_file() && found.len() <= BYTES_MAX as u64, "this is not a file of at most 1 MiB");
+        ensure!(
+            found.is_file() && found.len() <= BYTES_MAX as u64,
+            "it is not a regular file, or is larger than 1 MiB"
+        );
         Ok(without_bom(std::fs::read(path)?.into()))
     };
     read().with_context(|| format!("cannot read {}", path.display()))

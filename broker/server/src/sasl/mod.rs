@@ -23,14 +23,14 @@ pub const OAUTHBEARER: &str = "OAUTHBEARER";
 /// Why a mechanism has rejected a client. It is for the log only: it tells whether the user exists.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthError {
-    #[error("the message is malformed, or asks to act as another user")]
+    #[error("the SASL message is malformed, or its authorization id names another user")]
     Malformed,
     /// The name is left out, because it may be a password in the wrong field.
     #[error("an unknown user")]
     UnknownUser,
     #[error("a wrong password for {0:?}")]
     WrongPassword(String),
-    #[error("the nonce is that of another exchange")]
+    #[error("the client's nonce does not match the server's challenge")]
     WrongNonce,
     #[error("the token is not a signed JWT")]
     NotSignedJwt,

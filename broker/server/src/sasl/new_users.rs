@@ -60,6 +60,9 @@ pub async fn apply(data_dir: &Path, metadata: &MetadataStore, seeds: &[String]) 
         Ok(())
     };
     apply.await.with_context(|| {
-        format!("cannot set the users in {} (remove it to start without them)", path.display())
+        format!(
+            "cannot set the passwords of the users in {} (remove the file to start without them)",
+            path.display()
+        )
     })
 }

@@ -97,11 +97,12 @@ impl Login for PasswordLogin {
     fn step(&mut self, answer: &str) -> Result<Option<String>, &'static str> {
         match (self.scram, &self.server_final) {
             (None, _) => Ok(None),
-            (Some(mechanism), None) => {
-                self.prove(mechanism, answer).map(Some).ok_or("an unacceptable SCRAM challenge")
-            }
+            (Some(mechanism), None) => self
+                .prove(mechanism, answer)
+                .map(Some)
+                .ok_or("the SCRAM challenge is malformed, or has a wrong nonce or iteration count"),
             (_, Some(expected)) if constant_time_eq(answer.as_bytes(), expected.as_bytes()) => Ok(None),
-            _ => Err("the server has not proved that it knows this user"),
+            _ => Err("the server's SCRAM signature is wrong"),
         }
     }
 }

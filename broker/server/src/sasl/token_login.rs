@@ -47,8 +47,9 @@ impl TokenLogin {
     /// If a key is missing or unusable.
     pub fn new(keys: &BTreeMap<String, String>, options: &BTreeMap<String, String>) -> Result<TokenLogin> {
         let key = |name: &str| keys.get(&format!("sasl.oauthbearer.{name}"));
-        let url =
-            keys.get(URL).with_context(|| format!("set {URL} to the issuer, or to a file: with a token"))?;
+        let url = keys.get(URL).with_context(|| {
+            format!("set {URL} to the issuer's token endpoint, or to the file: URL of a token")
+        })?;
         let endpoint = Endpoint::new(url.trim(), Settings::new(options, "")).context(URL)?;
         let id = key("client.credentials.client.id").or(key("client.id")).or(options.get("clientId"));
         let secret =
@@ -110,7 +111,7 @@ impl Login for TokenLogin {
 
     fn begin(&mut self) -> Beginning<'_> {
         Box::pin(async {
-            let token = self.0.token().await.map_err(|e| format!("no token from {URL}: {e:#}"))?;
+            let token = self.0.token().await.map_err(|e| format!("cannot get a token from {URL}: {e:#}"))?;
             Ok(format!("n,,\x01auth=Bearer {token}\x01{}\x01", self.0.extensions))
         })
     }

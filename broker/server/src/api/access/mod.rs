@@ -179,7 +179,9 @@ impl Request {
     pub fn decode<T: Decodable>(&mut self) -> Result<T, Close> {
         let api_key = self.head.api_key;
         if standing(self).is_some() && !UNRESTRICTED_APIS.iter().any(|key| *key as i16 == api_key) {
-            return Err(Close(format!("the handler of API key {api_key} does not ask the authorizer")));
+            return Err(Close(format!(
+                "the handler of API key {api_key} does not check ACLs, so the request is rejected"
+            )));
         }
         self.decode_body()
     }

@@ -99,7 +99,12 @@ pub(crate) fn outcomes<T>(
     parsed: Vec<Result<T, ControllerError>>,
     altered: Result<Altered, ControllerError>,
 ) -> Vec<(i16, Option<StrBytes>)> {
-    let missing = || ControllerError::new(ResponseError::UnknownServerError, "The controller gave no answer");
+    let missing = || {
+        ControllerError::new(
+            ResponseError::UnknownServerError,
+            "The controller returned no result for this resource",
+        )
+    };
     let mut altered = altered.map(|list| list.into_iter().map(|(_, result)| result));
     let mut next = || match &mut altered {
         Ok(list) => list.next().unwrap_or_else(|| Err(missing())),

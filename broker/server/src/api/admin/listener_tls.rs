@@ -27,10 +27,10 @@ pub(crate) fn check(request: &Request) -> impl Future<Output = Result<(), Contro
             listeners.iter().try_for_each(|listener| {
                 let found = broker.config.tls.clients.iter().find(|(name, _)| name.to_lowercase() == *listener);
                 let (_, tls) = found.ok_or_else(|| {
-                    format!("This broker has no listener for clients with TLS whose name in lower case is {listener:?}")
+                    format!("This broker has no listener for clients that uses TLS and is named {listener:?} (write the name in lower case)")
                 })?;
                 let checked = tls.check(&altered_tls(&dynamic, listener));
-                checked.map_err(|e| format!("Listener {listener} cannot use these keys: {e:#}"))
+                checked.map_err(|e| format!("Listener {listener} cannot use these ssl.* settings: {e:#}"))
             })
         };
         let checked = tokio::task::spawn_blocking(check).await.unwrap_or_else(|e| Err(e.to_string()));

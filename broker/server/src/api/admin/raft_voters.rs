@@ -58,7 +58,10 @@ async fn change(
     access.require(Operation::Alter, Resource::Cluster)?;
     let image = broker.metadata.image();
     if let Some(other) = cluster_id.filter(|id| id.as_str() != image.cluster_id()) {
-        let why = format!("This is cluster {}, not {other}.", image.cluster_id());
+        let why = format!(
+            "The id of this cluster is {}, but the request is for cluster {other}.",
+            image.cluster_id()
+        );
         return Err(ControllerError::new(ResponseError::InconsistentClusterId, why));
     }
     let change = VoterChange { broker_id: BrokerId(id), disk_uuid: DiskUuid(directory), votes };

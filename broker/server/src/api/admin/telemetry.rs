@@ -87,7 +87,7 @@ async fn receive(broker: &Broker, client: Client, body: PushTelemetryRequest) ->
         otlp::read(&data, CLIENT_BYTES_MAX).map_err(|_| ResponseError::InvalidRecord)
     });
     let readings = reading.await.map_err(|_| ResponseError::UnknownServerError)?.inspect_err(|e| {
-        tracing::info!("the metrics of client {id} cannot be used: {e}");
+        tracing::info!("rejected the telemetry metrics of client instance {id}: {e}");
     })?;
     let dropped = readings.dropped;
     let dropped = dropped + clients.lock().store(id, readings);

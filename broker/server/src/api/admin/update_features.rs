@@ -103,7 +103,7 @@ enum InvalidUpdate {
     DowngradeAsUpgrade,
     #[error("Can't downgrade to a newer version.")]
     UpgradeAsDowngrade,
-    #[error("This version runs at level {0} only.")]
+    #[error("This version of Chronik runs at level {0} only.")]
     FixedLevel(i16),
 }
 

@@ -45,7 +45,9 @@ struct View {
 /// A broker that is known to lack changes of the metadata names no leaders. Its clients then ask another one.
 pub(crate) fn check_metadata_is_current(broker: &crate::broker::Broker) -> Result<(), Close> {
     match broker.controller.as_ref().is_some_and(|controller| controller.is_outdated()) {
-        true => Err(Close("the metadata of this broker is outdated".to_string())),
+        true => Err(Close(
+            "the metadata of this broker is outdated, so the client must ask another broker".to_string(),
+        )),
         false => Ok(()),
     }
 }

@@ -249,7 +249,7 @@ fn check(
         return Err(Rejection::of_request(ResponseError::InvalidRequiredAcks, "acks must be 0, 1 or all"));
     }
     if topic.is_internal {
-        let why = "internal topics are written by the broker";
+        let why = "clients cannot produce to internal topics";
         return Err(Rejection::of_request(ResponseError::InvalidTopicException, why));
     }
     let led = led.map_err(|e| Rejection::of_request(e, "this broker does not lead the partition"))?;
@@ -260,8 +260,10 @@ fn check(
         led.log().map_err(|e| Rejection::of_request(e, "the partition is not open on this broker"))?;
     let config = &topic.config;
     if acks == -1 && led.in_sync_replicas < led.min_in_sync {
-        let (are, needed) = (led.in_sync_replicas, led.min_in_sync);
-        let why = format!("{are} in-sync replicas, min.insync.replicas needs {needed}");
+        let (in_sync, needed) = (led.in_sync_replicas, led.min_in_sync);
+        let why = format!(
+            "the partition has {in_sync} in-sync replicas, but min.insync.replicas requires {needed}"
+        );
         return Err(Rejection::of_log(&*partition, ResponseError::NotEnoughReplicas, why));
     }
     let body = data.records.clone().unwrap_or_default();

@@ -153,7 +153,7 @@ async fn change<T: Clone + Send + Sync + 'static, R: Send + 'static>(
         Err(e) => return parsed.iter().map(|_| Err(e.clone())).collect(),
     };
     let invalid = || {
-        let why = "The resource type, pattern type, operation or permission is not valid here.";
+        let why = "The resource type, pattern type, operation or permission is not valid in this request.";
         ControllerError::new(ResponseError::InvalidRequest, why)
     };
     parsed.into_iter().map(|element| element.and_then(|_| results.next()).ok_or_else(invalid)).collect()

@@ -21,8 +21,8 @@ fn handshake(request: Request) -> Result<Reply, Close> {
 }
 
 fn authenticate(request: Request) -> Result<Reply, Close> {
-    let response = SaslAuthenticateResponse::default()
-        .with_error_code(refusal(&request))
-        .with_error_message(Some(text("This listener has no SASL, or the client has already authenticated")));
+    let response = SaslAuthenticateResponse::default().with_error_code(refusal(&request)).with_error_message(
+        Some(text("This listener does not use SASL, or the client has already authenticated")),
+    );
     request.reply(&response)
 }

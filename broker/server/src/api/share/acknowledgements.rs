@@ -50,7 +50,7 @@ impl Applied {
             let not_loaded = || {
                 ControllerError::new(
                     ResponseError::InvalidRecordState,
-                    "No records are acquired from this leader.",
+                    "The share group has not acquired any records from this partition leader.",
                 )
             };
             let partition = broker.shares.find(&key.group, &led).ok_or_else(not_loaded)?;

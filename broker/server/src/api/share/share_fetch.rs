@@ -120,9 +120,9 @@ fn check(body: &ShareFetchRequest, renews: bool) -> Result<(), ControllerError> 
     let acknowledges =
         body.topics.iter().flat_map(|topic| &topic.partitions).any(|p| !p.acknowledgement_batches.is_empty());
     let why = if renews && [body.max_bytes, body.min_bytes, body.max_records, body.max_wait_ms] != [0; 4] {
-        "A request that renews locks must have 0 for its limits and its time to wait."
+        "A request that renews locks must set MaxBytes, MinBytes, MaxRecords and MaxWaitMs to 0."
     } else if acknowledges && body.share_session_epoch == OPEN {
-        "The request that opens a session must have no acknowledgements."
+        "A request that opens a share session must not contain acknowledgements."
     } else {
         return Ok(());
     };

@@ -122,7 +122,10 @@ fn first_batches(
                 Err(error) => {
                     elsewhere.push((
                         position,
-                        Rejection::of_request(error, "this broker did not lead the partition"),
+                        Rejection::of_request(
+                            error,
+                            "this broker did not lead the partition when the transaction was verified",
+                        ),
                     ));
                     continue;
                 }
@@ -154,7 +157,7 @@ fn rejection(error: ResponseError, version: i16) -> Rejection {
         | ResponseError::CoordinatorLoadInProgress
         | ResponseError::CoordinatorNotAvailable
         | ResponseError::NotCoordinator => {
-            let why = "it could not be verified that the partition is in the transaction";
+            let why = "the transaction coordinator could not verify that the partition is in the transaction";
             return Rejection::of_request(ResponseError::NotEnoughReplicas, format!("{why}: {error}"));
         }
         error => error,
