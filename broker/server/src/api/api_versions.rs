@@ -13,10 +13,11 @@ use super::{Api, Close, Reply, Request, TABLE, text};
 
 pub const API: Api = Api { key: ApiKey::ApiVersions, min: 0, max: 5, serve: super::Serve::Call(serve) };
 
-/// A feature, its lowest supported level in Kafka, and its level. Those of Kafka are fixed for each version of Chronik.
+/// A feature's name, its lowest supported level in Kafka, and its level. The levels of Kafka's features are fixed for
+/// each version of Chronik.
 type Feature = (&'static str, i16, i16);
-/// What tools take for the version of the cluster: Kafka 4.4 (`4.4-IV2`). In Kafka, it is also the format of
-/// the metadata; Chronik's own has another number.
+/// Tools read this as the version of the cluster: Kafka 4.4 (`4.4-IV2`). In Kafka, it is also the format of the
+/// metadata, for which Chronik has its own feature level.
 const METADATA_VERSION: Feature = ("metadata.version", 7, 33);
 /// Level 1 enables the consumer protocol (KIP-848). As in Kafka, `group.coordinator.rebalance.protocols` does
 /// not change it.
@@ -48,7 +49,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     request.reply(&Unchanged(response))
 }
 
-/// Checks whom the client means to reach, and keeps its name and version.
+/// Checks that the client has reached the broker that it expects, and stores the client's name and version.
 fn check(request: &Request, query: VersionsQuery) -> Result<(), ResponseError> {
     if request.head.version < 3 {
         return Ok(());
@@ -59,7 +60,7 @@ fn check(request: &Request, query: VersionsQuery) -> Result<(), ResponseError> {
         return Err(ResponseError::InvalidRequest);
     }
     let broker = &request.broker;
-    // On Kubernetes, the address of one broker may soon be that of another.
+    // On Kubernetes, a broker's address may soon be reused by another broker.
     let is_another = |(cluster, node): (StrBytes, i32)| {
         *cluster != *broker.metadata.image().cluster_id() || node != broker.config.broker_id.0
     };
@@ -80,9 +81,9 @@ pub(super) fn unsupported(request: &Request) -> Result<Reply, Close> {
     request.head.frame_of_version(&response, 0).map(Reply::Now).map_err(|e| Close(e.to_string()))
 }
 
-/// Clients remember what was advertised for as long as they are connected. Those of metrics (KIP-714) are therefore
-/// advertised even if there is no subscription yet, which costs a client one small request in five minutes; but not where
-/// there can be none.
+/// The APIs to advertise. Clients remember them for as long as they are connected. The telemetry APIs (KIP-714) are
+/// therefore advertised even without a subscription, which costs a client one small request every five minutes. They
+/// are left out only if the feature level allows no subscriptions.
 fn advertised(feature_level: u16) -> impl Iterator<Item = &'static Api> {
     const TELEMETRY: [ApiKey; 2] = [ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry];
     TABLE.iter().filter(move |api| feature_level >= CLIENT_METRICS_LEVEL || !TELEMETRY.contains(&api.key))

@@ -1,5 +1,5 @@
-//! Where a client finds the leader of a partition that this broker does not lead (KIP-951). It saves the client a
-//! Metadata request.
+//! Leader hints (KIP-951): a response names the current leader of a partition that this broker does not lead, which
+//! saves the client a Metadata request.
 
 use chronik_core::metadata::{MetadataImage, TopicImage};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
@@ -21,7 +21,7 @@ pub struct Endpoint {
     pub rack: Option<StrBytes>,
 }
 
-/// The id and the epoch of a partition's leader, if this error means that the client has asked an old one.
+/// The id and the epoch of a partition's leader, if `error` means that the client's metadata is stale.
 pub fn current_leader(
     topic: Option<&TopicImage>,
     partition: i32,

@@ -46,10 +46,10 @@ pub struct Api {
 /// How an API is served.
 pub enum Serve {
     Call(fn(Request) -> Result<Reply, Close>),
-    /// Awaited before the connection's next request is read. Requests are therefore processed in the order of
-    /// their arrival, and while a handler waits for room, so does the client.
+    /// Awaited before the connection's next request is read. Requests are therefore processed in the order of their
+    /// arrival, and while a handler waits for space in a queue, so does the client.
     InOrder(fn(Request) -> BoxFuture<'static, Result<Reply, Close>>),
-    /// Handled by the active controller, because it changes the metadata. Other brokers send it on ([`relay`]).
+    /// Handled by the active controller, because it changes the metadata. Other brokers relay the request ([`relay`]).
     Controller(fn(Request) -> Result<Reply, Close>),
 }
 

@@ -1,5 +1,5 @@
-//! Versions of messages that the codec crate (kafka-protocol 0.18) lacks, decoded and encoded here for the
-//! difference.
+//! Message versions that the codec crate (kafka-protocol 0.18) lacks. Only the parts that differ from older versions
+//! are decoded and encoded here.
 
 use std::collections::HashMap;
 
@@ -104,7 +104,8 @@ impl Decodable for WithTopicIds<OffsetFetchRequest> {
 /// From this version on, TxnOffsetCommit has the ids of topics instead of their names (KIP-1319).
 pub const TXN_TOPIC_IDS: i16 = 6;
 
-/// A TxnOffsetCommit request. If its version has ids, these are in the order of its topics, whose names are empty.
+/// A TxnOffsetCommit request, and its topic ids if its version has them. The ids are in the order of the topics, whose
+/// names are then empty.
 pub struct TxnOffsets(pub TxnOffsetCommitRequest, pub Vec<Uuid>);
 
 impl Decodable for TxnOffsets {
@@ -200,7 +201,7 @@ impl Encodable for DeletedGroups {
         buf.put_i32(self.0.throttle_time_ms);
         put_length(buf, self.0.results.len());
         for result in &self.0.results {
-            // The zero that ends it in the older version stands for a message that is null.
+            // The zero that ends a result in the older version serves as the null message.
             result.encode(buf, DELETION_MESSAGES - 1)?;
             buf.put_u8(NO_TAGS);
         }
@@ -297,7 +298,7 @@ impl HeaderVersion for LogDir {
     }
 }
 
-/// Ends a struct.
+/// The empty list of tagged fields that ends a struct.
 pub(super) const NO_TAGS: u8 = 0;
 
 pub(super) fn encoded_size(message: &impl Encodable, version: i16) -> Result<usize> {
@@ -305,7 +306,7 @@ pub(super) fn encoded_size(message: &impl Encodable, version: i16) -> Result<usi
     message.encode(&mut bytes, version).map(|()| bytes.len())
 }
 
-/// Begins an array.
+/// Writes the length of a compact array or string.
 pub(super) fn put_length<B: ByteBufMut>(buf: &mut B, length: usize) {
     let mut rest = length + 1;
     while rest >= 0x80 {
@@ -321,7 +322,7 @@ pub(super) fn put_string<B: ByteBufMut>(buf: &mut B, text: Option<&str>) {
     buf.put_slice(text.as_bytes());
 }
 
-/// Reads the tagged fields that end a struct. These versions know none.
+/// Skips the tagged fields that end a struct, and returns `read`. These versions define no tags.
 pub(super) fn end<B: ByteBuf, T>(buf: &mut B, read: T) -> Result<T> {
     for _ in 0..varint(buf)? {
         let _tag = varint(buf)?;

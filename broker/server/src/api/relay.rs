@@ -1,5 +1,5 @@
-//! Clients may send requests that change the metadata to any broker, but only the active controller can serve them. Other
-//! brokers send such a request on as it came, and send its response back once their own metadata contains the change.
+//! Clients may send requests that change the metadata to any broker, but only the active controller can serve them.
+//! Other brokers relay such a request unchanged, and return the response once their own metadata contains the change.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,13 +26,13 @@ use crate::quorum::MetadataStore;
 
 /// How long the active controller may take. Clients wait for half a minute by default.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
-/// The controller keeps to the limits of clients itself, so that its answer arrives a little later.
+/// Added to a client's timeout: the controller applies that timeout itself, so its response arrives a little later.
 const ANSWER_DELAY: Duration = Duration::from_secs(1);
 /// How long to look for an active controller, for example while a new one is elected.
 const SEARCH_LIMIT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(50);
 
-/// How long the client waits according to its request. Most do not say.
+/// The timeout in the client's request. Most APIs have none.
 fn time_limit(request: &Relayed) -> Option<Duration> {
     fn of<T: Decodable>(request: &Relayed, timeout_ms: fn(T) -> i32) -> Option<i32> {
         T::decode(&mut request.body.0.clone(), request.version).ok().map(timeout_ms)
@@ -47,10 +47,10 @@ fn time_limit(request: &Relayed) -> Option<Duration> {
     timeout_ms.map(|ms| Duration::from_millis(u64::try_from(ms).unwrap_or(0)))
 }
 
-/// Whether a request must be served by the broker that gets it, although its API is one of the controller.
+/// Whether the broker that receives a request must serve it itself, although its API is normally relayed.
 pub fn is_local(request: &Request) -> bool {
     match (ApiKey::try_from(request.head.api_key), standing(request)) {
-        // The controller may be a version without an authorizer. There are no rules yet, so this broker denies everything.
+        // The controller may run a version without an authorizer. There are no ACLs yet, so this broker denies everything.
         (_, Some(Standing::OnlyByRules))
             if request.broker.metadata.image().feature_level() < SECURITY_LEVEL =>
         {
@@ -65,7 +65,7 @@ pub fn is_local(request: &Request) -> bool {
     }
 }
 
-/// Sends a request to the active controller. If there is none, `serve` gives the client the error that says so.
+/// Relays a request to the active controller. If there is none, `serve` runs here and returns the error for that.
 pub fn send(request: Request, serve: fn(Request) -> Result<Reply, Close>) -> Result<Reply, Close> {
     let head = &request.head;
     let relayed = Relayed {
@@ -82,7 +82,7 @@ pub fn send(request: Request, serve: fn(Request) -> Result<Reply, Close>) -> Res
     let metadata = request.broker.metadata.clone();
     let tls = listener_tls::check(&request);
     let work = tokio::spawn(async move {
-        // Keys that this broker cannot use are refused here, by `serve`.
+        // TLS settings that this broker cannot use are not relayed: `serve` rejects them below.
         if tls.await.is_ok()
             && let Some(frame) = ask_controller(&metadata, relayed).await
         {

@@ -165,7 +165,7 @@ impl Responder {
         self.finish_after(self.received.elapsed().as_micros() as u64, encoded)
     }
 
-    /// The same for a caller that has already measured the duration.
+    /// Like [`Responder::finish`], for a caller that has already measured the duration.
     pub fn finish_after(&self, took_us: u64, encoded: Result<Frame, FrameError>) -> Result<Frame, Close> {
         let RequestHead { api_key, version, .. } = self.head;
         if let Some(metrics) = self.broker.metrics.api(api_key) {

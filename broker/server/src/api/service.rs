@@ -1,4 +1,4 @@
-//! The requests of other brokers that need the whole broker.
+//! Serves the peer requests that need the whole [`Broker`].
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a line of the audit log says. Clients choose most of its texts, so these are cut and escaped.
+//! The fields of an audit log line. Clients choose most of its texts, so these are truncated and escaped.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 pub const TEXT_CHARS_MAX: usize = 512;
 const DETAILS_BYTES_MAX: usize = 64 << 10;
-/// Everybody can cause a failure.
+/// The details of a failure have a lower limit, because any client can cause one.
 const FAILURE_DETAILS_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

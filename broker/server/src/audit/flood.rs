@@ -1,5 +1,5 @@
-//! Limits the lines about failures. Within a minute, a failure that repeats is written once and then counted. Different ones
-//! are limited for each address, so that one client cannot hide the others, and for all together.
+//! Limits the lines about failures. Within a minute, a failure that repeats is written once and then counted. Distinct
+//! failures are limited in total, and for each address, so that one client cannot crowd out the others.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,9 +26,9 @@ pub(super) struct FailureLimiter {
     began: Option<Instant>,
     /// How often each line was repeated.
     repeated: BTreeMap<String, u64>,
-    /// The number of lines of each address that has any.
+    /// The number of lines written for each address.
     written: BTreeMap<IpAddr, usize>,
-    /// `None` stands for all addresses that have no line.
+    /// The number of omitted failures by address. `None` stands for all addresses for which no line was written.
     omitted: BTreeMap<Option<IpAddr>, u64>,
 }
 
@@ -53,7 +53,7 @@ impl FailureLimiter {
         if self.began.is_some_and(|began| now - began >= WINDOW) { self.end() } else { Vec::new() }
     }
 
-    /// Ends the minute, and returns the fields of the lines that say what was not written.
+    /// Ends the minute, and returns the fields of the lines that count the repeated and omitted failures.
     pub fn end(&mut self) -> Vec<String> {
         let FailureLimiter { repeated, omitted, .. } = std::mem::take(self);
         let repeated = repeated.into_iter().filter(|(_, count)| *count > 0);

@@ -22,9 +22,9 @@ use serde_json::json;
 
 use crate::metrics::AuditMetrics;
 
-/// Failures may fill only half of it, so that changes still have room.
+/// The size of the queue. Failures may fill only half of it, so that changes still fit.
 const QUEUE_BYTES: usize = 16 << 20;
-/// About how much is written at once, and thus by how much a file can exceed its size.
+/// The approximate size of one write, and thus the amount by which a file can exceed its size limit.
 const BATCH_BYTES: usize = 256 << 10;
 /// How often the writer looks for counts that are due, and repeats a write that has failed.
 const TICK: Duration = Duration::from_secs(1);
@@ -44,9 +44,9 @@ struct Shared {
 #[derive(Default)]
 struct State {
     lines: VecDeque<String>,
-    /// Those of `lines`, and of the batch that is being written.
+    /// The size of `lines` and of the batch that is being written.
     bytes: usize,
-    /// Lines that had no room, since the last report of that.
+    /// The number of lines that did not fit into the queue, since that number was last reported.
     lost: u64,
     flood: FailureLimiter,
     is_closed: bool,

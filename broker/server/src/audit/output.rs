@@ -13,7 +13,7 @@ use chronik_storage::wal::files::sync_dir;
 pub struct AuditConfig {
     pub destination: Destination,
     pub file_bytes: u64,
-    /// Including the one that is written; at least 2.
+    /// The number of files, including the current one; at least 2.
     pub files: u32,
 }
 
@@ -25,7 +25,7 @@ pub enum Destination {
     File(PathBuf),
 }
 
-/// Writes whole lines. After an error, it is called again with the same ones.
+/// Writes whole lines. After an error, it is called again with the same lines.
 pub(super) type Write = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 
 /// `None` if the log is turned off.
@@ -77,7 +77,7 @@ fn rotate(path: &Path, files: u32) -> io::Result<()> {
         0 => path.to_path_buf(),
         _ => path.with_added_extension(number.to_string()),
     };
-    // Only up to the first gap, so that an attempt that is repeated deletes nothing more.
+    // Files are renamed only up to the first gap in their numbers, so that a retry deletes no further file.
     let last = (1..files).find(|number| !numbered(*number).exists()).unwrap_or_else(|| {
         tracing::info!("deleting the oldest file of the audit log, since chronik.audit.files is {files}");
         files.saturating_sub(1)

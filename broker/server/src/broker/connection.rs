@@ -14,18 +14,18 @@ use crate::broker::throttler::ConnectionQuotas;
 /// The connection on which a request was received.
 #[derive(Debug)]
 pub struct ConnectionInfo {
-    /// No other connection of this process has it.
+    /// Unique among the connections of this process.
     pub id: u64,
     pub peer: SocketAddr,
     /// The name of the listener. Responses contain the brokers' addresses on this listener.
     pub listener: Arc<str>,
     /// The client's name and version, if it has sent them (KIP-511).
     pub software: OnceLock<(StrBytes, StrBytes)>,
-    /// The broker that the client is connected to, if it is another one, which has sent the request on.
+    /// For a relayed request: the broker that the client is connected to.
     pub via: Option<BrokerId>,
-    /// How that broker's authorizer judges the client, if it has one.
+    /// For a relayed request: how the authorizer of the relaying broker treats the client, if that broker has one.
     pub standing_via: Option<Standing>,
-    /// The name that the client has proved, by its certificate or by SASL. It never changes.
+    /// The user name that the client has authenticated as, by its certificate or by SASL. It never changes.
     pub authenticated: OnceLock<String>,
     pub quotas: ConnectionQuotas,
 }

@@ -1,7 +1,7 @@
 //! The memory for the records in Fetch responses, from their reading until they are sent.
 //!
-//! No request waits for it, or consumers that do not take their responses would stop all others. Instead, a response gets at most
-//! half of what is free, so responses become smaller as it runs out.
+//! No request waits for this memory; otherwise consumers that do not read their responses would block all others.
+//! Instead, a response gets at most half of the free memory, so responses become smaller as it runs out.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -44,7 +44,8 @@ impl Reservation {
         self.bytes
     }
 
-    /// An empty buffer for the end of a response with `bytes` of records. It keeps these reserved until it has been sent.
+    /// An empty buffer to append to a response with `bytes` of records. It keeps that memory reserved until the
+    /// response has been sent.
     pub fn into_trailer(mut self, bytes: usize) -> Option<Bytes> {
         (bytes >= ALWAYS_BYTES).then(|| {
             self.used.fetch_add(bytes, Ordering::Relaxed);

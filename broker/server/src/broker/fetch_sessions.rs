@@ -1,5 +1,5 @@
-//! Fetch sessions (KIP-227): the broker remembers which partitions a client fetches. Requests contain only
-//! the changes to this list, and responses only the partitions with news.
+//! Fetch sessions (KIP-227): the broker remembers which partitions a client fetches. Requests contain only the changes
+//! to this list, and responses only the partitions that have changed.
 //!
 //! A session has an epoch, which starts at 1, increases with each fetch, and returns to 1 after `i32::MAX`. A
 //! request with another epoch than the expected one is rejected, because a request was lost or repeated.
@@ -45,9 +45,9 @@ pub struct Wanted {
     pub key: PartitionKey,
     pub offset: Offset,
     pub max_bytes: i32,
-    /// -1: not known.
+    /// -1 if the client does not know it.
     pub current_leader_epoch: i32,
-    /// -1: not known.
+    /// -1 if the client does not know it.
     pub last_fetched_epoch: i32,
 }
 
@@ -72,7 +72,7 @@ struct Cached {
 #[derive(Debug)]
 pub struct Session {
     id: i32,
-    /// For all other users, the session does not exist.
+    /// The session's owner. For all other users, the session does not exist.
     user: String,
     /// The epoch that the next request must have.
     epoch: i32,
@@ -129,7 +129,7 @@ impl Session {
 pub enum Context {
     /// The request has no session, and starts none.
     Sessionless(Vec<Wanted>),
-    /// The response contains all partitions, and a session is started if there is room.
+    /// The response contains all partitions, and a session is started if the limit of sessions allows it.
     Full {
         wanted: Vec<Wanted>,
         by_id: bool,
@@ -221,7 +221,8 @@ impl FetchSessions {
         session.filter(|session| lock(session).user == fields.user)
     }
 
-    /// Starts a session with the partitions of a full response, and returns its id, or 0 if there is no room.
+    /// Starts a session with the partitions of a full response, and returns its id, or 0 if the limit is reached and no
+    /// session can be evicted.
     pub fn create(
         &self,
         user: &str,

@@ -39,7 +39,8 @@ use crate::tier::Tier;
 use crate::txn::Transactions;
 use crate::txn::verifier::TransactionVerifier;
 
-/// How many changes of clients may wait for the controller. They outlive their requests, and thus the budget for those.
+/// How many metadata changes of clients may wait for the controller. They outlive their requests, so the request budget
+/// does not limit them.
 pub(crate) const CHANGES_MAX: usize = 100;
 
 /// Who this broker is, and what it runs on.
@@ -62,11 +63,11 @@ pub struct Broker {
     pub metadata: Arc<MetadataStore>,
     pub logs: Arc<dyn Logs>,
     pub metrics: Arc<Metrics>,
-    /// `None` without a peer listener, and in a new broker.
+    /// `None` without a peer listener. [`Broker::new`] leaves it unset.
     pub controller: Option<Arc<Controller>>,
-    /// `None` in a new broker.
+    /// [`Broker::new`] leaves it unset.
     pub tier: Option<Arc<Tier>>,
-    /// `None` in a new broker.
+    /// [`Broker::new`] leaves it unset.
     pub links: Option<Arc<LinkService>>,
     /// The last measurements for metrics and the status page.
     pub(crate) lags: Recent<Lags>,
@@ -75,7 +76,7 @@ pub struct Broker {
     pub fetch_memory: FetchMemory,
     /// Limits the log lines about denials.
     pub denials: LineLimit,
-    /// Turned off in a new broker.
+    /// [`Broker::new`] leaves it turned off.
     pub audit: AuditLog,
     pub throttler: Throttler,
     pub groups: Arc<group::Coordinator>,
@@ -84,7 +85,7 @@ pub struct Broker {
     /// The same as `txn`, except in tests.
     pub verifier: Arc<dyn TransactionVerifier>,
     pub(crate) change_slots: Arc<Semaphore>,
-    /// Clients take turns here, so that fencing and changes of the ISR wait for at most one of them.
+    /// Held during each metadata change of a client, so that fencing and changes of the ISR wait for at most one such change.
     pub(crate) change_turn: Mutex<()>,
 }
 
@@ -158,8 +159,9 @@ impl Broker {
         (e.code.code(), Some(StrBytes::from_string(e.message)))
     }
 
-    /// Changes the metadata, and waits for the change for at most `timeout_ms`. After a timeout the change
-    /// continues, and its result is unknown to the client, as in Kafka. The time begins when there is room for it.
+    /// Changes the metadata, and waits for the change for at most `timeout_ms`. After a timeout the change continues,
+    /// and its result is unknown to the client, as in Kafka. The timeout starts when the change has got one of the
+    /// `CHANGES_MAX` slots.
     pub async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         timeout_ms: i32,

@@ -1,4 +1,4 @@
-//! A measurement that all who ask within a few seconds share.
+//! Caches a measurement, so that all callers within a few seconds share it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-/// How long a result is used.
+/// How long a result is reused.
 const FRESH: Duration = Duration::from_secs(3);
 
 /// The last result, and when it was finished.
 type Last<T> = Option<(Instant, Arc<T>)>;
 
-/// Locked during a measurement, so that at most one runs, even if it hangs.
+/// A cached measurement. It is locked while measuring, so that at most one measurement runs, even if it hangs.
 pub struct Recent<T>(Arc<Mutex<Last<T>>>);
 
 impl<T> Default for Recent<T> {

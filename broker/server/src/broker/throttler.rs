@@ -1,4 +1,4 @@
-//! What clients have used of their quotas, and how long their connections are muted for it.
+//! Tracks the quota usage of clients, and how long their connections are muted.
 
 use std::hash::RandomState;
 use std::net::IpAddr;
@@ -14,11 +14,11 @@ use super::ConnectionInfo;
 use crate::config::Config;
 use crate::quorum::MetadataStore;
 
-/// The version of a cluster without quotas.
+/// The value of `Throttler::version` in a cluster without quotas.
 const NO_QUOTAS: u64 = 0;
 const LOG_EVERY_S: u64 = 10;
 
-/// What the clients of this broker have used.
+/// The quota usage of this broker's clients.
 pub struct Throttler {
     metadata: Arc<MetadataStore>,
     /// Changes when the quotas do.
@@ -30,12 +30,12 @@ pub struct Throttler {
     logged: AtomicU64,
 }
 
-/// What the [`Throttler`] keeps with a connection.
+/// The state that the [`Throttler`] keeps for each connection.
 #[derive(Debug, Default)]
 pub struct ConnectionQuotas {
     /// Microseconds since the throttler's start; 0 if the connection was never muted.
     muted_until_us: AtomicU64,
-    /// Whether it was muted for the bytes that it fetched, and has not fetched since.
+    /// Whether the connection was muted for the bytes that it fetched, and has not fetched since.
     pub(crate) has_fetch_turn: AtomicBool,
     last: Mutex<Option<Arc<ClientLimits>>>,
 }
@@ -61,7 +61,7 @@ impl Throttler {
                 published.store(version_of(image), Ordering::Release);
             }
         }));
-        // A change may have come first.
+        // The subscriber may already have stored a newer version.
         let _ = version.compare_exchange(u64::MAX, version_of(&first), Ordering::Release, Ordering::Relaxed);
         let ledger = Mutex::new(Ledger::new(config.quota_windows, config.controller_quota_windows));
         Throttler {
@@ -112,7 +112,7 @@ impl Throttler {
         (!current.limits.is_empty()).then(|| current.clone())
     }
 
-    /// Even a longer pause mutes only for [`PAUSE_MAX`]: until its end, the broker may not notice that the client is gone.
+    /// Mutes a connection, at most for [`PAUSE_MAX`]: while it is muted, the broker may not notice that the client is gone.
     pub(crate) fn mute(&self, conn: &ConnectionInfo, pause: Duration) {
         if pause.is_zero() {
             return;
@@ -121,7 +121,7 @@ impl Throttler {
         conn.quotas.muted_until_us.fetch_max(until.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// True once after each pause for fetched bytes, when that is over.
+    /// Whether the connection may fetch despite its quota. True once after the end of each pause for fetched bytes.
     pub(crate) fn take_fetch_turn(&self, conn: &ConnectionInfo) -> bool {
         self.muted_until(conn).is_some_and(|end| end <= Instant::now())
             && conn.quotas.has_fetch_turn.swap(false, Ordering::Relaxed)

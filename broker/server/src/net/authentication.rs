@@ -1,6 +1,7 @@
 //! SASL on one connection: the handshake, the messages of the mechanism, and re-authentication (KIP-368).
 //!
-//! Until a client has authenticated, all its frames end here. They are few and small, and take nothing of the budget for requests.
+//! Until a client has authenticated, all its frames are handled here. They are few and small, and are not charged to
+//! the request budget.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,15 +21,17 @@ use crate::broker::{Broker, ConnectionInfo};
 use crate::logging::LineLimit;
 use crate::sasl::{AuthError, AuthenticatedUser, Exchange, Sasl};
 
-/// For the first authentication only: the answers of a later one may wait behind those of long requests.
+/// The time limit of the first authentication. Re-authentication has none, because its responses may wait behind those
+/// of long requests.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// Clients need two if they try a version that is too new, and some probe more.
+/// The most ApiVersions requests before the handshake. Clients need two if they try a version that is too new, and some send more.
 const API_VERSIONS_MAX: u8 = 8;
-/// The bodies of other requests are not even looked at.
+/// The APIs whose bodies are decoded before authentication. The bodies of other requests are not even looked at.
 const DECODED: [ApiKey; 3] = [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
-/// Keeps the arithmetic of times in range, also that of clients.
+/// The longest session lifetime. It keeps time calculations from overflowing, also in clients.
 const SESSION_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// The operator is a super user by its certificate. An issuer of tokens must not be able to give out its name.
+/// SASL users cannot have names with this prefix. The operator is a super user by its certificate, and a token issuer
+/// must not be able to give out the operator's name.
 const RESERVED_PREFIX: &str = "chronik:";
 
 static FAILURES: LineLimit = LineLimit::new();
@@ -112,7 +115,7 @@ impl From<Close> for Failure {
     }
 }
 
-/// How far a client has authenticated.
+/// The SASL state of one connection.
 pub struct Session<'a> {
     sasl: &'a Sasl,
     broker: &'a Arc<Broker>,
@@ -132,12 +135,14 @@ impl<'a> Session<'a> {
         (!matches!(self.state, State::Authenticated { .. })).then_some(self.sasl.frame_bytes_max)
     }
 
-    /// Whether a frame is served as on any other listener. Otherwise it is for [`Session::answer`].
+    /// Whether a frame is served as on a listener without SASL. Otherwise it goes to [`Session::answer`].
     pub fn admits(&self, frame: &[u8], received: Instant) -> bool {
         matches!(self.state, State::Authenticated { until, .. } if until.is_none_or(|until| received < until))
             && !frame.starts_with(&(ApiKey::SaslHandshake as i16).to_be_bytes())
     }
 
+    /// Handles a frame of the authentication.
+    ///
     /// # Errors
     /// The last response, before the connection is closed. The failure has been logged.
     pub async fn answer(&mut self, frame: Bytes) -> Result<Reply, Reply> {
@@ -146,7 +151,7 @@ impl<'a> Session<'a> {
             Ok(reply) => return Ok(reply),
             Err(failure) => failure,
         };
-        // From the start, so that the time does not tell how far the check has come.
+        // The delay counts from the start, so that the timing does not reveal which check has failed.
         tokio::time::sleep_until((started + self.sasl.failure_delay).into()).await;
         log_failure(self.broker, self.conn, &why);
         Err(response)
@@ -247,7 +252,8 @@ impl<'a> Session<'a> {
         respond(request, refusal, |code| response.with_error_code(code))
     }
 
-    /// The answer to a message of the mechanism, and the lifetime of a session that begins with it.
+    /// Processes a message of the mechanism. Returns the answer and, if the authentication is complete, the lifetime of
+    /// the session.
     async fn step(&mut self, message: &[u8]) -> Result<(String, Option<Duration>), StepError> {
         let State::Exchanging { exchange, .. } = &mut self.state else {
             return Err(StepError::NoHandshake);

@@ -2,9 +2,9 @@
 //! writer that sends the responses in the same order. Both are parts of one task: waking another one for each
 //! response would cost as much as building it.
 //!
-//! Memory is bounded everywhere: the buffer grows only as bytes arrive, a request holds its share of the
-//! broker's budget while it is processed, and the queue of responses is limited. At a limit, the broker stops
-//! reading from the connection. So it does while the client is over a quota.
+//! Memory is bounded everywhere: the buffer grows only as bytes arrive, a request holds its share of the broker's
+//! budget while it is processed, and the queue of responses is limited. At a limit, and while the client is over a
+//! quota, the broker stops reading from the connection.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -80,7 +80,7 @@ impl Drop for Reservation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CloseReason {
-    /// It stays open.
+    /// The connection stays open.
     None = 0,
     Idle = 1,
     /// The rest of a request did not arrive in time.
@@ -93,7 +93,7 @@ pub enum CloseReason {
 
 /// State that the listener's sweep checks, and its request to close the connection.
 pub struct Activity {
-    /// Milliseconds since the listener started, of the last byte that arrived.
+    /// When the last byte arrived, in milliseconds since the listener started.
     last_ms: AtomicU64,
     partial: AtomicBool,
     close_reason: AtomicU8,
@@ -146,7 +146,7 @@ enum Pending {
 }
 
 /// The responses that are to be sent, in the order of their requests. Reader and writer are polled together, the reader
-/// first. So neither has to wake the other, except for a reader that waits for room.
+/// first. So neither has to wake the other, unless the reader waits for space in the queue.
 struct Responses {
     queue: Mutex<Queue>,
     max: usize,
@@ -168,13 +168,13 @@ impl Responses {
         self.queue().closed = true;
     }
 
-    /// Nobody takes the responses any more. They must not hold memory, for which the reader may be waiting.
+    /// Drops the responses when they can no longer be sent. They must not hold memory, for which the reader may be waiting.
     fn discard(&self) {
         let discarded = std::mem::replace(&mut *self.queue(), Queue { closed: true, ..Queue::default() });
         drop(discarded);
     }
 
-    /// Adds a response when there is room.
+    /// Adds a response, and waits while the queue is full.
     async fn push(&self, response: Pending) -> Result<(), Shutdown> {
         let mut response = Some(response);
         let push = |_: &mut Context<'_>| {
@@ -222,9 +222,9 @@ impl Responses {
 
 /// What becomes of the writer after the reader has ended.
 enum Shutdown {
-    /// It ends at once: the peer does not read any more.
+    /// The writer ends at once, because the client does not read any more.
     Abort,
-    /// It sends the responses to all accepted requests.
+    /// The writer sends the responses to all accepted requests.
     Drain,
 }
 
@@ -251,7 +251,7 @@ pub async fn serve(
     }
     let (mut read, mut write) = tokio::io::split(stream);
     serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
-    // Clients log an error if TLS ends without notice. One that does not read is not waited for.
+    // Clients log an error if TLS ends without close_notify. A client that does not read is not waited for.
     let _ = tokio::time::timeout(Duration::ZERO, write.shutdown()).await;
 }
 
@@ -308,7 +308,7 @@ struct Reader<'a> {
     held: Option<Reservation>,
     overcommit: Option<tokio::sync::OwnedSemaphorePermit>,
     client_id: ClientId,
-    /// On a listener with SASL.
+    /// `None` on a listener without SASL.
     session: Option<Session<'a>>,
 }
 
@@ -332,8 +332,9 @@ impl Reader<'_> {
         let mut received = Instant::now();
         loop {
             loop {
-                // With an empty buffer, it reads on, to notice if the client leaves. One that holds budget completes its
-                // frame first, because others may be waiting for that budget.
+                // A muted connection pauses here. With an empty buffer it keeps reading, to notice if the client
+                // disconnects. If it holds budget, it completes its frame first, because others may be waiting for that
+                // budget.
                 while !buffer.is_empty()
                     && let Some(left) = self.broker.throttler.pause_left(self.conn)
                     && !self.holds_budget()

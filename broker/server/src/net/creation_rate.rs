@@ -12,7 +12,7 @@ use crate::broker::Broker;
 /// How many refused connections of a listener may wait to be closed. Each takes a file descriptor.
 const HELD_MAX: usize = 100;
 
-/// Stands before one listener.
+/// Applies the connection rate limits to one listener.
 pub struct CreationRateLimiter(Arc<Semaphore>);
 
 impl CreationRateLimiter {
@@ -30,7 +30,7 @@ impl CreationRateLimiter {
             if throttler.is_log_due() {
                 tracing::info!(%address, "connection closed: its address is over its connection_creation_rate");
             }
-            // If it were closed at once, the client would be back at once.
+            // The connection is closed only after the pause, or the client would reconnect at once.
             if let Ok(held) = self.0.clone().try_acquire_owned() {
                 tokio::spawn(async move {
                     tokio::time::sleep(pause).await;

@@ -1,4 +1,4 @@
-//! Divides the file descriptors of the process, so that no port can take those that the storage and the quorum need.
+//! Divides the file descriptors of the process, so that no listener can use up those that the storage and the quorum need.
 
 use anyhow::{Result, ensure};
 use chronik_core::metadata::MetadataImage;
@@ -7,33 +7,33 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::Config;
 
-/// For segments, snapshots, the metadata WAL, listeners and runtimes. A segment is open only while a thread works on it, so this
-/// follows the number of threads, and not that of partitions.
+/// The descriptors for segments, snapshots, the metadata WAL, listeners and runtimes. A segment is open only while a
+/// thread works on it, so this depends on the number of threads, not of partitions.
 const BROKER_DESCRIPTORS: usize = 256;
-/// For the connections to the tier's store, and its threads.
+/// The descriptors for the tier's threads and its connections to the object store.
 const TIER_DESCRIPTORS: usize = 96;
-/// The connections from other brokers get the limit divided by this. Those to them get as much.
+/// Connections from other brokers get the limit of open files divided by this. Connections to other brokers get as many.
 const PEERS_DIVISOR: usize = 8;
 const PEERS_MAX: usize = 1_000;
-/// With fewer, a broker is of no use.
+/// The fewest client connections with which a broker is of any use.
 const CLIENTS_MIN: usize = 16;
 
 /// Raises the soft limit of open files to the hard one, since the usual 1,024 is meant for programs that use `select`. Returns the
 /// limit that applies.
 pub fn raise_limit() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    // If that is not allowed, the old limit counts.
+    // If the limit cannot be raised, the old one applies.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX)
 }
 
-/// How many connections the ports may have.
+/// How many connections the listeners may have within the limit of open files.
 #[derive(Clone, Copy, Debug)]
 pub struct DescriptorLimits {
     limit: usize,
-    /// On all Kafka listeners together.
+    /// The most connections on all Kafka listeners together.
     pub clients: usize,
-    /// On the peer listener.
+    /// The most connections on the peer listener.
     pub peers: usize,
 }
 
@@ -41,7 +41,7 @@ impl DescriptorLimits {
     /// # Errors
     /// If this limit of open files leaves too little for clients.
     pub fn of(config: &Config, limit: usize) -> Result<DescriptorLimits> {
-        // Each may be open for reading.
+        // Each WAL file may be open for reading.
         let wal_files = usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1))?;
         let admin = config.admin_listen.as_ref().map_or(0, |_| chronik_service::http::CONNECTIONS_MAX);
         let peers = config.peer_listener.as_ref().map_or(0, |_| PEERS_MAX.min(limit / PEERS_DIVISOR));

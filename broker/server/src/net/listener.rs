@@ -41,7 +41,7 @@ struct Open {
 }
 
 impl Connections {
-    /// Clients never have more than so many file `descriptors`, whatever `max.connections` is.
+    /// Clients never get more than `descriptors` file descriptors, whatever `max.connections` is.
     pub fn new(broker: Arc<Broker>, descriptors: usize) -> Arc<Connections> {
         let config = &broker.config;
         let budget = Arc::new(Budget::new(config.requests_max, config.request_memory_bytes));
@@ -136,7 +136,7 @@ impl Connections {
             self.broker.metrics.network.fetch_memory_bytes.set(self.broker.fetch_memory.used() as i64);
             for (activity, conn) in self.open().activities.values() {
                 let (time, partial) = activity.idle_time();
-                // A client is not to blame for the time that it was muted.
+                // The time for which a connection was muted does not count as idle.
                 let unmuted = self.broker.throttler.muted_until(conn).map_or(time, |end| end.elapsed());
                 match (time.min(unmuted), partial) {
                     (time, true) if time > stalled => activity.request_close(CloseReason::Stalled),

@@ -11,12 +11,13 @@ use crate::broker::{Broker, ConnectionInfo};
 use crate::logging::LineLimit;
 use crate::metrics::Metrics;
 
-/// Without this, a client that has proved nothing could hold a connection for `connections.max.idle.ms`.
+/// The time limit for a connection's first byte. Without it, an unauthenticated client could hold a connection for
+/// `connections.max.idle.ms`.
 const FIRST_BYTE_LIMIT: Duration = Duration::from_secs(10);
 
 static FAILURES: LineLimit = LineLimit::new();
 
-/// `None` if it fails, which is logged and counted.
+/// Performs the TLS handshake. `None` if it fails, which is logged and counted.
 pub async fn accept(
     tls: &Tls,
     stream: TcpStream,
@@ -27,7 +28,7 @@ pub async fn accept(
     let from = stream.peer_addr().ok()?.ip().to_canonical();
     // Until the first byte, a connection needs no memory for TLS.
     let why = match timeout(FIRST_BYTE_LIMIT, stream.peek(&mut [0])).await {
-        // The health check of a load balancer.
+        // Closed without a byte, as by the health check of a load balancer: not a failure.
         Ok(Ok(0) | Err(_)) => return None,
         Ok(Ok(_)) => match Box::pin(tls.accept(stream)).await {
             Ok(stream) => return Some(Box::new(stream)),

@@ -1,4 +1,4 @@
-//! A URL of an issuer of tokens: a server, or a file that another program keeps up to date.
+//! An endpoint of a token issuer: a server, or a file that another program keeps up to date.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,7 +31,7 @@ impl Endpoint {
             "must not contain a user name or password"
         );
         let tls = Tls::new(tls, Role::Client);
-        // Plain HTTP needs it only if it is redirected to HTTPS.
+        // Plain HTTP needs TLS only if it is redirected to HTTPS.
         let tls = if url.scheme() == "https" { Some(tls?) } else { tls.ok() };
         Ok(Endpoint::Web(url, tls))
     }
@@ -58,7 +58,7 @@ pub(super) async fn load_file(path: &Path) -> Result<Bytes> {
     tokio::task::spawn_blocking(move || read_file(&path)).await?
 }
 
-/// Without a byte order mark.
+/// Reads a file of at most [`BYTES_MAX`] bytes, and strips its byte order mark.
 pub(super) fn read_file(path: &Path) -> Result<Bytes> {
     let read = || {
         let found = std::fs::metadata(path)?;
@@ -81,7 +81,7 @@ async fn call(
     request: impl FnOnce(Client, Url) -> RequestBuilder,
 ) -> Result<Bytes> {
     tls.map(Tls::reload).transpose()?;
-    // A redirect must not take the encryption away.
+    // A redirect must not downgrade HTTPS to HTTP.
     let client = http_client::external(tls).https_only(url.scheme() == "https").build()?;
     let address = url.authority();
     let response = http_client::send(request(client, url.clone()), BYTES_MAX).await;

@@ -14,18 +14,18 @@ use tokio::time::sleep;
 
 use super::endpoint::{Endpoint, load_file, read_file};
 
-/// The least time between two readings, however many unknown keys clients name.
+/// The minimum time between two refreshes, however many unknown keys clients name.
 const PAUSE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(10);
 
 /// The newest keys that could be read.
 pub struct KeySet {
     endpoint: Endpoint,
-    /// Has the token that the server asks for. It is read for each request, since such tokens are renewed.
+    /// The file with the bearer token for the server. It is read for each request, since such tokens are renewed.
     token_file: Option<PathBuf>,
     interval: Duration,
     keys: ArcSwap<Vec<Value>>,
-    /// When the last reading ended, and whether it succeeded.
+    /// When the last refresh ended, and whether it succeeded.
     last: Mutex<Option<(Instant, bool)>>,
 }
 
@@ -66,7 +66,7 @@ impl KeySet {
         if let Some((_, succeeded)) = last.filter(|(at, _)| at.elapsed() < PAUSE) {
             return succeeded;
         }
-        // The connection that waits for this may end before it.
+        // Recorded in advance, because the connection that waits for the refresh may be closed before it ends.
         *last = Some((Instant::now(), false));
         let read = self.fetch().await.and_then(|text| parse(&text));
         let succeeded = read.is_ok();
@@ -89,7 +89,7 @@ impl KeySet {
     }
 }
 
-/// The keys for signatures. There may be none, if the issuer has withdrawn them.
+/// The signing keys of a JSON Web Key Set. There may be none, if the issuer has withdrawn them.
 fn parse(text: &[u8]) -> Result<Vec<Value>> {
     let set: Value = serde_json::from_slice(text).unwrap_or_default();
     let keys = set["keys"].as_array().context("this is not a JSON Web Key Set")?;

@@ -41,13 +41,13 @@ pub enum AuthError {
     Claims(String),
 }
 
-/// The SASL of one listener.
+/// The SASL settings of one listener.
 #[derive(Debug)]
 pub struct Sasl {
     pub mechanisms: Vec<Mechanism>,
-    /// From a wrong message to its answer.
+    /// How long the response to a failed authentication is delayed.
     pub failure_delay: Duration,
-    /// Of a client that has not authenticated.
+    /// The largest frame of a client that has not authenticated.
     pub frame_bytes_max: usize,
 }
 
@@ -55,11 +55,11 @@ pub struct Sasl {
 pub struct Mechanism {
     pub name: String,
     pub verifier: Verifier,
-    /// After this, a client must authenticate again (KIP-368).
+    /// The time after which a client must authenticate again (KIP-368).
     pub session_max: Option<Duration>,
 }
 
-/// Without the passwords.
+/// Shows only the name, never the passwords.
 impl fmt::Debug for Mechanism {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
@@ -70,16 +70,16 @@ impl fmt::Debug for Mechanism {
 pub enum Verifier {
     /// Passwords by user.
     Plain(HashMap<String, String>),
-    /// PLAIN for the users of SCRAM, whose passwords change without a restart.
+    /// PLAIN, checked against the SCRAM credentials in the metadata, so passwords can change without a restart.
     PlainStored,
     Scram(ScramMechanism),
     OAuth(Arc<oauth::OAuth>),
 }
 
-/// Who a client is.
+/// The result of a successful authentication.
 pub struct AuthenticatedUser {
     pub user: String,
-    /// How long its token is still valid.
+    /// How long the client's token is still valid.
     pub valid_for: Option<Duration>,
 }
 
@@ -94,7 +94,7 @@ impl Exchange<'_> {
         Exchange { mechanism, challenge: None }
     }
 
-    /// The answer to a message, and after the last one, the user.
+    /// Processes a message of the client. Returns the answer and, after the last message, the user.
     ///
     /// # Errors
     /// If the client is rejected. The cause must not be sent to it.
@@ -132,7 +132,8 @@ impl Exchange<'_> {
     }
 }
 
-/// Callers do the same work for an unknown user as for a wrong password, and decide only here.
+/// The result of a password check. Callers do the same work for an unknown user as for a wrong password, and tell them
+/// apart only here.
 fn password_result(user: &str, exists: bool, is_right: bool) -> Result<(), AuthError> {
     match (exists, is_right) {
         (true, true) => Ok(()),
@@ -141,7 +142,7 @@ fn password_result(user: &str, exists: bool, is_right: bool) -> Result<(), AuthE
     }
 }
 
-/// Compares in a time that does not tell where secrets differ.
+/// Compares secrets in a time that does not reveal where they differ.
 fn constant_time_eq(given: &[u8], secret: &[u8]) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
     hmac::verify(&key, given, hmac::sign(&key, secret).as_ref()).is_ok()

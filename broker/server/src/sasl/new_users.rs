@@ -1,5 +1,5 @@
-//! Users that wait in a data directory for the broker's next start. That is how the first one gets into a cluster to which
-//! nobody can connect yet.
+//! Users that are stored in a data directory until the broker's next start. This is how the first user gets into a
+//! cluster to which nobody can connect yet.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -16,7 +16,7 @@ use crate::quorum::MetadataStore;
 /// One line of JSON for each change.
 const FILE: &str = "new-users";
 
-/// Adds to those that wait.
+/// Appends changes of users to the file.
 ///
 /// # Errors
 /// If a change is invalid, or cannot be written.
@@ -36,10 +36,10 @@ pub fn add(data_dir: &Path, changes: &[Change]) -> Result<()> {
     write().with_context(|| format!("cannot write to {}", data_dir.display()))
 }
 
-/// Moves them into the metadata.
+/// Applies the changes in the file to the metadata, and removes the file.
 ///
 /// # Errors
-/// If they cannot be read, or the controller refuses them.
+/// If the file cannot be read, or the controller refuses the changes.
 pub async fn apply(data_dir: &Path, metadata: &MetadataStore, seeds: &[String]) -> Result<()> {
     let path = data_dir.join(FILE);
     let apply = async {

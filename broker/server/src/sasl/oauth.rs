@@ -55,11 +55,11 @@ impl Token<'_> {
         let (signed, signature) = token.rsplit_once('.').filter(|(_, signature)| !signature.is_empty())?;
         let (header, claims) = signed.split_once('.')?;
         let header: Value = serde_json::from_slice(&decode(header)?).ok()?;
-        // Extensions that must be understood.
+        // `crit` lists extensions that must be understood, and none is supported.
         if header.get("crit").is_some() {
             return None;
         }
-        // Only these are kept while the keys are fetched, since JSON takes many times its size.
+        // Only `alg` and `kid` are kept while the keys are fetched, since parsed JSON takes many times its size.
         let header = serde_json::json!({"alg": header["alg"].as_str(), "kid": header["kid"].as_str()});
         Some(Token {
             header,
@@ -69,7 +69,7 @@ impl Token<'_> {
         })
     }
 
-    /// `Some` if it is signed with this key (RFC 7517).
+    /// `Some` if the token is signed with this key (RFC 7517).
     fn verify(&self, key: &Value) -> Option<()> {
         let differs = |name: &str| {
             !key[name].is_null() && !self.header[name].is_null() && key[name] != self.header[name]
@@ -79,7 +79,7 @@ impl Token<'_> {
         }
         let part = |name: &str| decode(key[name].as_str()?);
         let rsa = |algorithm| {
-            // Some issuers write the sign of the number.
+            // Some issuers put a zero sign byte before the modulus.
             let n: Vec<u8> = part("n")?.into_iter().skip_while(|byte| *byte == 0).collect();
             RsaPublicKeyComponents { n, e: part("e")? }.verify(algorithm, self.signed, &self.signature).ok()
         };

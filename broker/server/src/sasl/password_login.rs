@@ -16,10 +16,10 @@ pub struct PasswordLogin {
     scram: Option<ScramMechanism>,
     user: String,
     password: String,
-    /// For all connections, since hashing takes longer than the rest of connecting.
+    /// The salted password, shared by all connections, since hashing takes longer than the rest of connecting.
     first_hash: Arc<OnceLock<Hashed>>,
     nonce: String,
-    /// What the server must send last.
+    /// The final message that is expected from the server.
     server_final: Option<String>,
 }
 
@@ -55,7 +55,7 @@ impl PasswordLogin {
     }
 
     fn prove(&mut self, mechanism: ScramMechanism, answer: &str) -> Option<String> {
-        // With fewer iterations, a false server could guess the password faster.
+        // With too few iterations, a fake server could guess the password faster.
         let first = ServerFirst::parse(answer)
             .filter(|first| first.nonce.starts_with(&self.nonce) && ITERATIONS.contains(&first.iterations))?;
         let salt = BASE64_STANDARD.decode(first.salt).ok()?;

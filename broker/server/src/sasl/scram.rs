@@ -42,7 +42,8 @@ pub fn new_salt() -> Vec<u8> {
     salt_from(&hash(ScramMechanism::Sha256, nonce().as_bytes()))
 }
 
-/// 130 bits in base 36, which is how the salts of Kafka's tools look. An invented one must not stand out among them.
+/// 130 bits in base 36, which is how the salts of Kafka's tools look. The invented salt of an unknown user must not
+/// stand out among them.
 fn salt_from(random: &[u8]) -> Vec<u8> {
     let mut number: Vec<u32> = random.iter().take(26).map(|byte| u32::from(byte % 32)).collect();
     let mut digits = Vec::new();
@@ -57,7 +58,7 @@ fn salt_from(random: &[u8]) -> Vec<u8> {
     digits.iter().rev().collect::<String>().into_bytes()
 }
 
-/// What a client needs to authenticate. It is as secret as the password.
+/// The salted password, with which a client can authenticate. It is as secret as the password.
 pub fn salted_password(mechanism: ScramMechanism, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
     let (digest, _, algorithm) = algorithms(mechanism);
     let mut salted = vec![0; digest.output_len()];
@@ -66,7 +67,7 @@ pub fn salted_password(mechanism: ScramMechanism, password: &str, salt: &[u8], i
     salted
 }
 
-/// What a server keeps. An empty salted password gives no keys, and is thus refused by the controller.
+/// The credential that a server stores. An empty salted password gives no keys, and is thus refused by the controller.
 pub fn credential(mechanism: ScramMechanism, salted: &[u8], salt: &[u8], iterations: u32) -> Credential {
     let (stored_key, server_key) = match salted {
         [] => Default::default(),
@@ -89,7 +90,7 @@ fn look_up(mechanism: ScramMechanism, user: &str, image: &MetadataImage) -> (Cre
     (known.unwrap_or(&invented).clone(), known.is_some())
 }
 
-/// Checks a password itself, as PLAIN sends it, against the user's credential.
+/// Checks a plain-text password, as PLAIN sends it, against the user's credential.
 pub(super) async fn verify_password(
     user: &str,
     password: &str,
@@ -124,7 +125,7 @@ pub(super) struct Challenge {
 }
 
 impl Challenge {
-    /// Answers the first message.
+    /// Answers the client's first message.
     pub fn new(
         mechanism: ScramMechanism,
         message: &str,
@@ -145,7 +146,7 @@ impl Challenge {
         Ok((challenge, answer))
     }
 
-    /// Answers the second one. The user is looked up again, so that a client cannot keep an old password by waiting.
+    /// Answers the client's final message. The user is looked up again, so that a client cannot keep an old password by waiting.
     pub fn verify(&self, message: &str, image: &MetadataImage) -> Result<String, AuthError> {
         let last = ClientFinal::parse(message)
             .filter(|last| last.header == self.header)

@@ -28,9 +28,9 @@ struct Issuer {
     endpoint: Endpoint,
     authorization: String,
     form: String,
-    /// As the first message has them (KIP-342).
+    /// The SASL extensions, encoded for the first message (KIP-342).
     extensions: String,
-    /// The last token, and when half of its time has passed.
+    /// The last token, and the time at which half of its lifetime has passed.
     token: Mutex<Option<(String, Instant)>>,
 }
 
@@ -41,10 +41,10 @@ impl fmt::Debug for TokenLogin {
 }
 
 impl TokenLogin {
-    /// With the keys of Java's clients and the `options` of their login module, or with the keys of librdkafka.
+    /// Takes the settings of Java's clients with the `options` of their login module, or the settings of librdkafka.
     ///
     /// # Errors
-    /// If a key is missing or unusable.
+    /// If a setting is missing or unusable.
     pub fn new(keys: &BTreeMap<String, String>, options: &BTreeMap<String, String>) -> Result<TokenLogin> {
         let key = |name: &str| keys.get(&format!("sasl.oauthbearer.{name}"));
         let url = keys.get(URL).with_context(|| {

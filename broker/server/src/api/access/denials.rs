@@ -1,4 +1,5 @@
-//! Logs denials, each once a minute. Clients choose the names, so the number and the length of the lines are limited.
+//! Logs each distinct denial at most once a minute. Clients choose the names, so the number and the length of the lines
+//! are limited.
 
 use chronik_core::security::acl::{Operation, Resource, Subject};
 

@@ -1,7 +1,8 @@
-//! Where handlers ask what a client may do.
+//! Authorization: handlers check here what a client may do.
 //!
-//! A handler gets the body of its request only together with an [`Access`] ([`Request::open`]), unless its API is listed in
-//! [`UNRESTRICTED_APIS`]. It asks before it looks whether a resource exists, so that a denial does not tell.
+//! A handler gets the body of its request only together with an [`Access`] ([`Request::open`]), unless its API is
+//! listed in [`UNRESTRICTED_APIS`]. It checks the ACLs before it looks up a resource, so that a denial does not reveal
+//! whether the resource exists.
 
 mod denials;
 #[cfg(test)]
@@ -24,7 +25,7 @@ use crate::audit::{Event, Kind, Outcome};
 use crate::broker::{Broker, ConnectionInfo};
 use crate::group::host_of;
 
-/// The APIs for which Kafka asks for no right.
+/// The APIs that need no ACL in Kafka.
 pub(super) const UNRESTRICTED_APIS: [ApiKey; 5] = [
     ApiKey::ApiVersions,
     ApiKey::SaslHandshake,
@@ -33,7 +34,7 @@ pub(super) const UNRESTRICTED_APIS: [ApiKey; 5] = [
     ApiKey::PushTelemetry,
 ];
 
-/// The rights of a request's client, by the rules at the request's arrival. It is empty, and costs nothing, without an
+/// The rights of a request's client, by the ACLs at the request's arrival. It is empty, and costs nothing, without an
 /// authorizer and for super users.
 #[derive(Clone)]
 #[must_use]
@@ -64,8 +65,8 @@ impl Restricted {
     }
 }
 
-/// How the client of a request is judged; `None` without an authorizer. For a relayed request the stricter of the two
-/// brokers counts: their settings differ during a rolling restart.
+/// How the authorizer treats the client of a request; `None` without an authorizer. For a relayed request, the stricter
+/// of the two brokers counts, because their settings differ during a rolling restart.
 pub(super) fn standing(request: &Request) -> Option<Standing> {
     let own = request.broker.config.authorizer.as_ref().map(|policy| policy.standing_of(request.conn.user()));
     own.max(request.conn.standing_via)
@@ -88,19 +89,19 @@ impl Access {
         }))
     }
 
-    /// Judges by these rules from now on, for a request that has waited.
+    /// Switches to the ACLs of `image`, for a request that has waited.
     pub fn renew(&mut self, image: &Arc<MetadataImage>) {
         if let Some(restricted) = &mut self.0 {
             restricted.image = image.clone();
         }
     }
 
-    /// For decisions in core; `None` if the client may do everything.
+    /// The client, for ACL checks in the pure crates; `None` if it may do everything.
     pub fn subject(&self) -> Option<Subject> {
         self.0.as_ref().map(|restricted| restricted.subject.clone())
     }
 
-    /// Asks without reporting a denial: for what is left out of a list, and if another right would do as well.
+    /// Checks a right without reporting a denial: to filter a list, or if another right would also suffice.
     #[must_use]
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.0.as_ref().is_none_or(|r| r.image.acls().allows(&r.subject, operation, resource))
@@ -112,7 +113,7 @@ impl Access {
         self.0.as_ref().is_none_or(|r| r.image.acls().allows_writing_somewhere(&r.subject))
     }
 
-    /// Asks for what the client has requested. A denial is counted and logged.
+    /// Checks a right that the request needs. A denial is counted and logged.
     ///
     /// # Errors
     /// Kafka's error for the type of the resource.
@@ -133,7 +134,7 @@ impl Access {
     /// Like [`Access::check`], for responses with a message.
     ///
     /// # Errors
-    /// The message does not name the resource: of a topic, the client may know only the id.
+    /// As [`Access::check`]. The message does not name the resource, because the client may know only a topic's id.
     pub fn require(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ControllerError> {
         self.check(operation, resource).map_err(|code| {
             let (resource_type, _) = resource.type_and_name();
@@ -142,13 +143,13 @@ impl Access {
         })
     }
 
-    /// Whether the client may create a topic. The right on the cluster is one for all topics (KIP-277).
+    /// Whether the client may create a topic. Create on the cluster allows it for all topics (KIP-277).
     #[must_use]
     pub fn allows_creation(&self, topic: &str) -> bool {
         [Resource::Cluster, Resource::Topic(topic)].into_iter().any(|on| self.allows(Operation::Create, on))
     }
 
-    /// The same, if the client has requested it.
+    /// Like [`Access::allows_creation`], but a denial is counted and logged.
     ///
     /// # Errors
     /// As [`Access::require`].
@@ -175,7 +176,7 @@ impl Request {
         Ok((self.decode_body()?, Access::of(self)))
     }
 
-    /// Decodes the body of an API that needs no right. With an authorizer, it fails for all others.
+    /// Decodes the body of an API in [`UNRESTRICTED_APIS`]. With an authorizer, it fails for all other APIs.
     pub fn decode<T: Decodable>(&mut self) -> Result<T, Close> {
         let api_key = self.head.api_key;
         if standing(self).is_some() && !UNRESTRICTED_APIS.iter().any(|key| *key as i16 == api_key) {

@@ -21,10 +21,10 @@ use crate::broker::Broker;
 pub const API: Api =
     Api { key: ApiKey::AlterConfigs, min: 0, max: 2, serve: crate::api::Serve::Controller(serve) };
 
-/// The request has no time limit of its own.
+/// The timeout of a metadata change whose request has no timeout field.
 pub(crate) const CHANGE_MS: i32 = 30_000;
 
-/// The resources of a request that alters settings, with the number of times each is listed.
+/// Checks the resources of a request that alters settings. It counts how often each is listed.
 pub(crate) struct ResourceChecks<'a> {
     times: BTreeMap<(i8, &'a str), usize>,
     /// The result of [`listener_tls::check`].
@@ -50,7 +50,7 @@ impl<'a> ResourceChecks<'a> {
         Ok(())
     }
 
-    /// The checks that are made before the controller's.
+    /// Checks a resource before the change goes to the controller.
     pub fn check(
         &self,
         access: &Access,

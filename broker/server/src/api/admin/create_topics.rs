@@ -65,7 +65,7 @@ pub(crate) fn take_denied<T, R>(
     denied
 }
 
-/// Removes the results of duplicate names.
+/// Keeps only the first result for each name.
 pub(crate) fn deduplicate<T>(outcomes: Vec<(String, T)>) -> impl Iterator<Item = (String, T)> {
     let mut seen = BTreeSet::new();
     outcomes.into_iter().filter(move |(name, _)| seen.insert(name.clone()))

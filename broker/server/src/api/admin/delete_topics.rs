@@ -81,7 +81,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-/// The result for a topic that the client may not delete. Only who may describe it learns its name, or that it is missing.
+/// The result for a topic that the client may not delete. Only a client that may describe the topic learns its name, or
+/// that it does not exist.
 fn refusal(access: &Access, image: &MetadataImage, topic: &TopicRef) -> Option<DeletedTopic> {
     let unknown = |code| Err(ControllerError::new(code, "The topic does not exist."));
     let (name, id, result) = match topic {
@@ -98,7 +99,7 @@ fn refusal(access: &Access, image: &MetadataImage, topic: &TopicRef) -> Option<D
             (Some(name.clone()), None, result)
         }
         TopicRef::Id(id) => match image.topic_by_id(*id) {
-            // Not left to the controller, whose metadata may be newer and have the topic.
+            // Rejected here, because the controller's metadata may be newer and contain the topic.
             None => (None, Some(*id), unknown(ResponseError::UnknownTopicId)),
             Some(found) => {
                 let topic = Resource::Topic(&found.name);

@@ -12,7 +12,7 @@ use crate::api::{Api, Close, Reply, Request, text};
 pub const API: Api =
     Api { key: ApiKey::ListConfigResources, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };
 
-/// The resource types of a version.
+/// The resource types that this version of the request can list.
 fn known(version: i16) -> &'static [i8] {
     if version == 0 { &[CLIENT_METRICS] } else { &[TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP] }
 }

@@ -1,6 +1,6 @@
 //! ListPartitionReassignments (46): lists partitions that are being moved to other brokers (KIP-455).
 //!
-//! The active controller answers: tools take a partition that is not listed for one that has arrived.
+//! The active controller answers, because tools assume that the reassignment of a partition that is not listed is complete.
 
 use chronik_core::metadata::TopicImage;
 use chronik_protocol::ids::BrokerId;

@@ -1,5 +1,6 @@
 //! Checks new values of `listener.name.NAME.ssl.*` before they are stored. Only the broker that they are for can read
-//! their files, so it does this before the request goes to the controller. `run/certificates` puts them to use.
+//! the files that they name, so it checks them before the request goes to the controller. `run/certificates` applies
+//! them.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ use crate::api::Request;
 use crate::api::access::{Access, Operation, Resource};
 use crate::config::altered_tls;
 
-/// Checks the keys for TLS of this broker in an AlterConfigs or IncrementalAlterConfigs request whose body has not been
+/// Checks this broker's TLS settings in an AlterConfigs or IncrementalAlterConfigs request whose body has not been
 /// decoded yet. Other requests pass.
 pub(crate) fn check(request: &Request) -> impl Future<Output = Result<(), ControllerError>> + use<> {
     let broker = request.broker.clone();
@@ -38,8 +39,8 @@ pub(crate) fn check(request: &Request) -> impl Future<Output = Result<(), Contro
     }
 }
 
-/// The dynamic settings of this broker after the request, and the listeners whose keys it names. `None` if there is
-/// nothing to check.
+/// The dynamic settings of this broker after the request, and the listeners whose TLS settings it changes. `None` if
+/// there is nothing to check.
 fn altered(request: &Request) -> Option<(ConfigMap, BTreeSet<String>)> {
     let (id, version) = (request.broker.config.broker_id, request.head.version);
     let is_own = |resource_type: i8, name: &StrBytes| resource_type == BROKER && name.parse() == Ok(id.0);
@@ -65,7 +66,7 @@ fn altered(request: &Request) -> Option<(ConfigMap, BTreeSet<String>)> {
     let mut listeners = BTreeSet::new();
     for (name, value) in edits {
         let Some(TlsKey { listener: Some(listener), kind: Some(_) }) = TlsKey::parse(&name) else { continue };
-        // The keys of a listener that no longer exists can be removed.
+        // The settings of a listener that no longer exists can be removed.
         let exists = request.broker.config.tls.clients.keys().any(|name| name.to_lowercase() == listener);
         if exists || value.is_some() {
             listeners.insert(listener.to_string());

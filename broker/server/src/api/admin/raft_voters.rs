@@ -21,7 +21,7 @@ pub const ADD: Api = Api { key: ApiKey::AddRaftVoter, min: 0, max: 0, serve: Ser
 pub const REMOVE: Api =
     Api { key: ApiKey::RemoveRaftVoter, min: 0, max: 0, serve: Serve::Controller(remove) };
 
-/// Less than a broker waits that has relayed the request.
+/// The timeout of a change. It is shorter than the time for which a broker waits after it has relayed the request.
 const LIMIT: Duration = Duration::from_secs(15);
 
 fn add(mut request: Request) -> Result<Reply, Close> {

@@ -79,7 +79,7 @@ async fn receive(broker: &Broker, client: Client, body: PushTelemetryRequest) ->
     }
     let _turn = clients.reading.acquire().await;
     let reading = tokio::task::spawn_blocking(move || -> Result<Readings, ResponseError> {
-        // The limit also applies to what has been decompressed, as in Kafka.
+        // The limit also applies to the decompressed size, as in Kafka.
         let data = decompress_up_to(bytes_max, codec.into(), &data).map_err(|e| match e.kind() {
             std::io::ErrorKind::FileTooLarge => ResponseError::TelemetryTooLarge,
             _ => ResponseError::InvalidRecord,

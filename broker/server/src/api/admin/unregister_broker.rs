@@ -28,7 +28,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 Err(e) => (Vec::new(), Err(e)),
             });
             match change.await.and_then(|decided| decided) {
-                // With many partitions it takes several changes.
+                // A broker with many partitions is removed in several metadata changes.
                 Ok(false) => {}
                 Ok(true) => break Ok(()),
                 Err(e) => break Err(e),

@@ -1,4 +1,4 @@
-//! For each API that changes something: what a request has asked for, resource by resource, and with which result.
+//! Describes requests that change something for the audit log: the requested change of each resource, and its result.
 //!
 //! Error messages are left out, because they may repeat a secret value.
 
@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 use super::{Change, Changes, Describe, shortened};
 use crate::api::newer_versions::{DeletedGroups, Markers, Unchanged};
 
-/// `None` for APIs that only read, and for the daily work of producers and consumers.
+/// The function that describes an API's changes. `None` for APIs that only read, and for the routine requests of
+/// producers and consumers.
 pub(super) fn of(api: ApiKey) -> Option<Describe> {
     Some(match api {
         ApiKey::CreateTopics => |exchange| exchange.read(create_topics),
@@ -45,7 +46,7 @@ pub(super) fn of(api: ApiKey) -> Option<Describe> {
     })
 }
 
-/// Finds error codes in a response whose order is not that of the request.
+/// Looks up error codes by key, for a response whose order differs from the request's. `whole` is the top-level error code.
 fn codes<K: Eq + Hash>(results: impl Iterator<Item = (K, i16)>, whole: i16) -> impl Fn(K) -> i16 {
     let by_key: HashMap<K, i16> = results.collect();
     let otherwise = if whole == 0 { ResponseError::UnknownServerError.code() } else { whole };
@@ -61,7 +62,7 @@ fn ids(brokers: &[BrokerId]) -> Vec<i32> {
     brokers.iter().map(|id| id.0).collect()
 }
 
-/// The name of a code of the protocol.
+/// The name of a value of one of the protocol's enumerations.
 fn named(value: Option<impl std::fmt::Debug>) -> Option<String> {
     value.map(|value| format!("{value:?}"))
 }
@@ -173,7 +174,7 @@ fn incremental_alter_configs(
     changes.collect()
 }
 
-/// A rule, or a filter for rules, in which null matches everything.
+/// An ACL, or an ACL filter, in which null matches everything.
 fn acl(
     [resource_type, pattern, operation, permission]: [i8; 4],
     texts: [Option<&str>; 3],
@@ -207,7 +208,7 @@ fn create_acls(request: CreateAclsRequest, response: CreateAclsResponse) -> Chan
     changes.collect()
 }
 
-/// The rules that were deleted, and the filters that have failed.
+/// The ACLs that were deleted, and the filters that have failed.
 fn delete_acls(request: DeleteAclsRequest, response: DeleteAclsResponse) -> Changes {
     let mut changes = Changes::default();
     for (f, result) in request.filters.iter().zip(&response.filter_results) {

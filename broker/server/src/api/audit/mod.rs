@@ -1,7 +1,7 @@
 //! Puts the changes that clients request into the audit log.
 //!
-//! They are read from the request and its response, by the broker that the client is connected to. So handlers need not
-//! know of it, and a request that is relayed is recorded once, whichever version the controller has.
+//! The broker that the client is connected to reads the changes from the request and its response. So handlers need no
+//! audit code, and a relayed request is recorded once, whichever version the controller runs.
 
 mod changes;
 #[cfg(test)]
@@ -24,7 +24,7 @@ use super::{Frame, Reply, Request, RequestHead, name};
 use crate::audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use crate::broker::ConnectionInfo;
 
-/// After these, the controller or the replicas may still carry out the change.
+/// Errors after which the controller or the replicas may still carry out the change.
 const UNDECIDED: [ResponseError; 3] =
     [ResponseError::RequestTimedOut, ResponseError::NotController, ResponseError::UnknownServerError];
 
@@ -34,12 +34,13 @@ pub(super) fn actor(conn: &ConnectionInfo, client_id: Option<&str>) -> Actor {
     Actor { principal, client_id, ..Actor::at(conn.peer.ip(), &conn.listener) }
 }
 
-/// As much of a name as a line shows, and one more character to show that it is cut. A request may repeat it for each partition.
+/// Cuts a name to the length that an audit line shows, plus one character so that the line marks it as cut. A request
+/// may repeat a name for each partition.
 fn shortened(name: &str) -> &str {
     name.char_indices().nth(TEXT_CHARS_MAX + 1).map_or(name, |(end, _)| &name[..end])
 }
 
-/// The changes of one request, as many as would fit into the queue of the audit log.
+/// The changes of one request. Only as many are kept as would fit into the audit log's queue; `more` counts the rest.
 #[derive(Default)]
 struct Changes {
     first: Vec<Change>,
@@ -159,7 +160,7 @@ impl Pending {
                 Reply::Now(frame)
             }
             Reply::Later(response) => {
-                // In a task of its own: a change goes on when its client has disconnected.
+                // In a task of its own, because a change continues after its client has disconnected.
                 let work = tokio::spawn(async move {
                     let response = response.await;
                     self.record(response.as_ref().ok());

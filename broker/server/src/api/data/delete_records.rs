@@ -93,7 +93,8 @@ async fn start(result: &mut Result<Deletion, ResponseError>, until: Instant) {
 struct Deletion {
     partition: std::sync::Arc<dyn PartitionHandle>,
     offset: Offset,
-    /// First that of the records, if they were acknowledged early, then that of the deletion.
+    /// The commit that is awaited: first the commit of the records, if they were acknowledged early, then the commit of
+    /// the deletion.
     committed: Option<Confirmation>,
 }
 

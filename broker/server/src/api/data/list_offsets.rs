@@ -88,7 +88,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let mut seen = HashSet::new();
         let named = entries.iter().map(|(topic, index, _)| (topic.clone(), *index));
         let twice: HashSet<_> = named.filter(|partition| !seen.insert(partition.clone())).collect();
-        // All waits begin now, so that they end with the same flushes.
+        // The waits for all partitions begin now, so that the same flushes end them.
         let until = Instant::now() + COMMIT_WAIT;
         let mut commits: HashMap<_, _> = entries
             .iter()
@@ -200,8 +200,8 @@ async fn look_up(
     }
 }
 
-/// Whether a new leader has not committed anything yet. Its high watermark may be behind its predecessor's, and a consumer would
-/// go back (KIP-207).
+/// Whether a new leader has not committed anything yet. Its high watermark may be behind its predecessor's, so a
+/// consumer could see the latest offset decrease (KIP-207).
 fn is_behind(log: &dyn PartitionHandle) -> bool {
     let offsets = log.offsets();
     let before = LeaderEpoch(offsets.leader_epoch.0 - 1);

@@ -42,7 +42,7 @@ struct View {
     creates: bool,
 }
 
-/// A broker that is known to lack changes of the metadata names no leaders. Its clients then ask another one.
+/// Closes the connection if this broker's metadata is known to be outdated, so that the client asks another broker for leaders.
 pub(crate) fn check_metadata_is_current(broker: &crate::broker::Broker) -> Result<(), Close> {
     match broker.controller.as_ref().is_some_and(|controller| controller.is_outdated()) {
         true => Err(Close(
@@ -151,7 +151,8 @@ fn rejected(
         .with_error_code(code)
 }
 
-/// Charges the creation of a topic. Over the quota it stays unknown, and the client asks again.
+/// Charges the creation of a topic to the client's quota. Above the quota, the topic is reported as unknown, and the
+/// client retries.
 fn is_within_quota(request: &Request, image: &MetadataImage, name: &str) -> bool {
     let partitions = setting!("num.partitions").value(image).parse().unwrap_or(1);
     check_topic_name(name).is_err() || Mutations::of(request, API.min).admit(partitions).is_ok()

@@ -105,7 +105,7 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
             stages.admission.observe(waited.as_micros() as u64);
         }
     }
-    // The bytes are in the log's queue now, which has its own limits.
+    // The bytes are in the WAL's queue now, which has its own limits.
     drop(std::mem::take(&mut request.permit));
     produce.topic_data.iter_mut().flat_map(|it| &mut it.partition_data).for_each(|it| it.records = None);
     for rejected in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
@@ -228,7 +228,7 @@ struct Checked {
     summary: BatchSummary,
     limits: BatchLimits,
     body: Bytes,
-    /// The memory of a batch that was compressed anew, until it is in the log's queue.
+    /// The memory reserved for a recompressed batch, until the batch is in the WAL's queue.
     memory: Option<SemaphorePermit<'static>>,
 }
 

@@ -117,7 +117,7 @@ fn take_unknown(
     unknown
 }
 
-/// The topic, if it exists and the client may read it, and the error for the partitions that are not found in that.
+/// Returns the topic if it exists and the client may read it, and the error for each partition that is not found in it.
 pub(crate) fn readable<'a>(
     access: &Access,
     image: &'a MetadataImage,

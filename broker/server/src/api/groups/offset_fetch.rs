@@ -50,7 +50,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 _ => None,
             });
             let mut answer = answered.await.unwrap_or_else(|e| {
-                // As in Kafka: older consumers do not retry after the other.
+                // As in Kafka, because older consumers do not retry after COORDINATOR_NOT_AVAILABLE.
                 let e = if e == ResponseError::CoordinatorNotAvailable {
                     ResponseError::NotCoordinator
                 } else {
@@ -84,8 +84,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-/// Names the topics that are requested by their ids. Unknown ids, and topics that the client may not describe, are
-/// removed, and their results returned.
+/// Fills in the names of topics that are requested by id. Removes unknown ids, and topics that the client may not
+/// describe, and returns their results.
 fn take_unknown(
     access: &Access,
     image: &MetadataImage,
@@ -117,7 +117,7 @@ fn take_unknown(
     unknown
 }
 
-/// If all offsets of a group were requested, their topics have only names so far.
+/// Fills in the topic ids, which are missing if all offsets of a group were requested.
 fn add_ids(image: &MetadataImage, answer: &mut OffsetFetchResponseGroup) {
     for topic in answer.topics.iter_mut().filter(|topic| topic.topic_id.is_nil()) {
         topic.topic_id = image.topic(&topic.name).map(|known| known.id.0).unwrap_or_default();

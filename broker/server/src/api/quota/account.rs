@@ -29,14 +29,14 @@ impl Account {
         Some(Account { broker: broker.clone(), conn: conn.clone(), client })
     }
 
-    /// Like [`dispatch`], for a request of so many bytes.
+    /// Like [`dispatch`], but charges the request, which has `bytes` bytes, and throttles the client.
     pub async fn dispatch(self, request: Request, bytes: usize) -> Result<Reply, Close> {
         let head = request.head.clone();
         let mut pause = Duration::ZERO;
-        // Otherwise all requests that were sent ahead would begin before the first of them has ended.
+        // Mutes now; otherwise all pipelined requests would begin before the first of them has ended.
         self.broker.throttler.mute(&self.conn, self.charge(Kind::RequestPercentage, 0));
         if head.api_key == ApiKey::Produce as i16 {
-            // Before the response, which may be late or missing, while further requests have arrived already.
+            // Charged before the response, which may be late or missing while further requests have already arrived.
             pause = self.throttle(Kind::ProducerByteRate, bytes);
         }
         Ok(match self.timed(Box::pin(dispatch(request))).await? {
@@ -67,9 +67,9 @@ impl Account {
         Some((self.limit(Kind::ConsumerByteRate)?.per_second * window) as i64)
     }
 
-    /// Whether a Fetch must go without records, so that neither new connections nor pipelining get around the quota.
-    /// A connection that has paused for this quota gets one turn even if others with the same quota were faster, unless the
-    /// pause is so long that its usage might be forgiven.
+    /// Whether a Fetch must be answered without records, so that neither new connections nor pipelining get around the
+    /// quota. A connection that has paused for this quota may fetch once even if others with the same quota were
+    /// faster, unless the pause is so long that its usage might never be charged in full.
     pub fn withholds_records(&self) -> bool {
         let pause = self.charge(Kind::ConsumerByteRate, 0);
         let has_turn = self.broker.throttler.take_fetch_turn(&self.conn) && pause < PAUSE_MAX / 2;
@@ -107,7 +107,7 @@ impl Account {
         let Ok(api) = ApiKey::try_from(head.api_key) else { return Ok(frame) };
         let pause = match api {
             ApiKey::Fetch | ApiKey::ShareFetch => self.throttle(Kind::ConsumerByteRate, frame.len()),
-            // The controller has decided this, which may be another broker.
+            // The active controller, which may be another broker, has set this throttle time.
             ApiKey::CreateTopics | ApiKey::CreatePartitions | ApiKey::DeleteTopics => {
                 let decided = throttle_time::read(api, head.version, &frame);
                 self.impose(Kind::ControllerMutationRate, decided.unwrap_or_default())

@@ -11,7 +11,7 @@ use super::Account;
 use super::throttle_time::milliseconds;
 use crate::api::Request;
 
-/// Judges the topics of one request. Clones share the throttle time.
+/// Charges the topics of one request to the quota. Clones share the throttle time.
 #[derive(Clone)]
 pub struct Mutations {
     account: Option<Account>,
@@ -20,7 +20,8 @@ pub struct Mutations {
 }
 
 impl Mutations {
-    /// Versions below `strict_from` do not know the error. Their changes are made, and the client pauses afterwards.
+    /// Versions below `strict_from` do not know THROTTLING_QUOTA_EXCEEDED. Their changes are made, and the client
+    /// pauses afterwards.
     pub fn of(request: &Request, strict_from: i16) -> Mutations {
         let strict = request.head.version >= strict_from;
         Mutations { account: Account::of(request), strict, throttle_time_ms: Arc::default() }

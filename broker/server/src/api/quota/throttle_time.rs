@@ -22,7 +22,7 @@ fn first_version(api: ApiKey) -> i16 {
     }
 }
 
-/// Behind the size, the correlation id and, in flexible versions, an empty list of tags.
+/// The position of a response's body: after the size, the correlation id and, in flexible versions, an empty list of tags.
 fn body_start(api: ApiKey, version: i16) -> usize {
     8 + usize::from(api.response_header_version(version) > 0)
 }
@@ -31,13 +31,13 @@ pub fn milliseconds(pause: Duration) -> i32 {
     i32::try_from(pause.as_millis()).unwrap_or(i32::MAX)
 }
 
-/// Of a response that begins with the field.
+/// Reads the throttle time of a response whose body begins with it.
 pub fn read(api: ApiKey, version: i16, frame: &Frame) -> Option<Duration> {
     let field = frame.pieces.first()?.get(body_start(api, version)..)?.first_chunk()?;
     Some(Duration::from_millis(u32::from_be_bytes(*field).into()))
 }
 
-/// Sets the field if the response has it. `None` if the frame is no such response.
+/// Sets the throttle time if the response has that field. `None` if the frame is not a valid response of this API.
 pub fn write(api: ApiKey, head: &RequestHead, mut frame: Frame, pause: Duration) -> Option<Frame> {
     let (version, ms) = (head.version, milliseconds(pause));
     if version < first_version(api) || !is_served(head.api_key, version) {
@@ -46,7 +46,7 @@ pub fn write(api: ApiKey, head: &RequestHead, mut frame: Frame, pause: Duration)
     let (first, start) = (frame.pieces.first()?.clone(), body_start(api, version));
     let mut body = first.get(start..)?;
     let at = match api {
-        // In these two, it lies between fields of variable length.
+        // In Produce and ApiVersions, the field lies between fields of variable length.
         ApiKey::Produce => {
             let response = ProduceResponse::decode(&mut body, version).ok()?;
             return head.frame(&response.with_throttle_time_ms(ms)).ok();
@@ -55,7 +55,7 @@ pub fn write(api: ApiKey, head: &RequestHead, mut frame: Frame, pause: Duration)
             let Unchanged(response) = Unchanged::<ApiVersionsResponse>::decode(&mut body, version).ok()?;
             return head.frame(&Unchanged(response.with_throttle_time_ms(ms))).ok();
         }
-        // Behind the error code.
+        // The field follows the error code.
         ApiKey::OffsetDelete => start + 2,
         _ => start,
     };

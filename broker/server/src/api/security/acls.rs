@@ -52,7 +52,7 @@ fn admit(request: &Request, access: &Access, operation: Operation) -> Result<(),
     }
 }
 
-/// Whether this broker refuses every change of the rules, so that the controller need not be asked.
+/// Whether this broker refuses every change of ACLs, so that the request need not be relayed.
 pub(crate) fn is_refused(request: &Request) -> bool {
     standing(request).is_none() || request.broker.metadata.image().feature_level() < SECURITY_LEVEL
 }
@@ -134,8 +134,9 @@ async fn change<T: Clone + Send + Sync + 'static, R: Send + 'static>(
     let valid: Arc<[T]> = parsed.iter().flatten().cloned().collect();
     let decided = async {
         admitted?;
-        // Many filters over many rules take seconds, which would stop the controller's heartbeats. So the controller's thread
-        // does this only if the rules have changed meanwhile.
+        // Matching many filters against many ACLs takes seconds, which would stop the controller's heartbeats. So the
+        // decision is prepared on another thread, and the controller's thread repeats it only if the ACLs have changed
+        // meanwhile.
         let before = broker.metadata.image();
         let (image, elements) = (before.clone(), valid.clone());
         let mut prepared = tokio::task::spawn_blocking(move || decide(&image, &elements)).await.ok();
@@ -179,7 +180,7 @@ fn filter(
     })
 }
 
-/// The rules of one resource pattern.
+/// Describes the ACLs of one resource pattern.
 fn described(acls: &[&Acl]) -> Option<DescribeAclsResource> {
     let entries = acls.iter().map(|acl| {
         AclDescription::default()

@@ -1,4 +1,5 @@
-//! SaslHandshake (17) and SaslAuthenticate (36) where no authentication is going on. Otherwise `net/authentication` answers them.
+//! Rejects SaslHandshake (17) and SaslAuthenticate (36) outside of an authentication. During one, `net/authentication`
+//! answers them.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};

@@ -32,7 +32,8 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// Of a partition that is listed twice, the last entry counts. One without batches is left out.
+    /// Applies the acknowledgements. Of a partition that is listed twice, the last entry counts. A partition without
+    /// batches is left out.
     pub fn new<'a>(
         broker: &Broker,
         access: &Access,
@@ -54,7 +55,7 @@ impl Applied {
                 )
             };
             let partition = broker.shares.find(&key.group, &led).ok_or_else(not_loaded)?;
-            // Even one that changes nothing may rely on an earlier change.
+            // Even an acknowledgement that changes nothing may rely on an earlier change that is not stored yet.
             let version = partition.change(config, |window| {
                 window.acknowledge(&key.member, &all, config, steady_ms()).map(|()| window.version())
             });
@@ -71,7 +72,7 @@ impl Applied {
         Applied { changes, until: Instant::now() + Duration::from_millis(limit_ms) }
     }
 
-    /// Waits until they are stored.
+    /// Waits until the acknowledgements are stored, and returns the result for each partition.
     pub async fn confirmed(self) -> Confirmed {
         let mut results = BTreeMap::new();
         for (id, change) in self.changes {

@@ -1,4 +1,4 @@
-//! DeleteShareGroupOffsets (92): makes a share group without members forget topics.
+//! DeleteShareGroupOffsets (92): deletes the state that a share group without members has for some topics.
 
 use chronik_controller::ControllerError;
 use chronik_coordinators::group::ShareChange;

@@ -26,9 +26,10 @@ use super::access::{Access, Operation, Resource};
 use crate::broker::Broker;
 use crate::coordinator;
 
-/// That of a UUID. Clients choose their ids.
+/// The maximum length of a member id, which is the length of a UUID. Clients choose their ids.
 const MEMBER_ID_MAX: usize = 36;
 
+/// An error with Kafka's default message.
 fn failed(error: ResponseError) -> ControllerError {
     ControllerError::new(error, error.to_string())
 }
@@ -42,7 +43,7 @@ fn admit(broker: &Broker, access: &Access, operation: Operation, group: &str) ->
     access.require(operation, Resource::Group(group))
 }
 
-/// The same for the request of a member.
+/// Like [`admit`], for the request of a member. Returns the key of the member's session.
 fn admit_member(
     broker: &Broker,
     access: &Access,
@@ -85,7 +86,7 @@ async fn check_empty(broker: &Broker, id: &GroupId, change: ShareChange) -> Resu
 /// The first step of DeleteGroups: deletes the state of a share group without members, and does nothing for other groups.
 ///
 /// # Errors
-/// If that is not known to have happened. The group must stay then.
+/// If the state is not known to be deleted. The group must then not be deleted.
 pub(super) async fn delete_state(broker: &Broker, id: &GroupId) -> Result<(), ResponseError> {
     match check_empty(broker, id, ShareChange::DeleteGroup).await.map_err(|e| e.code) {
         Ok(()) => broker

@@ -51,7 +51,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     if epoch == CLOSE {
         broker.shares.close(&key);
     }
-    // Members and their connections limit these requests.
+    // No permit is needed: the number of members and connections limits these requests.
     request.later_without_permit(async move {
         let (results, image, mut leaders) = (applied.confirmed().await, broker.metadata.image(), Vec::new());
         let partitions = results.into_iter().map(|(id, result)| {

@@ -54,7 +54,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let waits = e.code == ResponseError::ShareSessionLimitReached;
             let (code, message) = broker.error_fields(API.key, Err(e));
             return request.later_without_permit(async move {
-                // As in Kafka, since clients ask again at once.
+                // As in Kafka, the error is delayed, because clients retry at once.
                 if waits {
                     tokio::time::sleep_until(deadline).await;
                 }
@@ -100,7 +100,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         if account.is_some_and(|account| account.withholds_records()) {
             fetch.partitions.clear();
         }
-        // First, or acquired records could wait here until the lease has ended.
+        // Awaited before the fetch; otherwise acquired records could wait here until the lease has ended.
         let acknowledged = applied.confirmed().await;
         let (mut fetched, trailer) = fetch.run(&broker).await;
         added.into_iter().for_each(|id| _ = fetched.entry(id).or_insert_with(|| Ok(Default::default())));
@@ -129,14 +129,14 @@ fn check(body: &ShareFetchRequest, renews: bool) -> Result<(), ControllerError> 
     Err(ControllerError::new(ResponseError::InvalidRequest, why))
 }
 
-/// Returns the partitions to fetch from, and those that are new among them.
+/// Updates the share session. Returns the partitions to fetch from, and those of them that were just added.
 fn update_session(
     request: &Request,
     key: &SessionKey,
     body: &ShareFetchRequest,
 ) -> Result<(Vec<TopicIdPartition>, Vec<TopicIdPartition>), ResponseError> {
     let shares = &request.broker.shares;
-    // The end of the old connection may not have arrived yet, and would find no session later.
+    // The broker may not have noticed yet that the old connection is closed, and will not find its session when it does.
     if body.share_session_epoch == OPEN && shares.sessions().has_other_connection(key, request.conn.id) {
         shares.close(key);
     }
@@ -168,7 +168,8 @@ fn update_session(
     Ok((all, added.into_iter().collect()))
 }
 
-/// A client must not fill the memory with partitions that do not exist. A few are kept, since this broker may learn of them soon.
+/// Limits the partitions of a session that do not exist, so that a client cannot fill the memory with them. A few are
+/// kept, since this broker may learn of them soon.
 fn forget_unknown(image: &MetadataImage, partitions: &mut BTreeSet<TopicIdPartition>) {
     const UNKNOWN_MAX: usize = 1_000;
     let mut unknown = 0;

@@ -48,7 +48,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         };
         broker.metrics.error(API.key as i16, response.error_code);
         if !topics.is_empty() {
-            // Each heartbeat repeats this, so the two coordinators need no agreement on whether it has succeeded.
+            // Each heartbeat repeats the initialization, so the group coordinator and the share coordinator need not
+            // agree on whether it has succeeded.
             let initialized = tokio::spawn(tokio::time::timeout(
                 INITIALIZE_LIMIT,
                 initialize(broker.shares.store.clone(), group, topics),

@@ -1,4 +1,4 @@
-//! The versions of these APIs that the codec crate lacks, as in [`crate::api::newer_versions`].
+//! The versions of the share APIs that the codec crate lacks, as in [`crate::api::newer_versions`].
 
 use anyhow::Result;
 use kafka_protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition as PartitionOffset;
@@ -19,7 +19,7 @@ pub struct WithModes<T> {
     pub request: T,
     /// 0: whole batches, 1: at most `max_records` (KIP-1206).
     pub acquire_mode: i8,
-    /// Its acknowledgements may renew locks (KIP-1222).
+    /// Whether the request's acknowledgements may renew locks (KIP-1222).
     pub renews: bool,
 }
 
@@ -100,7 +100,8 @@ impl HeaderVersion for Acknowledged {
     }
 }
 
-/// A DescribeShareGroupOffsets response, and the lags of its partitions in their order. Version 1 has these (KIP-1226).
+/// A DescribeShareGroupOffsets response, and the lag of each of its partitions, in order. Lags are sent from version 1
+/// on (KIP-1226).
 pub struct WithLags(pub DescribeShareGroupOffsetsResponse, pub Vec<i64>);
 
 impl Encodable for WithLags {

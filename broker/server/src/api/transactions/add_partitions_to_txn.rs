@@ -78,7 +78,7 @@ async fn add(
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let Transaction { id, producer, verify_only, topics } = transaction;
     let image = broker.metadata.image();
-    // A broker has judged the producers that it asks for.
+    // A broker that sends this request has already authorized the producers in it.
     let authorize =
         |resource| if version < BROKERS_FROM { access.check(Operation::Write, resource) } else { Ok(()) };
     let admitted = authorize(Resource::TransactionalId(&id));
@@ -133,7 +133,7 @@ fn partitions_of(topics: &[AddPartitionsToTxnTopic]) -> impl Iterator<Item = (To
     topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.name.clone(), *index)))
 }
 
-/// Removes duplicates.
+/// Merges repeated topics, and removes repeated partitions.
 fn deduplicate(topics: &[AddPartitionsToTxnTopic]) -> Vec<AddPartitionsToTxnTopic> {
     let mut merged: BTreeMap<&TopicName, BTreeSet<i32>> = BTreeMap::new();
     for topic in topics.iter().filter(|topic| !topic.partitions.is_empty()) {

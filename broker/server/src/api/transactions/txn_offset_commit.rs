@@ -80,7 +80,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-/// Gives the topics the names of these ids, and returns the id of each name. An unknown id gets a name that no topic can have.
+/// Fills in the names of the topics with these ids, and returns the id of each name. An unknown id gets a name that no
+/// topic can have.
 fn name_topics(
     image: &MetadataImage,
     topics: &mut [TxnOffsetCommitRequestTopic],
@@ -128,8 +129,8 @@ async fn commit(
         if verification.is_some() {
             broker.verifier.verify_partition(partition.clone(), if_missing).await?;
             if needed().is_some_and(|now| Some(now) != verification) {
-                // Usually it is the marker of the previous transaction. Older clients retry only the second
-                // error.
+                // Usually it is the marker of the previous transaction. Older clients retry only after
+                // COORDINATOR_LOAD_IN_PROGRESS.
                 return Err(match if_missing {
                     IfMissing::Add => ResponseError::ConcurrentTransactions,
                     IfMissing::Abortable | IfMissing::Invalid => ResponseError::CoordinatorLoadInProgress,

@@ -23,7 +23,7 @@ use crate::txn::end_marker::Appended;
 pub const API: Api =
     Api { key: ApiKey::WriteTxnMarkers, min: 1, max: 2, serve: crate::api::Serve::Call(serve) };
 
-/// The version of transactions since which each has its own epoch (KIP-890).
+/// From this `transaction.version` on, each transaction has its own epoch (KIP-890).
 const OWN_EPOCHS: i8 = 2;
 
 /// A marker that was appended to a partition, or failed.
@@ -31,7 +31,7 @@ type Written = (TopicName, i32, Appended);
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (Markers(requested), access) = request.open()?;
-    // Administrators abort hanging transactions with it (KIP-1037).
+    // Alter suffices, because administrators abort hanging transactions with this API (KIP-1037).
     let admitted = match access.allows(Operation::Alter, Resource::Cluster) {
         true => Ok(()),
         false => access.check(Operation::ClusterAction, Resource::Cluster),

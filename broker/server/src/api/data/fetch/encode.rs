@@ -27,7 +27,7 @@ pub struct PartitionResponse {
     pub current_leader: Option<(i32, i32)>,
     /// For `read_committed`: the aborted transactions, whose records the consumer skips.
     pub aborted: Option<Vec<AbortedTransaction>>,
-    /// From which follower the consumer should read instead (from version 11 on, KIP-392).
+    /// The follower from which the consumer should read instead (from version 11 on, KIP-392).
     pub preferred_read_replica: Option<BrokerId>,
     pub records: Vec<Bytes>,
 }

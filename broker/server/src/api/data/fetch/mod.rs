@@ -91,7 +91,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let useful = reader.max_bytes.min(quota_bytes / 2 + 1);
     let min_bytes = usize::try_from(i64::from(body.min_bytes).min(useful)).unwrap_or(0);
     Ok(Reply::Later(Box::pin(async move {
-        // By now, the earlier responses of this connection are charged.
+        // By now, the earlier responses of this connection have been charged to its quota.
         reader.throttled = account.is_some_and(|account| account.withholds_records());
         let conn = request.conn.clone();
         let (responder, permit) = request.into_responder();
@@ -124,7 +124,7 @@ fn invalid_request(body: &FetchRequest, version: i16, error: ResponseError) -> F
     FetchResponseBody { error_code: error.code(), session_id: body.session_id, topics, endpoints: Vec::new() }
 }
 
-/// Returns the response, and what holds its memory.
+/// Returns the response, and the empty buffer that keeps its memory reserved until it is sent.
 async fn fetch(
     Responder { broker, head, .. }: &Responder,
     conn: &ConnectionInfo,
@@ -150,7 +150,7 @@ async fn fetch(
         // A right may have been revoked while the request waited.
         reader.access.renew(&image);
         let memory = broker.fetch_memory.reserve(most);
-        // As with a quota, half of the memory that is granted is enough.
+        // As with a quota, the request is satisfied with half of the memory that it was granted.
         let (limit, useful) = if memory.bytes() < most {
             (memory.bytes() as i64, memory.bytes() / 2)
         } else {
@@ -195,7 +195,7 @@ async fn fetch(
     (response, trailer)
 }
 
-/// Omits partitions without news in an incremental response, and groups the rest by topic.
+/// Omits unchanged partitions from an incremental response, and groups the rest by topic.
 fn compose(broker: &Arc<Broker>, user: &str, context: Context, pass: Pass) -> FetchResponseBody {
     let statuses: Vec<_> = pass.results.iter().map(|r| r.status()).collect();
     let (session_id, wanted, included) = match context {

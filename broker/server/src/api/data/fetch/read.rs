@@ -24,9 +24,9 @@ pub struct Reader {
     pub access: Access,
     /// The id of the broker that fetches, if it is not a consumer.
     pub replica: Option<BrokerId>,
-    /// The rack of a consumer that can read from followers (KIP-392); empty if it has not said which.
+    /// The rack of a consumer that can read from followers (KIP-392); empty if the consumer names no rack.
     pub rack: Option<StrBytes>,
-    /// The name of its listener.
+    /// The name of the client's listener.
     pub listener: Arc<str>,
     pub read_committed: bool,
     /// The most bytes of records in one response. If negative, no records can be read.
@@ -48,7 +48,7 @@ pub struct Pass {
 pub struct PartitionResult {
     pub response: PartitionResponse,
     pub source: Option<Source>,
-    /// Ends when its records have arrived from the tier.
+    /// Completes when the partition's records have been downloaded from the tier.
     pub download: Option<BoxFuture<'static, ()>>,
 }
 
@@ -61,7 +61,7 @@ pub struct Source {
 }
 
 impl PartitionResult {
-    /// Counts its records as sent to a consumer.
+    /// Counts the partition's records as sent to a consumer.
     pub fn count_traffic(&self) {
         let pieces = &self.response.records;
         let source = self.source.as_ref().filter(|_| !pieces.is_empty());
@@ -116,7 +116,7 @@ async fn read_one(
 ) -> Result<PartitionResult, ResponseError> {
     let PartitionKey { topic, partition } = &wanted.key;
     if reader.replica.is_some() {
-        // Kafka's brokers need no rights on topics, but get their error.
+        // As in Kafka, a broker needs ClusterAction instead of rights on topics, but a denial is reported as a topic's error.
         let admitted = reader.access.check(Operation::ClusterAction, Resource::Cluster);
         admitted.map_err(|_| ResponseError::TopicAuthorizationFailed)?;
     }

@@ -27,7 +27,7 @@ pub struct Rejection {
     pub error: ResponseError,
     pub why: String,
     log_start: Offset,
-    /// Records by their index in the batch (KIP-467).
+    /// The rejected records: each one's index in the batch, and its message (KIP-467).
     records: Vec<(i32, Option<StrBytes>)>,
 }
 

@@ -1,6 +1,8 @@
-//! Batches whose records the broker has to look at, or to compress in another way: those of a topic with a compression
-//! of its own (`compression.type`), and compressed ones for a compacted topic, where every record needs a key and the
-//! cleaner must be able to read them, or for a topic with `max.decompressed.message.bytes`.
+//! Decompresses batches whose records the broker has to check or to recompress.
+//!
+//! A batch is recompressed if its topic has another `compression.type`. A compressed batch is checked if its topic has
+//! `max.decompressed.message.bytes`, or is compacted: then every record needs a key, and the cleaner must be able to
+//! read it.
 
 use bytes::Bytes;
 use chronik_core::metadata::config::StoredCompression;
@@ -13,8 +15,9 @@ use tokio::sync::Semaphore;
 
 use super::{Checked, Rejection};
 
-/// A small batch may become large. So each takes a share of the memory for the largest one, and a batch that needs more
-/// takes all shares. It keeps them until it is in the log's queue. This also limits the number of threads that compress.
+/// A small batch may be large when decompressed. So the memory for the largest batch is divided into shares: a batch
+/// takes one, or all if it needs more, and keeps them until it is in the WAL's queue. This also limits the number of
+/// threads that compress.
 const SHARES: u32 = 8;
 static FREE_SHARES: Semaphore = Semaphore::const_new(SHARES as usize);
 
@@ -67,15 +70,15 @@ pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
 /// Why a batch cannot be repacked.
 #[derive(Debug, PartialEq)]
 enum RepackError {
-    /// Its records have more bytes than are allowed now.
+    /// The decompressed records exceed the memory of this attempt.
     TooLarge,
-    /// With the uncompressed batch, to find the records because of which it is rejected.
+    /// The batch is invalid. It is included uncompressed, to find the offending records.
     Batch(BatchError, Bytes),
-    /// Its records cannot be decompressed or compressed.
+    /// The records cannot be decompressed or compressed.
     Records(String),
 }
 
-/// Checks the records of a batch, and compresses them as `wanted`. Without it the batch stays as it is.
+/// Checks the records of a batch, and compresses them as `wanted`. If that is `None`, the batch stays as it is.
 fn repack(
     summary: &BatchSummary,
     body: &Bytes,

@@ -23,7 +23,7 @@ const FLEXIBLE_FROM: i16 = 9;
 /// From this version on, responses name the current leader (KIP-951).
 const HINTS_FROM: i16 = 10;
 
-/// `outcomes` are those of the partitions of all `topics`, in order.
+/// Encodes the response. `outcomes` has one element for each partition of `topics`, in order.
 pub fn encode(
     responder: &Responder,
     listener: &str,
@@ -107,7 +107,7 @@ fn build(version: i16, topics: Vec<TopicProduceData>, outcomes: Vec<Outcome>) ->
     ProduceResponse::default().with_responses(responses.collect())
 }
 
-/// Records that were not committed in time may be waiting for `min.insync.replicas`.
+/// Reports a timeout as NOT_ENOUGH_REPLICAS_AFTER_APPEND if the partition is below `min.insync.replicas`.
 pub(super) fn report_missing_replicas(response: &mut ProduceResponse, image: &MetadataImage) {
     for data in &mut response.responses {
         let late = |p: &&mut PartitionProduceResponse| p.error_code == ResponseError::RequestTimedOut.code();
@@ -121,7 +121,7 @@ pub(super) fn report_missing_replicas(response: &mut ProduceResponse, image: &Me
     }
 }
 
-/// Tells the client who leads the partitions that this broker does not.
+/// Names the current leaders of the partitions that this broker does not lead.
 fn add_leader_hints(response: &mut ProduceResponse, image: &MetadataImage, listener: &str) {
     let not_leader = ResponseError::NotLeaderOrFollower;
     let mut leaders = Vec::new();

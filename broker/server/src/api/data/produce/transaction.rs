@@ -31,7 +31,7 @@ type Verification = Result<Verified, Rejection>;
 pub struct Verifications(HashMap<Position, Verification>);
 
 impl Verifications {
-    /// A batch that needed no verification is checked by the log alone.
+    /// The result for one batch. A batch that needed no verification is checked by the log alone.
     pub fn of(&self, position: Position) -> Verification {
         self.0.get(&position).cloned().unwrap_or(Ok(Verified::Not))
     }
@@ -81,8 +81,8 @@ async fn try_verify(
     }
     let partitions = batches.iter().map(|batch| batch.partition.clone()).collect();
     let included = broker.txn.include(id, producer, partitions, version >= ADDS_FROM).await?;
-    // If a marker was written in the meantime, probably that of the previous transaction, the verification
-    // may be older than the marker, and the log would reject it.
+    // If a marker was written in the meantime, probably for the previous transaction, the verification may be older
+    // than the marker, and the log would reject the batch.
     let (now, _) = first_batches(broker, access, produce, version);
     let differs = |a: &FirstBatch| now.iter().any(|b| b.position == a.position && b.verified != a.verified);
     if batches.iter().any(differs) {
@@ -95,8 +95,8 @@ async fn try_verify(
     Ok(Verifications(results.chain(elsewhere).collect()))
 }
 
-/// The batches that need verification, and those of partitions that this broker does not lead. It may become their leader
-/// before the batch is appended, and still must not take it unverified.
+/// The batches that need verification, and rejections for partitions that this broker does not lead. The broker may
+/// become their leader before the append, and must not accept an unverified batch then.
 fn first_batches(
     broker: &Broker,
     access: &Access,

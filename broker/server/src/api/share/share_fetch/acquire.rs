@@ -24,7 +24,8 @@ use crate::share::{Fetched, LEASE, SharePartition};
 
 /// How often a waiting request checks the metadata. Changes of its partitions wake it at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A pass renews at most this many leases. Each is a write, and a few partitions usually have all that the member takes.
+/// A pass renews at most this many leases. Each renewal is a write, and a few partitions usually have as many records
+/// as the member takes.
 const RENEWALS_MAX: usize = 32;
 
 /// The partitions that have records or an error.
@@ -46,7 +47,7 @@ pub struct Fetch {
 struct Waiting {
     notify: Arc<Notify>,
     partitions: Vec<(Arc<SharePartition>, ListenerId, ListenerId)>,
-    /// Those whose leases are being renewed.
+    /// The share-partitions whose leases are being renewed.
     renewing: Vec<(TopicIdPartition, Arc<SharePartition>)>,
 }
 
@@ -70,7 +71,7 @@ impl Drop for Waiting {
 }
 
 impl Fetch {
-    /// Also returns what holds the memory of the records.
+    /// Returns the results, and the empty buffer that keeps the memory of their records reserved until the response is sent.
     pub async fn run(mut self, broker: &Broker) -> (Results, Option<Bytes>) {
         // Even a request that does not want to wait has to wait for a lease, or a slow member would never get a record.
         let lease_deadline = self.deadline.max(Instant::now() + LEASE);
@@ -87,7 +88,7 @@ impl Fetch {
             let all = results.values_mut().flatten();
             let mut pending: FuturesUnordered<_> = all.filter_map(|fetched| fetched.pending.take()).collect();
             results.retain(|_, result| !result.as_ref().is_ok_and(|fetched| fetched.acquired.is_empty()));
-            // The state of a partition may be created in a moment.
+            // An unknown partition is no reason to respond at once, because its state may be created in a moment.
             let is_urgent = |result: &Result<Fetched, ResponseError>| {
                 !matches!(result, Err(ResponseError::UnknownTopicOrPartition))
             };
@@ -105,7 +106,7 @@ impl Fetch {
             if awaits_lease {
                 let leased =
                     Vec::from_iter(waiting.renewing.iter().map(|(_, partition)| partition.until_leased()));
-                // The next pass finds those that are still missing.
+                // The next pass finds the leases that are still missing.
                 let _ = timeout_at(lease_deadline.min(Instant::now() + LEASE), join_all(leased)).await;
                 continue;
             }
@@ -142,7 +143,7 @@ impl Fetch {
             let (has_records, may_renew) =
                 (self.demand.records < records, waiting.renewing.len() < RENEWALS_MAX);
             if !has_records && !waiting.renewing.is_empty() {
-                // Theirs are renewed with it, since it may turn out to be unreadable.
+                // Their leases are renewed at the same time, since that partition may turn out to be unreadable.
                 waiting
                     .renewing
                     .extend((may_renew && partition.prepare(&self.config)).then_some((*id, partition)));
@@ -150,7 +151,7 @@ impl Fetch {
             } else if has_records && max_bytes == 0 {
                 continue;
             }
-            // Before the attempt, so that no change is missed.
+            // Registered before the fetch, so that no change is missed.
             waiting.add(&partition);
             let result =
                 partition.fetch(&mut self.demand, &self.config, (min_bytes, max_bytes), may_renew).await;
