@@ -97,7 +97,7 @@ async fn lost_records_are_given_up_by_a_person_or_by_the_setting() -> Result<()>
 
     let listed = cluster.expect("cluster give-up --broker 4", "Nothing was changed").await?;
     ensure!(listed.contains("alone") && !listed.contains("unclean"), "{listed}");
-    cluster.expect("cluster give-up --broker 4 --accept-loss", "They have a leader again").await?;
+    cluster.expect("cluster give-up --broker 4 --accept-loss", "have a leader again").await?;
     ensure!(append(&cluster, "alone", "new").await? == 0);
 
     cluster.start(4)?;

@@ -73,7 +73,7 @@ async fn a_move_keeps_offsets_and_waits_for_the_producers() -> Result<()> {
     ensure!(target.client().await?.topic("t").await.is_err());
     target.expect(&format!("{} --replication-factor 3", create(&source)), "mirroring").await?;
     has(&target, "t", "1:b 2:c").await?;
-    refuses(&target, "produce --topic t", "read-only copy of the link l")?;
+    refuses(&target, "produce --topic t", "read-only copy made by the link l")?;
     refuses(&target, "link delete l", "read-only topics: t")?;
 
     // The next leader continues after records that only the tier has.

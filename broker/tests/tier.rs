@@ -339,5 +339,5 @@ async fn a_damaged_object_or_a_missing_store_is_named_and_local_work_continues()
     ensure!(read(&mut client, "t", 1).await?.len() == 3);
 
     let twin = Cluster::new(1, &settings(store.path(), &format!("chronik.cluster.id: \"{id}\"")))?;
-    twin.expect("tier status", "Give this one another prefix").await.map(drop)
+    twin.expect("tier status", "Give this cluster another prefix").await.map(drop)
 }

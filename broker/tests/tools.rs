@@ -71,7 +71,7 @@ async fn tools_work_in_a_shell() -> Result<()> {
 
     good_lines_are_sent(&shell).context("produce")?;
     values_can_be_null_and_compressed(&shell, &broker).await.context("produce with null and compression")?;
-    familiar_flags_work(&shell).context("flags of other tools")?;
+    kafka_flags_work(&shell).context("flags of other tools")?;
     offsets_move_to_a_time(&shell, &broker).await.context("reset-offsets")?;
     closed_pipes_end_quietly(&shell, dir.path()).context("closed pipes")?;
     an_interrupted_benchmark_leaves_nothing(&shell).context("bench")?;
@@ -123,7 +123,7 @@ async fn values_can_be_null_and_compressed(shell: &Shell, broker: &Server) -> Re
     Ok(())
 }
 
-fn familiar_flags_work(shell: &Shell) -> Result<()> {
+fn kafka_flags_work(shell: &Shell) -> Result<()> {
     let server = &shell.server;
     shell.output(&format!("topics create --bootstrap-server {server} --topic kafka --partitions 1"), b"")?;
     shell.output("topics create --topic kafka --if-not-exists", b"")?;

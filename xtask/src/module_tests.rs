@@ -96,21 +96,25 @@ fn sibling_graph(sources: &Sources) -> BTreeMap<Name, BTreeSet<Name>> {
     graph
 }
 
+fn reachable<'a>(graph: &'a BTreeMap<Name, BTreeSet<Name>>, from: &'a Name) -> BTreeSet<&'a Name> {
+    let (mut found, mut next) = (BTreeSet::new(), vec![from]);
+    while let Some(module) = next.pop() {
+        next.extend(graph.get(module).into_iter().flatten().filter(|used| found.insert(*used)));
+    }
+    found
+}
+
 /// The pairs of folders that depend on each other.
 fn circles(sources: &Sources) -> Vec<String> {
     let graph = sibling_graph(sources);
-    let reachable = |from: &Name| {
-        let (mut found, mut next) = (BTreeSet::new(), vec![from]);
-        while let Some(module) = next.pop() {
-            next.extend(graph.get(module).into_iter().flatten().filter(|used| found.insert(*used)));
-        }
-        found
-    };
     let folders: BTreeSet<Name> =
         sources.keys().filter_map(|name| Some(name.split_last()?.1.to_vec())).collect();
-    let pairs = folders.iter().flat_map(|one| reachable(one).into_iter().map(move |other| (one, other)));
+    let pairs =
+        folders.iter().flat_map(|one| reachable(&graph, one).into_iter().map(move |other| (one, other)));
     pairs
-        .filter(|(one, other)| one < other && folders.contains(*other) && reachable(other).contains(one))
+        .filter(|(one, other)| {
+            one < other && folders.contains(*other) && reachable(&graph, other).contains(one)
+        })
         .map(|(one, other)| format!("{} and {}", one.join("/"), other.join("/")))
         .collect()
 }

@@ -51,7 +51,7 @@ const STORAGE_FOLDERS: [(&str, &str); 6] = [
     ("::partition::disk", "admission free_space profiles trash"),
     ("::threads", "priority"),
     ("::upkeep", "checkpoints cleaner repair scrub segment_writer"),
-    ("::upkeep::segment_writer", "copying"),
+    ("::upkeep::segment_writer", "writing"),
 ];
 
 /// Kafka's log levels, and the corresponding ones here.

@@ -33,7 +33,7 @@ use crate::broker::Broker;
 use crate::config::Config;
 use crate::health::Health;
 use crate::metrics::Metrics;
-use crate::net::descriptors::{self, Shares};
+use crate::net::descriptors::{self, DescriptorLimits};
 use crate::net::listener::Connections;
 use crate::sasl::Verifier;
 use crate::{api, placement};
@@ -84,7 +84,7 @@ pub fn run_until(
     stop: LocalBoxFuture<'static, ()>,
 ) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
-        let descriptors = Shares::of(&config, descriptors::raise_limit())?;
+        let descriptors = DescriptorLimits::of(&config, descriptors::raise_limit())?;
         let metrics = Arc::new(Metrics::new(api::names()));
         let audit = AuditLog::open(&config.audit, config.broker_id, &metrics.audit)
             .context("cannot open chronik.audit.log")?;
@@ -117,9 +117,19 @@ impl Signals {
     }
 
     pub async fn any(&mut self) {
+        self.receive().await;
+    }
+
+    /// Waits for SIGINT only.
+    pub async fn interrupt(&mut self) {
+        self.interrupt.recv().await;
+    }
+
+    /// Waits for SIGTERM or SIGINT, and returns the signal that has arrived.
+    pub async fn receive(&mut self) -> SignalKind {
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => SignalKind::terminate(),
+            _ = self.interrupt.recv() => SignalKind::interrupt(),
         }
     }
 }
@@ -127,7 +137,7 @@ impl Signals {
 async fn serve(
     config: Config,
     workers: Arc<Workers>,
-    descriptors: Shares,
+    descriptors: DescriptorLimits,
     metrics: Arc<Metrics>,
     audit: AuditLog,
     stop: impl Future<Output = ()>,

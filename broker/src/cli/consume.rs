@@ -69,7 +69,7 @@ fn start(text: &str) -> Result<Start, String> {
         _ => {}
     }
     if let Some(time) = text.strip_prefix("s@") {
-        return time::parse(time).map(Start::Time);
+        return time::parse(time).map(Start::Time).map_err(|e| e.to_string());
     }
     match text.parse::<i64>() {
         Ok(offset) if text.starts_with('-') => Ok(Start::BeforeEnd(offset.saturating_neg())),

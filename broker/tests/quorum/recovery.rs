@@ -186,7 +186,7 @@ async fn restore_without(files: &[&str]) -> Result<()> {
     cluster.restore(1)?;
     files.iter().try_for_each(|file| std::fs::remove_file(cluster.dir(1).join("data").join(file)))?;
     let inspect = format!("quorum inspect {} {}", data(&cluster, 1), data(&cluster, 2));
-    contains(cluster.shell.output(&inspect, b""), "as in a backup.\nThese disks are no majority")?;
+    contains(cluster.shell.output(&inspect, b""), "as in a backup.\nThese disks are not a majority")?;
 
     let (mut first, second) = (cluster.spawn(1)?, cluster.spawn(2)?);
     first.wait_for("/readyz", "this disk is a backup")?;

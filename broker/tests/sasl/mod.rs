@@ -14,13 +14,14 @@ use chronik_broker::api::TABLE;
 use chronik_broker::cli::ClientConfig;
 use chronik_client::{Client, Resource};
 use kafka_protocol::messages::ApiVersionsRequest;
-use rustix::process::{Resource::Nofile, Rlimit, getrlimit, setrlimit};
+use raw::Raw;
+use rustix::process::Resource::Nofile;
+use rustix::process::{Rlimit, getrlimit, setrlimit};
 
 use crate::common::TIMEOUT;
 use crate::common::cluster::{Cluster, eventually};
 use crate::tls::authority::Authority;
 use crate::tls::logs;
-use raw::Raw;
 
 const MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 const ALICE: &str = "\0alice\0secret-a";
@@ -76,7 +77,7 @@ async fn all_versions_work_and_nothing_else_is_served_before() -> Result<()> {
         // With the body of an empty SaslAuthenticate, which is the only one that is looked at.
         let header = [api.key as i16, api.min, 0, 0, 0, 0, 0].map(i16::to_be_bytes).concat();
         assert!(new()?.exchange(&header).is_err());
-        logs(&cluster, &format!("a request {:?} before authentication", api.key)).await?;
+        logs(&cluster, &format!("unexpected {:?} request before authentication", api.key)).await?;
     }
     let mut late = new()?;
     assert_eq!(late.handshake(1, "PLAIN")?, 0);

@@ -59,7 +59,7 @@ async fn only_signed_and_valid_tokens_of_the_issuer_are_accepted() -> Result<()>
     present(&cluster, &with(json!({"aud": "kafka", "exp": 1e300})))?;
     let unsecured = token(1, "none", json!({}));
     for (token, words) in [
-        (with(json!({"iss": "them"})), "is of the issuer \"them\""),
+        (with(json!({"iss": "them"})), "has the unexpected issuer \"them\""),
         (with(json!({"aud": "web"})), "is for the audience \"web\""),
         (with(json!({"aud": null})), "is for the audience null"),
         (with(json!({"exp": 1000})), "the token of \"app\" has expired"),

@@ -67,7 +67,8 @@ async fn damage_is_repaired_from_the_tier_or_left_out_of_it() -> Result<()> {
     ensure!(client.fetch("both", 0, 3, 1, 5000).await.is_err(), "a consumer must notice the loss");
     drop(cluster);
     ensure!(
-        of_store(&store, &format!("verify {id}"))?.contains("both-0, offsets 3 to 3: no object has them")
+        of_store(&store, &format!("verify {id}"))?
+            .contains("both-0, offsets 3 to 3: no object contains these offsets")
     );
     let new = restored(&store, &id)?;
     let records = eventually(async || read(&mut new.client().await?, "both", 0).await).await?;

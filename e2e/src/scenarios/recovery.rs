@@ -47,7 +47,7 @@ async fn node_taken(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
     stage.volume(2).await?;
     cluster.scale(4).await?;
     cluster.change(Change::Config).await?;
-    cluster.prints(&["chronik", "why"], &["has no node yet, and could take that of broker"]).await?;
+    cluster.prints(&["chronik", "why"], &["has no node yet, and could take the node of broker"]).await?;
     cluster.still_runs(&before).await?;
 
     // Whether the waiting pod or the successor of the deleted one comes first is up to the scheduler.

@@ -86,7 +86,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         ("/spec/listeners/0/tls", "tls.secretName", json!({"secretName": "a", "extraNames": ["b"]})),
         (
             "/spec/listeners/2",
-            "a secured cluster needs",
+            "are reserved in a secured cluster",
             json!({"name": "operator", "port": 9000, "tls": {}}),
         ),
         ("/spec/config", "use authorization", json!({"authorizer.class.name": "a"})),
@@ -112,7 +112,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.apply_rejected(&named, "becomes part of DNS names").await?;
 
     named["metadata"]["name"] = json!("misplaced");
-    stage.apply_rejected(&with(&named, "/spec/replicas", &json!(3)), "replicas belongs into a pool").await?;
+    stage.apply_rejected(&with(&named, "/spec/replicas", &json!(3)), "set replicas in a pool").await?;
 
     as_people_type_it(stage, &good, &topic).await?;
     // Valid changes are still accepted.

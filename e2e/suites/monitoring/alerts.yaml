@@ -21,7 +21,7 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, consumergroup: stopped, topic: orders }
             exp_annotations:
               summary: Group stopped of shop/main is 16m 0s behind in topic orders.
-              description: Its consumers have stopped or are too slow. `chronik groups describe` shows members and partitions; `chronik groups delete` removes a group that is no longer used.
+              description: The group's consumers have stopped or are too slow. `chronik groups describe` shows members and partitions; `chronik groups delete` removes a group that is no longer used.
     promql_expr_test:
       - eval_time: 16m
         expr: ALERTS{alertname="ChronikConsumerLagUnknown"}
@@ -52,7 +52,7 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1, dir: data }
             exp_annotations:
               summary: The disk of main-1 in shop/main will be full within a day.
-              description: It has been growing for hours. The dashboard shows the size of each topic.
+              description: Disk usage has been growing for hours. The dashboard shows the size of each topic. Enlarge the volume, shorten the retention, or add brokers.
       - { eval_time: 6h, alertname: ChronikDiskAlmostFull }
       - eval_time: 7h
         alertname: ChronikDiskAlmostFull
@@ -60,7 +60,7 @@ tests:
           - exp_labels: { severity: critical, namespace: shop, broker_cluster: main, pod: main-1, dir: data }
             exp_annotations:
               summary: The disk of main-1 in shop/main has 8 % free.
-              description: Producers are refused when it is full. Enlarge the volume, shorten the retention, or add brokers.
+              description: Produce requests are rejected when the disk is full. Enlarge the volume, shorten the retention, or add brokers.
 
   - name: a certificate that expires after 14 days and an hour, a renewed one, and one without a known end
     interval: 1m
@@ -79,7 +79,7 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, listener: OUTSIDE }
             exp_annotations:
               summary: A certificate of listener OUTSIDE in shop/main expires in less than 14 days, or has expired.
-              description: Renew it if it comes from a Secret of your own. Otherwise see the operator's log. A broker logs why it cannot use a new one.
+              description: If you provide the certificate in your own Secret, renew it. Otherwise see the operator's log. If a broker cannot use a new certificate, its log says why.
 
   - name: dead letters that fail once, and then again and again
     interval: 1m
@@ -93,8 +93,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
             exp_annotations:
-              summary: shop/main-1 cannot write the dead letters of a share group.
-              description: Its log names the group and the cause.
+              summary: shop/main-1 cannot write to a share group's dead-letter topic.
+              description: The broker's log names the share group and the cause.
 
   - name: a link whose source goes away
     interval: 1m
@@ -113,7 +113,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, link: standby }
             exp_annotations:
-              summary: The link standby of shop/main does not copy everything.
+              summary: The link standby of shop/main has problems or warnings, so its copy may be incomplete.
               description: "`chronik link status` names the cause and the next step."
       - eval_time: 22m
         alertname: ChronikLinkBehind
@@ -121,7 +121,7 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, link: standby }
             exp_annotations:
               summary: The link standby of shop/main is more than 5 minutes behind its source.
-              description: A failover would lose that much. `chronik link status` says whether it is paused, throttled or failing.
+              description: A failover would lose the records that are not copied yet. `chronik link status` says whether the link is paused, throttled or failing.
 
   - name: a store that fails for a moment, and later for long
     interval: 1m
@@ -152,7 +152,7 @@ tests:
           - exp_labels: { severity: critical, namespace: shop, broker_cluster: main }
             exp_annotations:
               summary: Partitions of shop/main wait for the tier's store.
-              description: "They refuse clients until their leaders have read from it. `chronik tier status` names them, and the cause."
+              description: "These partitions are unavailable to clients until their leaders have read from the object store. `chronik tier status` names the partitions and the cause."
       - { eval_time: 25m, alertname: ChronikTierFailing }
       - { eval_time: 31m, alertname: ChronikTierUploadsBehind }
       - eval_time: 31m
@@ -160,7 +160,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
             exp_annotations:
-              summary: main-1 in shop/main has errors with the tier.
+              summary: main-1 in shop/main has errors with the tier (object storage).
               description: "`chronik tier status` and the broker's log name the cause. Records that are not uploaded stay on the disks."
       - eval_time: 40m
         alertname: ChronikTierUploadsBehind
@@ -168,7 +168,7 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
             exp_annotations:
               summary: The uploads of main-1 in shop/main to the tier are behind.
-              description: The recovery point gets older, and the disks fill. The store fails or is slow, uploads are throttled, or a transaction stays open.
+              description: The recovery point gets older, and the disks fill. The object store fails or is slow, uploads are throttled, or a transaction stays open. See `chronik tier status`.
 
   - name: an audit log that loses lines once
     interval: 1m
@@ -183,7 +183,7 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
             exp_annotations:
               summary: The audit log of main-1 in shop/main is incomplete.
-              description: Lines came faster than they could be written. If a write has failed, the broker's log says why.
+              description: Audit lines were dropped because they came faster than they could be written. If a write has failed, the broker's log says why.
       - { eval_time: 30m, alertname: ChronikAuditLinesLost }
 
   - name: clusters of one name have their own namespaces, not the operator's
@@ -230,4 +230,4 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, broker_cluster: main }
             exp_annotations:
               summary: 4 partition(s) of shop/main would not survive the loss of one broker.
-              description: They have one replica, or no more than min.insync.replicas. `chronik cluster status` names the topics, and `chronik cluster replicate` adds replicas.
+              description: These partitions have only one replica, or no more replicas than min.insync.replicas. `chronik cluster status` names the topics, and `chronik cluster replicate` adds replicas.

@@ -83,7 +83,7 @@ async function contents(page) {
   kill(3);
   await shows(page, "#brokers tr", /^3fenced/);
   await shows(page, "#attention tr", "under-replicated");
-  await shows(page, "#source", "without figures of broker 3");
+  await shows(page, "#source", "no report from broker 3");
   await shows(page, "#verdict", "Degraded");
   kill(1);
   await shows(page, "#error", "the broker does not answer");

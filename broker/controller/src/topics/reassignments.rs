@@ -192,7 +192,7 @@ mod tests {
         ];
         for (original, min, target, isr, expected) in cases {
             let moving = reassigned(&replicated(&brokers(4), "t", original, min), target);
-            assert!(partition(&moving).has_in_sync(Some(min as i32)), "it is available during the copy");
+            assert!(partition(&moving).has_min_isr(Some(min as i32)), "it is available during the copy");
             assert_eq!(shown(&settled(&in_sync(&moving, isr))), expected);
         }
     }

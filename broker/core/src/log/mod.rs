@@ -40,7 +40,7 @@ pub use read::{
 };
 pub use removals::Removals;
 pub use replica::{Closed, Effect, Replica, Until};
-pub use segment_write::{CopiedBatches, CopyProgress};
+pub use segment_write::{SegmentBatches, SegmentWriteProgress};
 pub use tail::{Run, Tail, TailError, WalSpan};
 pub use transactions::{AbortedTransaction, Ended, EndedTransactions};
 pub use undo::UndoLog;

@@ -365,7 +365,7 @@ impl PartitionLog {
 
     /// The producers' state at the end of the segments, and that end. `written` is the segment writer's state, which
     /// lacks records that were deleted before they reached a segment.
-    pub fn copied_producers(&self, written: ProducerStateMap) -> (ProducerStateMap, Offset) {
+    pub fn producers_at_segment_end(&self, written: ProducerStateMap) -> (ProducerStateMap, Offset) {
         let producers = match written.end_offset() >= self.segment_end {
             true => written,
             false => self.producers_at(self.segment_end),

@@ -82,7 +82,7 @@ pub struct Replica<W> {
     /// See [`Replica::set_start_limit`].
     start_limit: Option<Offset>,
     committed_bytes: u64,
-    uncopied_bytes: u64,
+    wal_only_bytes: u64,
 }
 
 impl<W> Replica<W> {
@@ -97,7 +97,7 @@ impl<W> Replica<W> {
             deleters: Vec::new(),
             start_limit: None,
             committed_bytes: 0,
-            uncopied_bytes: 0,
+            wal_only_bytes: 0,
         };
         replica.count_wal_only_bytes();
         replica
@@ -127,13 +127,13 @@ impl<W> Replica<W> {
     }
 
     /// The durable bytes that are only in the WAL, and must still be written to a segment.
-    pub fn uncopied_bytes(&self) -> u64 {
-        self.uncopied_bytes
+    pub fn wal_only_bytes(&self) -> u64 {
+        self.wal_only_bytes
     }
 
     /// Recounts the bytes that are only in the WAL, since a deletion may have removed some of them.
     fn count_wal_only_bytes(&mut self) {
-        self.uncopied_bytes = match self.is_deleted() {
+        self.wal_only_bytes = match self.is_deleted() {
             true => 0,
             false => self.log.wal_only_runs().map(|run| u64::from(run.span.len)).sum(),
         };
@@ -341,7 +341,7 @@ impl<W> Replica<W> {
             bytes: Some(bytes),
         })?;
         if !self.is_deleted() {
-            self.uncopied_bytes += len;
+            self.wal_only_bytes += len;
         }
         let high_watermark = self.log.high_watermark();
         match (before, self.log.readable_end()) == (item.first, item.last + 1) {

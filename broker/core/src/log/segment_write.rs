@@ -8,7 +8,7 @@ use super::tail::Run;
 
 /// The segment writer's progress in one partition.
 #[derive(Clone, Debug)]
-pub struct CopyProgress {
+pub struct SegmentWriteProgress {
     /// The producer state up to `next`.
     producers: ProducerStateMap,
     next: Offset,
@@ -19,7 +19,7 @@ pub struct CopyProgress {
 
 /// Whole batches from some runs that are not in a segment yet.
 #[derive(Clone, Debug)]
-pub struct CopiedBatches {
+pub struct SegmentBatches {
     pub bytes: Vec<u8>,
     /// The base offset of the first run; `None` while there are no bytes.
     pub first: Option<Offset>,
@@ -28,17 +28,17 @@ pub struct CopiedBatches {
     pub max_timestamp: i64,
 }
 
-impl CopiedBatches {
-    pub fn with_capacity(bytes: usize) -> CopiedBatches {
+impl SegmentBatches {
+    pub fn with_capacity(bytes: usize) -> SegmentBatches {
         let bytes = Vec::with_capacity(bytes);
-        CopiedBatches { bytes, first: None, first_timestamp: NO_TIMESTAMP, max_timestamp: NO_TIMESTAMP }
+        SegmentBatches { bytes, first: None, first_timestamp: NO_TIMESTAMP, max_timestamp: NO_TIMESTAMP }
     }
 }
 
-impl CopyProgress {
+impl SegmentWriteProgress {
     /// Starts at `next`, with the producers' state at that offset.
-    pub fn begin(producers: ProducerStateMap, next: Offset, synced_end: Offset) -> CopyProgress {
-        CopyProgress { producers, next, synced_end }
+    pub fn begin(producers: ProducerStateMap, next: Offset, synced_end: Offset) -> SegmentWriteProgress {
+        SegmentWriteProgress { producers, next, synced_end }
     }
 
     /// The offset after all runs that were added.
@@ -53,7 +53,7 @@ impl CopyProgress {
         &mut self,
         run: &Run,
         bytes: &[u8],
-        batches: &mut CopiedBatches,
+        batches: &mut SegmentBatches,
         producers_at: impl FnOnce(Offset) -> ProducerStateMap,
     ) {
         if run.base_offset > self.next {

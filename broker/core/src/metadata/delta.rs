@@ -623,7 +623,7 @@ impl MetadataDelta<'_> {
             let Some(topic) = self.next.topic(name) else { continue };
             let min =
                 config::min_in_sync(&self.next, self.next.config(&ConfigResource::Topic(name.to_string())));
-            let is_released = |p: &PartitionImage| !p.elr.is_empty() && p.has_in_sync(min);
+            let is_released = |p: &PartitionImage| !p.elr.is_empty() && p.has_min_isr(min);
             if topic.partitions.iter().any(is_released) {
                 self.edit_topic(topic.id, |topic| {
                     let released = topic.partitions.iter_mut().filter(|p| is_released(p));

@@ -91,7 +91,7 @@ pub struct PartitionImage {
 impl PartitionImage {
     /// Whether at least this many replicas are in sync. If the partition has fewer, all of them are enough: Kafka counts the
     /// same way (`Partition.effectiveMinIsr`).
-    pub fn has_in_sync(&self, min: Option<i32>) -> bool {
+    pub fn has_min_isr(&self, min: Option<i32>) -> bool {
         self.isr.len() >= self.effective_min_isr(min)
     }
 

@@ -115,7 +115,7 @@ impl Leader {
 
     /// Whether this follower should lead instead: it has committed records that this log lacks, as after the disk was restored
     /// from a snapshot. Not if an unclean election explains that, or if records that only this log has may be committed.
-    pub fn should_hand_over(&self, follower: BrokerId, fetch: &Fetch, log: &PartitionLog) -> bool {
+    pub fn should_transfer_leadership(&self, follower: BrokerId, fetch: &Fetch, log: &PartitionLog) -> bool {
         let common_end = || log.leader_epochs().end_offset_for(fetch.last_epoch?, log.log_end());
         plant!(RestoredDiskLeads => return false);
         log.high_watermark() <= self.start

@@ -226,7 +226,7 @@ fn committed_records_are_never_truncated() {
     node.replica.follow(LeaderEpoch(2)).unwrap();
     let mut follower = follower_in(2);
     let to = follower.next(node.log()).unwrap();
-    assert!(leader.should_hand_over(BrokerId(2), &to, other.log()));
+    assert!(leader.should_transfer_leadership(BrokerId(2), &to, other.log()));
     let found = leader.fetched(BrokerId(2), &to, other.log(), 0).unwrap().unwrap_err();
     let lost = follower.answered(&Answer { to, found }, &mut node.replica.log, 0);
     assert_eq!(lost, Err(FollowError::LostRecords { end: 3, high_watermark: 4 }));

@@ -406,7 +406,7 @@ impl Row {
 
 impl PartitionState {
     /// The state of an open partition. `producers` is the state of the producers where its segments
-    /// end ([`PartitionLog::copied_producers`]).
+    /// end ([`PartitionLog::producers_at_segment_end`]).
     pub fn of(
         log: &PartitionLog,
         producers: ProducerStateMap,

@@ -150,7 +150,7 @@ impl Cluster {
             *replicas.entry(*id).or_insert(0) += 1;
         }
         // This broker knows more of itself than its metadata does, above all if it is alone or outdated.
-        let own = broker.controller.as_ref().and_then(|controller| controller.inability());
+        let own = broker.controller.as_ref().and_then(|controller| controller.own_impairment());
         let own = own.or(broker.logs.refuses_produce().map(|_| Impairment::Full));
         let brokers = image.brokers().values().map(|b| ClusterBroker {
             impairment: own

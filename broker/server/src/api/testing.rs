@@ -617,7 +617,7 @@ impl PartitionHandle for FakePartition {
         (!state.own_producers.has_ongoing(id, epoch)).then_some(since)
     }
 
-    fn would_take(&self, batch: &[u8], verified: Verified) -> Result<(), Refused> {
+    fn check_own_append(&self, batch: &[u8], verified: Verified) -> Result<(), Refused> {
         let header = BatchHeader::parse(batch).unwrap();
         let marker = EndMarker::of(&header, batch);
         let checked = self.0.lock().unwrap().own_producers.check(&header, marker.as_ref(), verified);
@@ -634,7 +634,7 @@ impl PartitionHandle for FakePartition {
     }
 
     fn delete_before(&self, _: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
-        Err(DeleteRefused::NotHere)
+        Err(DeleteRefused::NotServed)
     }
 
     fn until_committed(&self, _: Offset) -> Option<Confirmation> {

@@ -351,15 +351,15 @@ async fn what_began_in_an_earlier_term_ends_with_it() {
         || first.broker.metadata.image().topic(TRANSACTIONS_TOPIC).unwrap().partitions[0].leader_epoch;
     let before = Term { partition: 0, epoch: epoch() };
     let coordinator = first.broker.txn.coordinator();
-    assert!(coordinator.look_in(before, |_| ()).is_some());
+    assert!(coordinator.inspect_in(before, |_| ()).is_some());
     let producer = init(&first, 5, "tx").await.unwrap();
     for (leader, broker) in [(2, &second), (1, &first)] {
         first.lead(TRANSACTIONS_TOPIC, 0, leader).await;
         coordinated(broker, "tx").await;
         assert_eq!(describe(broker, "tx").await.producer_id.0, producer.0);
     }
-    assert!(coordinator.look_in(before, |_| ()).is_none());
-    assert!(coordinator.look_in(Term { partition: 0, epoch: epoch() }, |_| ()).is_some());
+    assert!(coordinator.inspect_in(before, |_| ()).is_none());
+    assert!(coordinator.inspect_in(Term { partition: 0, epoch: epoch() }, |_| ()).is_some());
     let call = chronik_coordinators::txn::Call::Describe(text("tx"));
     let refused = coordinator.call_in(before, call).await.unwrap();
     assert_eq!(refused.unwrap_err().code(), NOT_COORDINATOR);

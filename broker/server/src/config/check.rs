@@ -13,7 +13,7 @@ pub fn check_file(file: PathBuf, process: &ProcessContext) -> (String, Result<()
     let args = BrokerArgs { config: Some(file.clone()), ..BrokerArgs::default() };
     let (config, mut errors) = Config::read(&args, process);
     if errors.is_empty()
-        && let Err(e) = identity::check_not_kafkas(&config.data_dir)
+        && let Err(e) = identity::check_not_kafka_directory(&config.data_dir)
     {
         errors.push(ConfigError::File { path: file.clone(), why: e.to_string() });
     }

@@ -283,7 +283,7 @@ impl Controller {
             looking.spawn(async move { (id, peers.refuses_connections(id).await) });
         }
         while let Some(Ok((id, is_refused))) = looking.join_next().await {
-            self.with_sessions(|sessions| sessions.asked(id, is_refused, steady_ms()));
+            self.with_sessions(|sessions| sessions.connect_attempted(id, is_refused, steady_ms()));
             if is_refused {
                 self.due.notify_one();
             }

@@ -219,7 +219,7 @@ impl<M: Machine> Slot<M> {
                 Some(ResponseError::CoordinatorNotAvailable)
             }
             State::Active(_) => {
-                let refused = M::transactional(&call).and_then(|batch| self.would_take(&batch).err());
+                let refused = M::transactional(&call).and_then(|batch| self.check_own_append(&batch).err());
                 refused.map(|why| error_of(&why))
             }
         };
@@ -339,9 +339,9 @@ impl<M: Machine> Slot<M> {
 
     /// Checks whether the log would accept this data now. Since the slot is locked and nobody else writes to the partition,
     /// the following append succeeds then.
-    fn would_take(&self, transactional: &Transactional) -> Result<(), Refused> {
+    fn check_own_append(&self, transactional: &Transactional) -> Result<(), Refused> {
         let (batch, verified) = transactional.sample();
-        self.log.would_take(&batch, verified)
+        self.log.check_own_append(&batch, verified)
     }
 
     /// The verification by the transaction coordinator that is needed before a producer's records are written, if any.

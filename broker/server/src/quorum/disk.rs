@@ -17,7 +17,7 @@ use chronik_storage::directory::durable;
 use chronik_storage::metrics::WalMetrics;
 use chronik_storage::partition::disk::observer::observe_group;
 use chronik_storage::wal::{
-    self, ChosenMode, Engine, Entry, FlushMode, GroupFacts, LoggedRun, Wal, WalClient, WalError, WalObserver,
+    self, ChosenMode, Engine, Entry, FlushMode, GroupStats, LoggedRun, Wal, WalClient, WalError, WalObserver,
     WalOptions, files, recover,
 };
 use thiserror::Error;
@@ -234,7 +234,7 @@ impl WalClient for Waiter {
 struct Observer(WalMetrics);
 
 impl WalObserver for Observer {
-    fn group(&self, facts: &GroupFacts<'_>) {
+    fn group(&self, facts: &GroupStats<'_>) {
         observe_group(&self.0, facts, facts.tallies.iter().map(|t| t.records).sum());
     }
 

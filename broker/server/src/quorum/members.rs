@@ -5,7 +5,7 @@ use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use chronik_controller::{
-    ControllerError, Member, VoterChange, choose_voters, is_usual, next_voters, require_level,
+    ControllerError, Member, VoterChange, choose_voters, has_default_voters, next_voters, require_level,
 };
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use chronik_core::metadata::{BrokerRegistration, Impairment, MetadataImage, MetadataRecord};
@@ -77,7 +77,7 @@ async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instan
         tracing::info!("changing the voters of the metadata quorum to brokers {}", names(&next));
         let change = ChangeMembers::ReplaceAllVoters(next);
         store.raft.change_membership(change, true).await?;
-    } else if wanted == Some(&voting(&members)) && is_usual(&members) {
+    } else if wanted == Some(&voting(&members)) && has_default_voters(&members) {
         // The administrator's choice is one that the cluster could have made, so it chooses again from here on.
         let forget = |now: &MetadataImage| {
             let record = (now.chosen_voters() == wanted).then_some(MetadataRecord::Voters { brokers: None });

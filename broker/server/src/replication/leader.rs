@@ -179,8 +179,9 @@ impl Replication {
                 continue;
             }
             left = left.saturating_sub(answer.record_bytes());
-            if next.is_some_and(|next| self.logs.get(partition).is_some_and(|log| log.has_beyond(next.from)))
-            {
+            if next.is_some_and(|next| {
+                self.logs.get(partition).is_some_and(|log| log.has_records_from(next.from))
+            }) {
                 changed.add(partition);
             }
             answers.push((partition, number, answer));

@@ -83,7 +83,7 @@ async fn set_aside(logs: Arc<LogManager>) {
     loop {
         logs.queues.set_aside.any().await;
         for partition in logs.queues.set_aside.take().into_iter().filter_map(|id| logs.get(id)) {
-            partition.set_aside().await;
+            chronik_storage::partition::replica::set_aside_pending(&partition).await;
         }
     }
 }

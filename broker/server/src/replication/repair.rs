@@ -60,11 +60,7 @@ impl Replication {
     /// # Errors
     /// The reason why this broker does not have the records.
     pub async fn answer_repair(&self, request: RepairRequest) -> Result<RepairAnswer, ReplicationError> {
-        Ok(self
-            .logs
-            .get(request.partition)
-            .ok_or(ReplicationError::NoReplica)?
-            .read_for_repair(request)
-            .await?)
+        let partition = self.logs.get(request.partition).ok_or(ReplicationError::NoReplica)?;
+        Ok(chronik_storage::handle::read_for_repair(partition, request).await?)
     }
 }

@@ -410,7 +410,7 @@ async fn a_leader_that_is_resynchronized_hands_over_first() {
     let (members, id) = replicated_with(3_600_000, 2).await;
     let old = members[2].partition(id);
     append(&old, "a", Until::Committed).await.unwrap();
-    old.resynchronize(chronik_storage::partition::replica::OwnRecords::GivenUp).unwrap();
+    old.resynchronize(chronik_storage::partition::replica::DivergentRecords::Discard).unwrap();
     let is_back = || {
         let now = state(&members[2]);
         now.leader == BrokerId(1) && now.isr.len() == 3 && old.high_watermark() == 1

@@ -85,7 +85,7 @@ pub(super) async fn open(
     audit: AuditLog,
     failure: watch::Sender<Option<String>>,
 ) -> Result<Open> {
-    identity::check_not_kafkas(&config.data_dir)?;
+    identity::check_not_kafka_directory(&config.data_dir)?;
     let (mut seeds, expected_brokers) = find_seeds(&config, health).await?;
     let (mut data_id, mut wal_id) = open_directories(&config)?;
     let clock = Arc::new(SystemClock::open(&config.data_dir));

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use chronik_controller::{BrokerRequest, ControllerError, dead_letter_topic};
 use chronik_coordinators::share::config::ShareConfig;
-use chronik_coordinators::share::dead_letter::Letters;
+use chronik_coordinators::share::dead_letter::DeadLetterBatch;
 use chronik_coordinators::share::window::Delivery;
 use chronik_core::metadata::TopicImage;
 use chronik_core::metadata::config::TimestampType;
@@ -154,8 +154,14 @@ async fn write(
     // Decompressing may take long.
     let (batch, done) = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        let letters =
-            Letters::new(&group, (&source_name, source.partition), &config, bytes_max, needs_keys, now_ms());
+        let letters = DeadLetterBatch::new(
+            &group,
+            (&source_name, source.partition),
+            &config,
+            bytes_max,
+            needs_keys,
+            now_ms(),
+        );
         compose(letters, &waiting, &pieces, copied_from)
     })
     .await?;
@@ -175,7 +181,7 @@ async fn write(
 /// Builds one batch of dead letters, and returns it with the offsets that it covers. From `copied_from` on, only offsets up to
 /// the end of the `pieces` get letters, and at least one.
 fn compose(
-    mut letters: Letters<'_>,
+    mut letters: DeadLetterBatch<'_>,
     waiting: &[Delivery],
     pieces: &[Bytes],
     copied_from: Offset,
@@ -262,7 +268,7 @@ mod tests {
     fn the_letters_of_deleted_records_share_a_batch() {
         let config = ShareConfig::of(&chronik_controller::testing::brokers(1), "g");
         let letters = |log_start| {
-            let batch = Letters::new("g", ("t", 0), &config, BYTES_MAX, false, 0);
+            let batch = DeadLetterBatch::new("g", ("t", 0), &config, BYTES_MAX, false, 0);
             compose(batch, &[Delivery { offsets: 0..100, deliveries: 1 }], &[], log_start).1.len()
         };
         assert_eq!([0, 90, Offset::MAX].map(letters), [1, 90, 100]);

@@ -25,7 +25,7 @@ pub(super) async fn run(shares: Weak<Shares>) {
         sleep(INTERVAL).await;
         let Some(shares) = shares.upgrade() else { return };
         let (image, mut by_leader) = (shares.metadata.image(), BTreeMap::<BrokerId, Vec<ShareKey>>::new());
-        for key in shares.store.coordinator.inspect(Shard::with_letters).concat() {
+        for key in shares.store.coordinator.inspect(Shard::with_dead_letters).concat() {
             if let Some(p) = image
                 .topic_by_id(key.partition.topic_id)
                 .and_then(|topic| topic.partition(key.partition.partition))

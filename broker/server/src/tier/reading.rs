@@ -99,6 +99,6 @@ impl chronik_storage::partition::tier::Tier for Tier {
         offset: Offset,
     ) -> BoxFuture<'_, Result<(), DeleteRefused>> {
         let change = TierChange { partition, leader_epoch, op: TierOp::Start { offset, position: None } };
-        Box::pin(async move { self.commit(change).await.map_err(|_| DeleteRefused::NotHere) })
+        Box::pin(async move { self.commit(change).await.map_err(|_| DeleteRefused::NotServed) })
     }
 }

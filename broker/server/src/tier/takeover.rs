@@ -19,7 +19,11 @@ impl PartitionLeader {
     pub(super) async fn take_over(&self) -> Result<(), Failure> {
         let Some(state) = self.partition.tier() else { return Ok(()) };
         let Some(head) = &state.head else {
-            return Ok(self.partition.restart_at(self.epoch, state.start, &StartState::default()).await?);
+            return Ok(self
+                .partition
+                .takeover(self.epoch)
+                .restart_at(state.start, &StartState::default())
+                .await?);
         };
         match self.continue_after(&state, head).await {
             Err(Failure::Store(e)) if self.can_do_without_footer(&state, head, &e).await? => {
@@ -56,14 +60,15 @@ impl PartitionLeader {
         let (dir, end) = (self.directory(state), state.end());
         let footer = self.tier.reader.footer(&dir, &head.page.object).await?;
         if self.partition.differs_from_tier() {
-            self.partition.save_if_divergent(&footer.state, end).await?;
+            self.partition.takeover(self.epoch).save_if_divergent(&footer.state, end).await?;
             if head.is_backup {
                 self.download(state, head, &footer).await?;
             } else {
                 let key = dir.object_key(&head.page.object);
                 let producers = self.tier.reader.producers(key, &footer).await?;
                 self.partition
-                    .restart_at(self.epoch, end, &StartState { producers, ..footer.state.clone() })
+                    .takeover(self.epoch)
+                    .restart_at(end, &StartState { producers, ..footer.state.clone() })
                     .await?;
             }
             tracing::info!(
@@ -73,7 +78,7 @@ impl PartitionLeader {
         }
         let spanning = footer.aborted.iter().filter(|aborted| aborted.last_offset >= end);
         let aborted: Vec<ProducerId> = spanning.map(|aborted| aborted.producer_id).collect();
-        self.partition.lead_after_tier(self.epoch, |producer| !aborted.contains(&producer));
+        self.partition.takeover(self.epoch).lead_after_tier(|producer| !aborted.contains(&producer));
         Ok(())
     }
 
@@ -82,10 +87,10 @@ impl PartitionLeader {
             let end = state.end();
             let epochs = head.last_epoch.map(|epoch| EpochStart { epoch, start_offset: end - 1 });
             let start = StartState { epochs: Vec::from_iter(epochs), ..StartState::default() };
-            self.partition.save_if_divergent(&start, end).await?;
-            self.partition.restart_at(self.epoch, end, &start).await?;
+            self.partition.takeover(self.epoch).save_if_divergent(&start, end).await?;
+            self.partition.takeover(self.epoch).restart_at(end, &start).await?;
         }
-        self.partition.lead_after_tier(self.epoch, |_| false);
+        self.partition.takeover(self.epoch).lead_after_tier(|_| false);
         Ok(())
     }
 
@@ -114,13 +119,13 @@ impl PartitionLeader {
                 // The log may start within the first chunk. Its leader deletes the rest again.
                 let (offset, mut start) = (base.min(state.start), newest.state.clone());
                 start.epochs.retain(|epoch| epoch.start_offset < offset);
-                self.partition.restart_at(self.epoch, offset, &start).await?;
+                self.partition.takeover(self.epoch).restart_at(offset, &start).await?;
             } else if collected.len() + batches.len() > CHUNK_BYTES.min(self.tier.object_bytes_max) {
                 // Small chunks share a flush.
-                self.partition.append_downloaded(self.epoch, collected.split().freeze()).await?;
+                self.partition.takeover(self.epoch).append_downloaded(collected.split().freeze()).await?;
             }
             collected.extend_from_slice(&batches);
         }
-        Ok(self.partition.append_downloaded(self.epoch, collected.freeze()).await?)
+        Ok(self.partition.takeover(self.epoch).append_downloaded(collected.freeze()).await?)
     }
 }

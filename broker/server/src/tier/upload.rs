@@ -292,7 +292,7 @@ impl PartitionLeader {
 
     /// Uploads the whole log, and commits it in place of what the tier has. Returns its end.
     async fn upload_full_log(&self, state: &TierState, is_backup: bool) -> Result<Option<Offset>, Failure> {
-        let _hold = self.partition.hold_for_copy();
+        let _hold = self.partition.hold_compaction();
         let (before, generation, size) = (self.log()?, state.generation, self.partition.measure().await?);
         let mut last: Option<(ObjectId, Footer)> = None;
         loop {

@@ -96,7 +96,7 @@ impl Partition {
         on_disk: OnDisk,
     ) -> Arc<Partition> {
         let state = State::new(log, closed);
-        disk.space.update_wal_only_bytes(0, state.uncopied_bytes());
+        disk.space.update_wal_only_bytes(0, state.wal_only_bytes());
         Arc::new_cyclic(|me| Partition {
             me: me.clone(),
             id,
@@ -128,9 +128,9 @@ impl Partition {
     /// Changes the state, and counts the records that still need space in segments.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state();
-        let before = state.uncopied_bytes();
+        let before = state.wal_only_bytes();
         let result = change(&mut state);
-        self.disk.space.update_wal_only_bytes(before, state.uncopied_bytes());
+        self.disk.space.update_wal_only_bytes(before, state.wal_only_bytes());
         result
     }
 
@@ -191,7 +191,7 @@ impl Partition {
     /// The size of the log, in segments and in the write-ahead log.
     pub fn size_bytes(&self) -> u64 {
         let in_segments = self.on_disk().segments.bytes();
-        in_segments + self.uncopied_bytes()
+        in_segments + self.wal_only_bytes()
     }
 
     /// Stops serving the partition. Requests that wait get an error.
@@ -241,7 +241,7 @@ impl Partition {
     pub(super) fn segment_producers_and_end(&self) -> (ProducerStateMap, Offset) {
         // Only the segment writer, which calls this, changes the original.
         let written = self.on_disk().producers.clone();
-        self.state().log.copied_producers(written)
+        self.state().log.producers_at_segment_end(written)
     }
 
     /// Removes the producers that have expired from the state at the end of the segments, which has only the timestamps of records
@@ -262,8 +262,8 @@ impl Partition {
     }
 
     /// Durable bytes that are not in a segment yet.
-    pub(super) fn uncopied_bytes(&self) -> u64 {
-        self.state().uncopied_bytes()
+    pub(super) fn wal_only_bytes(&self) -> u64 {
+        self.state().wal_only_bytes()
     }
 
     /// Marks the partition as taken from the segment writer's queue. Returns true if it has new data, and must be queued again.

@@ -493,9 +493,9 @@ impl ModelRun {
         let uncopied = log.visible().filter(|b| b.header.next_offset() > segment_end);
         let uncopied: usize = uncopied.map(|b| b.bytes.len()).sum();
         // A run that is partially deleted counts completely.
-        assert!(partition.uncopied_bytes() >= uncopied as u64);
+        assert!(partition.wal_only_bytes() >= uncopied as u64);
         if segment_end > log.start || log.start == 0 {
-            assert_eq!(partition.uncopied_bytes(), uncopied as u64);
+            assert_eq!(partition.wal_only_bytes(), uncopied as u64);
         }
     }
 

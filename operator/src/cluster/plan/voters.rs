@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use chronik_controller::usual_voter_count;
+use chronik_controller::default_voter_count;
 
 use super::{Action, Broker, Decision, Input, scale};
 use crate::crd::cluster::{OperationKind, Step};
@@ -22,7 +22,7 @@ pub fn decide(input: &Input<'_>) -> Decision {
     let in_rack = |b: &Broker| voters.iter().filter(|voter| rack(voter) == rack(b)).count();
     let best = spare.iter().min_by_key(|b| in_rack(b));
     let racks: Vec<Option<String>> = voters.iter().chain(&spare).map(|b| rack(b)).collect();
-    let count = usual_voter_count(racks.iter().map(Option::as_deref));
+    let count = default_voter_count(racks.iter().map(Option::as_deref));
     let would_spread =
         |b: &Broker| voters.len() == count && voters.iter().any(|voter| in_rack(voter) > in_rack(b) + 1);
     // Adding comes first, so that the quorum is never smaller than at the end.

@@ -128,7 +128,7 @@ fn uncopied_bytes_are_those_that_only_the_wal_has() {
     (0..4).for_each(|_| _ = fixture.flush(1));
     let uncopied = |fixture: &Fixture| {
         let replica = &fixture.replica;
-        (replica.uncopied_bytes() / len, replica.log.oldest_needed().map(|position| position.0 / 4096))
+        (replica.wal_only_bytes() / len, replica.log.oldest_needed().map(|position| position.0 / 4096))
     };
     assert_eq!((uncopied(&fixture), fixture.replica.committed_bytes()), ((4, Some(1)), 4 * len));
     fixture.replica.copied(2).unwrap();
@@ -138,10 +138,10 @@ fn uncopied_bytes_are_those_that_only_the_wal_has() {
     assert_eq!(uncopied(&fixture), (2, Some(3)));
     fixture.append(8);
     fixture.replica.close(Closed::Deleted);
-    assert_eq!(fixture.replica.uncopied_bytes(), 0, "a deleted partition is not copied");
+    assert_eq!(fixture.replica.wal_only_bytes(), 0, "a deleted partition is not copied");
     fixture.flush(1);
     fixture.replica.copied(6).unwrap();
-    assert_eq!(fixture.replica.uncopied_bytes(), 0);
+    assert_eq!(fixture.replica.wal_only_bytes(), 0);
 }
 
 #[test]

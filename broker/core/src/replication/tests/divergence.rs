@@ -149,7 +149,10 @@ fn after_an_unclean_election_a_replica_keeps_what_may_have_been_acknowledged() {
         let to = follower.next(node.log()).unwrap();
         let found = leader.fetched(BrokerId(2), &to, other.log(), 0).unwrap().unwrap_err();
         follower.answered(&Answer { to, found }, &mut node.replica.log, 0).unwrap_err();
-        assert!(!leader.should_hand_over(BrokerId(2), &to, other.log()), "the administrator has chosen it");
+        assert!(
+            !leader.should_transfer_leadership(BrokerId(2), &to, other.log()),
+            "the administrator has chosen it"
+        );
     }
 }
 
@@ -159,7 +162,7 @@ fn a_leader_with_committed_records_of_its_own_stays() {
     let mut leader = node.lead(&image(3, 1, &[1]), 1);
     let to = Fetch { high_watermark: Some(5), ..fetch(3, 5, 5) };
     assert!(leader.fetched(BrokerId(2), &to, node.log(), 0).unwrap().is_err());
-    assert!(!leader.should_hand_over(BrokerId(2), &to, node.log()));
+    assert!(!leader.should_transfer_leadership(BrokerId(2), &to, node.log()));
 }
 
 #[test]

@@ -63,7 +63,7 @@ impl Disk {
 
     fn checkpoint(&self) -> PartitionState {
         let log = &self.replica.log;
-        let (producers, end) = log.copied_producers(ProducerStateMap::new(0, 10));
+        let (producers, end) = log.producers_at_segment_end(ProducerStateMap::new(0, 10));
         let state = PartitionState::of(log, producers.reaching(end), Vec::new(), 0);
         // What can be read back is the same.
         let position = WalPosition(0);

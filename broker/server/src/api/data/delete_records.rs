@@ -112,7 +112,7 @@ impl Deletion {
         self.committed =
             in_tier.and_then(|()| self.partition.delete_before(self.offset)).map_err(|e| match e {
                 DeleteRefused::OutOfRange => ResponseError::OffsetOutOfRange,
-                DeleteRefused::NotHere => ResponseError::NotLeaderOrFollower,
+                DeleteRefused::NotServed => ResponseError::NotLeaderOrFollower,
                 DeleteRefused::Storage(_) => ResponseError::KafkaStorageError,
             })?;
         Ok(())

@@ -450,7 +450,7 @@ async fn writes_wait_briefly_for_the_previous_transaction() {
     assert_eq!(code, 0);
     let (id, next) = (id("tx"), Producer::new(next.0, next.1));
     let join = || fixture.broker.txn.include(&id, next, vec![(TopicName(text("t")), 1)], true);
-    let write = || backoff::until_complete(backoff::PATIENCE, join);
+    let write = || backoff::until_complete(backoff::RETRY_TIMEOUT, join);
     let start = Instant::now();
     assert_eq!(write().await, Err(ResponseError::ConcurrentTransactions), "after a short wait");
     assert!(start.elapsed() >= Duration::from_millis(100), "{:?}", start.elapsed());

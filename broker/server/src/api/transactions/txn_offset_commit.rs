@@ -26,7 +26,7 @@ use crate::api::newer_versions::{TXN_TOPIC_IDS, TxnOffsetResults, TxnOffsets};
 use crate::api::{Api, Close, Reply, Request, name_of, text};
 use crate::broker::Broker;
 use crate::coordinator;
-use crate::txn::backoff::{PATIENCE, until_complete};
+use crate::txn::backoff::{RETRY_TIMEOUT, until_complete};
 use crate::txn::verifier::{IfMissing, TransactionPartition};
 
 pub const API: Api =
@@ -139,8 +139,8 @@ async fn commit(
         }
         Ok(verification)
     };
-    let patience = if version >= ADDS_FROM { PATIENCE } else { Duration::ZERO };
-    let verification = until_complete(patience, verify).await?;
+    let retry_timeout = if version >= ADDS_FROM { RETRY_TIMEOUT } else { Duration::ZERO };
+    let verification = until_complete(retry_timeout, verify).await?;
     let group_id = body.group_id.clone();
     let call = Call::TxnOffsetCommit(body, verification.unwrap_or(Verified::Not), version);
     coordinator::answer(broker.groups.call(&group_id, call), |answer| match answer {

@@ -36,7 +36,7 @@ pub struct FreeSpace {
     /// The largest request for space that was refused since the disk last had enough.
     refused_bytes: AtomicI64,
     /// Durable records that are in the write-ahead log, but not in a segment yet.
-    uncopied_bytes: AtomicU64,
+    wal_only_bytes: AtomicU64,
     missing_headroom: AtomicU64,
     checked: Mutex<Option<Instant>>,
     full: AtomicBool,
@@ -55,7 +55,7 @@ impl FreeSpace {
             reserve_bytes,
             available_bytes: AtomicI64::new(0),
             refused_bytes: AtomicI64::new(0),
-            uncopied_bytes: AtomicU64::new(0),
+            wal_only_bytes: AtomicU64::new(0),
             missing_headroom: AtomicU64::new(0),
             checked: Mutex::new(None),
             full: AtomicBool::new(false),
@@ -124,7 +124,7 @@ impl FreeSpace {
 
     /// Notes that a partition's bytes that are not in a segment yet have changed from `before` to `after`.
     pub fn update_wal_only_bytes(&self, before: u64, after: u64) {
-        self.uncopied_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        self.wal_only_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Checks the free space regularly; to be called often.
@@ -154,7 +154,7 @@ impl FreeSpace {
                 (s.f_bavail.saturating_mul(s.f_frsize), s.f_blocks.saturating_mul(s.f_frsize))
             })
         });
-        let wal_only = self.uncopied_bytes.load(Ordering::Relaxed);
+        let wal_only = self.wal_only_bytes.load(Ordering::Relaxed);
         let headroom = (size / HEADROOM_PART).min(self.reserve_bytes.saturating_mul(HEADROOM_RESERVES_MAX));
         let headroom = headroom.max(self.refused_bytes.load(Ordering::Relaxed).unsigned_abs());
         let wanted = self.reserve_bytes.saturating_add(headroom).saturating_add(wal_only);
@@ -173,7 +173,7 @@ impl FreeSpace {
         if full && !was_full {
             tracing::error!(
                 free_bytes = data.min(wal),
-                uncopied_bytes = wal_only,
+                wal_only_bytes = wal_only,
                 reserve_bytes = self.reserve_bytes,
                 "the disk is full: produce requests are rejected until there is enough free space"
             );

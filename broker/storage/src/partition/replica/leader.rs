@@ -57,7 +57,7 @@ impl Partition {
             leader.forget(follower);
         }
         let mut state = self.state();
-        if leader.should_hand_over(follower, fetch, &state.log)
+        if leader.should_transfer_leadership(follower, fetch, &state.log)
             && queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
         {
             // Under this lock, so that nothing is committed any more.

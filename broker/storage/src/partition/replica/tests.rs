@@ -425,7 +425,7 @@ fn a_partition_that_cannot_write_segments_does_not_hold_up_others() {
         storage.settle();
     }
     assert!(storage.checkpoint(true).unwrap_err().to_string().starts_with("broken-0: "));
-    assert_eq!(other.uncopied_bytes(), 0);
+    assert_eq!(other.wal_only_bytes(), 0);
 }
 
 /// It stayed queued behind the other one, so that two threads copied it after its next truncation.

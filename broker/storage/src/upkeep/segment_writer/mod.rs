@@ -220,7 +220,7 @@ impl SegmentWriter {
             })
         };
         let early_bytes = WRITE_EARLY_BYTES.max(self.write_window_bytes() / WRITE_EARLY_PART);
-        let is_due = |partition: &&Arc<Partition>| match partition.uncopied_bytes() {
+        let is_due = |partition: &&Arc<Partition>| match partition.wal_only_bytes() {
             0 => false,
             bytes => bytes >= early_bytes || is_awaited(partition),
         };

@@ -55,7 +55,7 @@ fn a_long_pass_gives_way_to_a_truncation() {
     let ids = ["a", "b", "c"].map(|name| storage.create_topic(name));
     ids.into_iter().for_each(|id| produce(&mut storage, id));
     let (partitions, end) = (ids.map(|id| storage.partition(id).unwrap()), storage.delivered());
-    let unwritten = || partitions.iter().filter(|partition| partition.uncopied_bytes() > 0).count();
+    let unwritten = || partitions.iter().filter(|partition| partition.wal_only_bytes() > 0).count();
     storage.writer().truncating = true;
     assert_eq!((storage.writer().write_partitions(&partitions, end, 0).unwrap(), unwritten()), (false, 3));
     storage.writer().truncating = false;

@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use chronik_core::log::{self, CopiedBatches};
+use chronik_core::log::{self, SegmentBatches};
 
 use crate::partition::Partition;
 use crate::segments::{Chunk, Limits};
@@ -17,7 +17,7 @@ pub struct UnreadableWal(io::Error);
 pub struct SegmentWrite<'a> {
     partition: &'a Arc<Partition>,
     limits: Limits,
-    state: log::CopyProgress,
+    state: log::SegmentWriteProgress,
     producers_max: usize,
 }
 
@@ -32,7 +32,7 @@ impl<'a> SegmentWrite<'a> {
         SegmentWrite {
             partition,
             limits,
-            state: log::CopyProgress::begin(producers, next, synced_end),
+            state: log::SegmentWriteProgress::begin(producers, next, synced_end),
             producers_max,
         }
     }
@@ -49,7 +49,7 @@ impl<'a> SegmentWrite<'a> {
         let runs = self.partition.runs_from(self.state.next(), max_bytes);
         let run_bytes = runs.iter().map(|run| run.span.len as usize).sum();
         // One write for the whole chunk, since a run may be as small as a record.
-        let mut batches = CopiedBatches::with_capacity(run_bytes);
+        let mut batches = SegmentBatches::with_capacity(run_bytes);
         for run in runs {
             let bytes = match &run.bytes {
                 Some(bytes) => bytes.clone(),
@@ -66,7 +66,7 @@ impl<'a> SegmentWrite<'a> {
             };
             self.state.take(&run, &bytes, &mut batches, |offset| self.partition.producers_at(offset));
         }
-        let CopiedBatches { bytes, first, first_timestamp, max_timestamp } = &batches;
+        let SegmentBatches { bytes, first, first_timestamp, max_timestamp } = &batches;
         if let Some(first) = *first {
             let (next, first_timestamp, max_timestamp) =
                 (self.state.next(), *first_timestamp, *max_timestamp);
@@ -148,7 +148,7 @@ mod tests {
                     write.finish().unwrap();
                     if all {
                         let late = batch(&storage, PRODUCERS).len() as u64;
-                        assert_eq!(partition.uncopied_bytes(), late, "{case}");
+                        assert_eq!(partition.wal_only_bytes(), late, "{case}");
                         assert_eq!(partition.segment_producers(), copied, "{case}");
                     }
                     let known = partition.state().log.producers().clone();

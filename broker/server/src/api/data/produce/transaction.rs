@@ -15,7 +15,7 @@ use super::{Rejection, topic_of};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::text;
 use crate::broker::Broker;
-use crate::txn::backoff::{PATIENCE, until_complete};
+use crate::txn::backoff::{RETRY_TIMEOUT, until_complete};
 
 /// From this version on, writing to a partition adds it to the transaction.
 const ADDS_FROM: i16 = 12;
@@ -52,8 +52,8 @@ pub async fn verify(
     produce: &ProduceRequest,
     version: i16,
 ) -> Verifications {
-    let patience = if version >= ADDS_FROM { PATIENCE } else { Duration::ZERO };
-    match until_complete(patience, || try_verify(broker, access, id, produce, version)).await {
+    let retry_timeout = if version >= ADDS_FROM { RETRY_TIMEOUT } else { Duration::ZERO };
+    match until_complete(retry_timeout, || try_verify(broker, access, id, produce, version)).await {
         Ok(verifications) => verifications,
         Err(error) => {
             let rejected = rejection(error, version);
