@@ -85,7 +85,7 @@ impl LinkChange {
 pub enum LinkReport {
     Failure(String),
     Warning(String),
-    /// The first offsets of all transactions that are to be aborted. The log is committed to its end.
+    /// The first offsets of transactions that are to be aborted.
     Aborts(BTreeSet<Offset>),
 }
 
@@ -147,10 +147,11 @@ pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> De
             Ok(match (topic.active_link(), report) {
                 (Some(linked), LinkReport::Failure(why)) => fail(image, (topic, linked), why),
                 (Some(linked), LinkReport::Warning(why)) => Vec::from_iter(warn((topic, linked), why)),
-                (Some(linked), LinkReport::Aborts(starts)) => Vec::from_iter(update(
-                    (topic, linked),
-                    linked.clone().with_aborts(partition.partition, starts),
-                )),
+                (Some(linked), LinkReport::Aborts(starts)) => {
+                    let mut next = linked.clone();
+                    next.aborts.extend(starts.iter().map(|start| (partition.partition, *start)));
+                    Vec::from_iter(update((topic, linked), next))
+                }
                 _ => Vec::new(),
             })
         }

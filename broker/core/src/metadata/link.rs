@@ -61,7 +61,8 @@ pub struct LinkedTopic {
     pub source_epochs: Vec<i32>,
     #[serde(default, skip_serializing_if = "TombstoneRetention::is_default")]
     pub source_tombstones: TombstoneRetention,
-    /// The transactions that the leaders last decided to abort, by partition and first offset.
+    /// The transactions that leaders have decided to abort, by partition and first offset. None is forgotten before the promotion,
+    /// because an unclean election or a restore can undo its marker.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub aborts: BTreeSet<(i32, Offset)>,
 }
@@ -171,14 +172,6 @@ impl LinkedTopic {
             Some(old) => format!("{old} {}", if old.len() < WARNING_BYTES_MAX { why } else { MORE_WARNINGS }),
         };
         LinkedTopic { warning: Some(warning), ..self }
-    }
-
-    /// Records the aborts of the transactions that begin at `starts`. Earlier transactions in that partition have
-    /// ended, and are forgotten.
-    pub fn with_aborts(mut self, partition: i32, starts: &BTreeSet<Offset>) -> LinkedTopic {
-        self.aborts.retain(|(of, start)| *of != partition || Some(start) >= starts.first());
-        self.aborts.extend(starts.iter().map(|start| (partition, *start)));
-        self
     }
 
     /// Why a client may not change the topic.

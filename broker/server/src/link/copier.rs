@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::METADATA_UNAVAILABLE;
 use super::fetcher;
 use super::partition::PartitionCopy;
 use super::source::{Leader, SourceClient};
@@ -177,6 +178,8 @@ impl Copier {
                 LinkReport::Aborts(_) => {}
             }
             copy.reported(&report);
+        } else {
+            copy.interrupt(Some(METADATA_UNAVAILABLE.to_owned()));
         }
     }
 

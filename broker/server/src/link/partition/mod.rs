@@ -238,12 +238,10 @@ impl PartitionCopy {
         lock(&self.state).aborts.clone()
     }
 
-    /// Stops fetching until the metadata has these aborts. They replace earlier ones, so the markers of those must be committed.
+    /// Stops fetching until the metadata has these aborts.
     pub fn store_aborts(&self, starts: BTreeSet<Offset>) {
         self.interrupt(None);
-        if self.committed_log().is_some() {
-            lock(&self.state).report.get_or_insert(LinkReport::Aborts(starts));
-        }
+        lock(&self.state).report.get_or_insert(LinkReport::Aborts(starts));
     }
 
     /// Begins to fetch from this leader, unless the partition is already fetched from it.
