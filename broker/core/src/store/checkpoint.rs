@@ -194,6 +194,11 @@ struct File {
     partitions: Vec<Row>,
 }
 
+#[derive(Deserialize)]
+struct Versioned {
+    version: u32,
+}
+
 #[derive(Serialize, Deserialize)]
 struct Row {
     topic_id: TopicId,
@@ -284,10 +289,16 @@ impl Checkpoint {
         if crc32c::crc32c(json) != crc {
             return Err(CheckpointError::Crc);
         }
-        let file: File = serde_json::from_slice(json)?;
-        if file.version > VERSION_OF_CHANGES {
-            return Err(CheckpointError::Newer(file.version));
+        let file = serde_json::from_slice::<File>(json);
+        // A newer version may have another structure.
+        let version = file.as_ref().map_or_else(
+            |_| serde_json::from_slice::<Versioned>(json).map_or(0, |it| it.version),
+            |file| file.version,
+        );
+        if version > VERSION_OF_CHANGES {
+            return Err(CheckpointError::Newer(version));
         }
+        let file = file?;
         let mut partitions = BTreeMap::new();
         if let Some(wanted) = file.base {
             let name = base_name(wanted);

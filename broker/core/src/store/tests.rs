@@ -336,3 +336,11 @@ fn a_deleted_partition_does_not_come_back() {
     f.append(0, 3, 1);
     assert!(f.0.finish().0.is_empty());
 }
+
+#[test]
+fn a_checkpoint_of_a_newer_version_is_named_whatever_its_structure() {
+    let json = r#"{"version":99,"partitions":"elsewhere"}"#;
+    let file = format!("crc32c={:08x}\n{json}", crc32c::crc32c(json.as_bytes()));
+    let error = Checkpoint::decode(file.as_bytes(), &mut |_| None).unwrap_err();
+    assert!(error.to_string().contains("version 99, which is newer"), "{error}");
+}
