@@ -13,6 +13,7 @@ use chronik_storage::partition::Partition;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::Replication;
+use chronik_core::link::status::some_of;
 
 /// The pause after a change was refused.
 const RETRY: Duration = Duration::from_millis(100);
@@ -107,15 +108,32 @@ impl Replication {
         };
         // Many partitions change in the same way when a broker comes or goes.
         let mut accepted: BTreeMap<&BTreeSet<BrokerId>, usize> = BTreeMap::new();
+        let mut removed: BTreeMap<BrokerId, Vec<String>> = BTreeMap::new();
         for ((partition, proposal), result) in proposals.iter().zip(&results) {
             match result {
                 Ok(()) if proposal.acks.is_some() => {}
-                Ok(()) => *accepted.entry(&proposal.isr).or_default() += 1,
+                Ok(()) => {
+                    *accepted.entry(&proposal.isr).or_default() += 1;
+                    let topic = image.topic_by_id(partition.id.topic_id);
+                    let before = topic
+                        .and_then(|topic| topic.partition(partition.id.partition))
+                        .into_iter()
+                        .flat_map(|it| &it.isr);
+                    for follower in before.filter(|id| !proposal.isr.contains(id)) {
+                        removed.entry(*follower).or_default().push(partition.name());
+                    }
+                }
                 Err(why) => {
                     tracing::debug!(partition = partition.name(), "the ISR change was refused: {why}");
                     partition.isr_refused(proposal);
                 }
             }
+        }
+        for (follower, partitions) in removed {
+            tracing::info!(
+                "removed broker {follower} from the ISR of {}: it has not caught up within replica.lag.time.max.ms, or its disk is full",
+                some_of(partitions.iter().map(String::as_str))
+            );
         }
         for (isr, partitions) in accepted {
             let brokers: Vec<String> = isr.iter().map(ToString::to_string).collect();
