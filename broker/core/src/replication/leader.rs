@@ -337,7 +337,7 @@ impl Leader {
         has_moved
     }
 
-    /// The first offset from which followers that are catching up still need all tombstones and markers.
+    /// The first offset from which followers that are not idle still need all tombstones and markers.
     pub fn needed_from(&self, log: &PartitionLog, now_ms: i64) -> Offset {
         let active =
             self.followers.values().filter(|progress| now_ms - progress.end_changed_ms < FOLLOWER_IDLE_MS);

@@ -1,5 +1,5 @@
-//! Where a record becomes durable: the WAL thread reports each flushed run to its partition, which acknowledges the requests
-//! that wait for it, and wakes consumers and other replicas.
+//! What follows when a record has become durable (in `GroupFile::write` of `wal/engine.rs`): the WAL thread reports each flushed run to
+//! its partition, which acknowledges the requests that wait for it, and wakes consumers and other replicas.
 
 use std::sync::Arc;
 

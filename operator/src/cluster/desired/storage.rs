@@ -188,7 +188,7 @@ pub fn growing(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<St
         let said: String =
             conditions.filter(|said| !said.is_empty()).map(|said| format!(": {said}")).collect();
         Some(format!(
-            "PersistentVolumeClaim {name} is being expanded, and has {} of the {} that it requests{said}",
+            "PersistentVolumeClaim {name} has {} of the {} that it requests{said}",
             has.0, requested.0
         ))
     });

@@ -173,7 +173,7 @@ impl FreeSpace {
         if full && !was_full {
             tracing::error!(
                 free_bytes = data.min(wal),
-                wal_only_bytes = wal_only,
+                uncopied_bytes = wal_only,
                 reserve_bytes = self.reserve_bytes,
                 "the disk is full: produce requests are rejected until there is enough free space"
             );
