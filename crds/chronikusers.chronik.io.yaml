@@ -135,8 +135,8 @@ spec:
                 type: array
               authentication:
                 description: |-
-                  The credentials that the operator puts into a Secret with the name of this object. Leave it out for a user with a token,
-                  or with a certificate of another authority.
+                  The credentials that the operator puts into a Secret with the name of this object. Leave it out for a user with a
+                  token, or with a certificate from another certificate authority.
                 nullable: true
                 properties:
                   listener:
@@ -185,36 +185,36 @@ spec:
                 - name
                 type: object
               quotas:
-                description: Limits for all clients of the user together. Those that are not set here are removed.
+                description: Quotas for all clients of the user together. Quotas that are not set here are removed.
                 nullable: true
                 properties:
                   consumerByteRate:
-                    description: Bytes per second that it may read from each broker.
+                    description: Bytes per second that the user may read from each broker.
                     format: int64
                     minimum: 1.0
                     nullable: true
                     type: integer
                   controllerMutationRate:
-                    description: Partitions per second that it may create or delete.
+                    description: Partitions per second that the user may create or delete.
                     format: double
                     minimum: 0.001
                     nullable: true
                     type: number
                   producerByteRate:
-                    description: Bytes per second that it may write to each broker.
+                    description: Bytes per second that the user may write to each broker.
                     format: int64
                     minimum: 1.0
                     nullable: true
                     type: integer
                   requestPercentage:
-                    description: Percent of the time of one thread that its requests may take on each broker.
+                    description: Percent of the time of one thread that the user's requests may take on each broker.
                     format: double
                     minimum: 0.001
                     nullable: true
                     type: number
                 type: object
               secretMetadata:
-                description: Labels and annotations of that Secret.
+                description: Labels and annotations of the Secret with the credentials.
                 properties:
                   annotations:
                     additionalProperties:
@@ -276,7 +276,7 @@ spec:
             nullable: true
             properties:
               certificateExpiresAt:
-                description: When the certificate in that Secret expires.
+                description: When the certificate in the user's Secret expires.
                 format: date-time
                 nullable: true
                 type: string
@@ -318,15 +318,15 @@ spec:
                 nullable: true
                 type: integer
               passwordRevision:
-                description: UID and `resourceVersion` of that Secret when the brokers were given its password.
+                description: UID and `resourceVersion` of the user's Secret when the brokers were given its password.
                 nullable: true
                 type: string
               principal:
-                description: The user as access rules and `superUsers` name it.
+                description: The user's principal, as it appears in ACLs and in `superUsers`.
                 nullable: true
                 type: string
               secretName:
-                description: The Secret with its credentials, once that exists.
+                description: The Secret with the user's credentials, once it exists.
                 nullable: true
                 type: string
             type: object

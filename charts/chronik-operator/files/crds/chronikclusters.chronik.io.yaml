@@ -50,7 +50,7 @@ spec:
             description: Desired state of the cluster.
             properties:
               authorization:
-                description: 'Checks what clients may do. Default: everything.'
+                description: 'Enables authorization. Default: all clients may do everything.'
                 nullable: true
                 properties:
                   superUsers:
@@ -63,7 +63,7 @@ spec:
                     type: array
                   type:
                     default: acl
-                    description: '`acl`: only what access rules allow.'
+                    description: '`acl`: clients may do only what ACLs allow.'
                     enum:
                     - acl
                     type: string
@@ -74,7 +74,9 @@ spec:
                 properties:
                   keyOverlapSeconds:
                     default: 604800
-                    description: 'While the keys of the authorities are replaced: how long clients have to load their Secrets again, after each of two steps.'
+                    description: |-
+                      While the keys of the certificate authorities are replaced: how long clients have to reload their Secrets, after each
+                      of two steps.
                     format: int32
                     minimum: 5.0
                     type: integer
@@ -93,8 +95,8 @@ spec:
                   maxProperties: 0
                   x-kubernetes-preserve-unknown-fields: true
                 description: |-
-                  Broker settings, Kafka's and Chronik's own: texts, numbers, booleans or lists. Live settings are applied without a restart,
-                  all others restart the brokers.
+                  Broker settings, Kafka's and Chronik's own: strings, numbers, booleans or lists. Live settings are applied without a
+                  restart, all others restart the brokers.
                 maxProperties: 128
                 type: object
               defaultWalProfile:
@@ -117,7 +119,7 @@ spec:
                 properties:
                   enabled:
                     default: true
-                    description: Without it, node drains evict brokers even if that makes partitions unavailable.
+                    description: Create the PodDisruptionBudget. Without it, node drains evict brokers even if that makes partitions unavailable.
                     type: boolean
                 type: object
               image:
@@ -197,17 +199,19 @@ spec:
                   description: A listener for Kafka clients, and the address that brokers advertise for it.
                   properties:
                     authentication:
-                      description: 'How clients prove who they are. Default: all are `User:ANONYMOUS`.'
+                      description: 'How clients authenticate. Default: all clients are `User:ANONYMOUS`.'
                       nullable: true
                       properties:
                         caSecretName:
-                          description: 'For `tls`: a Secret whose `ca.crt` signs the clients'' certificates. Default: only those of ChronikUsers are accepted.'
+                          description: |-
+                            For `tls`: a Secret whose `ca.crt` signs the clients' certificates. Default: only the certificates of ChronikUsers
+                            are accepted.
                           maxLength: 253
                           nullable: true
                           pattern: ^[a-z0-9][-a-z0-9.]*$
                           type: string
                         oauth:
-                          description: Which tokens are accepted.
+                          description: Which OAuth tokens are accepted.
                           nullable: true
                           properties:
                             audience:
@@ -216,17 +220,19 @@ spec:
                               pattern: ^[^, ][^,]*$
                               type: string
                             caSecretName:
-                              description: A Secret whose `ca.crt` is trusted for `jwksUrl`. The broker's image has no authorities of its own.
+                              description: |-
+                                A Secret whose `ca.crt` is trusted for `jwksUrl`. It is required even for a public certificate authority: those in
+                                the broker's image are not used for `jwksUrl`.
                               maxLength: 253
                               pattern: ^[a-z0-9][-a-z0-9.]*$
                               type: string
                             issuer:
-                              description: The claim `iss`.
+                              description: The required value of the claim `iss`.
                               maxLength: 1024
                               minLength: 1
                               type: string
                             jwksUrl:
-                              description: The issuer's key set.
+                              description: The URL of the issuer's JSON Web Key Set.
                               maxLength: 1024
                               pattern: ^https://[^@ ]+$
                               type: string
@@ -288,7 +294,7 @@ spec:
                       type: object
                     firstNodePort:
                       description: |-
-                        Node port of the broker `status.firstBrokerId`; those of the others differ as their ids do.
+                        Node port of the broker `status.firstBrokerId`; each other broker gets this port plus the difference of their ids.
                         Default: assigned by Kubernetes.
                       format: int32
                       maximum: 65535.0
@@ -399,8 +405,8 @@ spec:
                         rule: self != 9644
                     portTemplate:
                       description: |-
-                        Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: that of the broker's Service, or 443 for
-                        `ingress` and `route`.
+                        Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: the port of the broker's Service, or 443
+                        for `ingress` and `route`.
                       maximum: 65535.0
                       minimum: 1.0
                       nullable: true
@@ -454,8 +460,9 @@ spec:
                     type:
                       default: internal
                       description: |-
-                        `internal`: for clients in the Kubernetes cluster. The others have a Service of that type for each broker: `nodeport`,
-                        `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add such an object, which passes TLS through.
+                        `internal`: for clients in the Kubernetes cluster. The other types have a Service of that type for each broker:
+                        `nodeport`, `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add an Ingress or
+                        an OpenShift Route with TLS passthrough.
                       enum:
                       - internal
                       - nodeport
@@ -537,7 +544,7 @@ spec:
                     type: boolean
                   replace:
                     default: true
-                    description: Delete its PersistentVolumeClaims, so that it starts on another node and copies its partitions from the other brokers.
+                    description: Delete its PersistentVolumeClaims, so that it starts on another node and replicates its partitions from the other brokers.
                     type: boolean
                 type: object
               paused:
@@ -1125,7 +1132,7 @@ spec:
                             type: object
                           type: array
                         livenessProbe:
-                          description: 'Default: every 10 s, a timeout of 5 s, 6 failures.'
+                          description: 'Timing of the liveness probe. Default: every 10 s, a timeout of 5 s, 6 failures.'
                           nullable: true
                           properties:
                             failureThreshold:
@@ -1150,7 +1157,7 @@ spec:
                               type: integer
                           type: object
                         readinessProbe:
-                          description: 'Default: every second, a timeout of 2 s, 3 failures.'
+                          description: 'Timing of the readiness probe. Default: every second, a timeout of 2 s, 3 failures.'
                           nullable: true
                           properties:
                             failureThreshold:
@@ -1253,7 +1260,7 @@ spec:
                               type: object
                           type: object
                         volumeMounts:
-                          description: Where the broker container mounts them.
+                          description: Where the broker container mounts these volumes.
                           items:
                             properties:
                               mountPath:
@@ -2120,8 +2127,8 @@ spec:
                     replicas:
                       default: 1
                       description: |-
-                        Number of brokers. New ones get their share of the partitions; with a smaller number, those with the highest ids hand
-                        theirs over, and their volumes are deleted.
+                        Number of brokers. New brokers get their share of the partitions. If the number is lowered, the brokers with the
+                        highest ids are decommissioned, and their volumes are deleted.
                       format: int32
                       maximum: 1000.0
                       minimum: 0.0
@@ -2189,7 +2196,9 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                       type: object
                     roles:
-                      description: '`broker`: they hold partitions. `controller`: they may vote in the metadata quorum. Default: both. Immutable.'
+                      description: |-
+                        The roles of the pool's brokers. `broker`: they hold partitions. `controller`: they may vote in the metadata quorum.
+                        Default: both. Immutable.
                       items:
                         enum:
                         - broker
@@ -2234,14 +2243,16 @@ spec:
                                 rule: self.all(k, !k.startsWith('chronik.io/'))
                           type: object
                         size:
-                          description: Can be increased if the StorageClass allows volume expansion. Can be lowered only to `status.minimumSizes`.
+                          description: |-
+                            Size of the volume. Can be increased if the StorageClass allows volume expansion. Can be lowered only to
+                            `status.minimumSizes`.
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
                           - message: 'must be a size of at least 1Gi, such as 10Gi or 2Ti: the unit has no B'
                             rule: isQuantity(self) && quantity(self).compareTo(quantity('1Gi')) >= 0
                         storageClassName:
-                          description: 'Default: the default StorageClass. Immutable once the cluster has volumes.'
+                          description: 'The volume''s StorageClass. Default: the default StorageClass. Immutable once the cluster has volumes.'
                           maxLength: 253
                           minLength: 1
                           nullable: true
@@ -2282,14 +2293,16 @@ spec:
                                     rule: self.all(k, !k.startsWith('chronik.io/'))
                               type: object
                             size:
-                              description: Can be increased if the StorageClass allows volume expansion. Can be lowered only to `status.minimumSizes`.
+                              description: |-
+                                Size of the volume. Can be increased if the StorageClass allows volume expansion. Can be lowered only to
+                                `status.minimumSizes`.
                               maxLength: 32
                               type: string
                               x-kubernetes-validations:
                               - message: 'must be a size of at least 1Gi, such as 10Gi or 2Ti: the unit has no B'
                                 rule: isQuantity(self) && quantity(self).compareTo(quantity('1Gi')) >= 0
                             storageClassName:
-                              description: 'Default: the default StorageClass. Immutable once the cluster has volumes.'
+                              description: 'The volume''s StorageClass. Default: the default StorageClass. Immutable once the cluster has volumes.'
                               maxLength: 253
                               minLength: 1
                               nullable: true
@@ -2303,8 +2316,8 @@ spec:
                     terminationGracePeriodSeconds:
                       default: 120
                       description: |-
-                        Seconds that a broker has to shut down before it is killed. It uses at most half of that to move its write-ahead
-                        log into segments.
+                        Seconds that a broker has to shut down before it is killed. It uses at most half of that to write the records in its
+                        write-ahead log to segments.
                       format: int64
                       maximum: 3600.0
                       minimum: 10.0
@@ -2452,7 +2465,9 @@ spec:
                 nullable: true
                 type: string
               restoreChoice:
-                description: 'Needed if a ChronikCluster of this name was already restored from `restoreFrom`: restore the `Newest` of these, or the `Exact` id.'
+                description: |-
+                  Needed if a ChronikCluster of this name was already restored from `restoreFrom`: `Newest` restores the latest of
+                  those restored clusters, `Exact` the cluster with exactly that id.
                 enum:
                 - Newest
                 - Exact
@@ -2460,7 +2475,9 @@ spec:
                 nullable: true
                 type: string
               restoreFrom:
-                description: The id of a cluster in the tier, whose topics, records, users and offsets this one gets. It has an effect only on a new cluster.
+                description: |-
+                  The id of a cluster in the tier to restore from: its topics, records, users and offsets. It has an effect only on a
+                  new cluster.
                 maxLength: 64
                 nullable: true
                 pattern: ^[-A-Za-z0-9_.]+$
@@ -2473,10 +2490,10 @@ spec:
                   maintenanceWindows:
                     description: 'When running brokers may be restarted for a change. Requested restarts and repairs do not wait. Default: at any time.'
                     items:
-                      description: A time of day in UTC.
+                      description: A recurring maintenance window. Times are in UTC.
                       properties:
                         days:
-                          description: 'The days on which it begins. Default: all.'
+                          description: 'The days on which the window begins. Default: all.'
                           items:
                             enum:
                             - Mon
@@ -2489,11 +2506,11 @@ spec:
                             type: string
                           type: array
                         end:
-                          description: On the next day, if it is not after `start`.
+                          description: When the window ends. If this is not after `start`, it ends on the next day.
                           pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
                           type: string
                         start:
-                          description: Such as `22:00`.
+                          description: When the window begins, such as `22:00`.
                           pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
                           type: string
                       required:
@@ -2563,7 +2580,7 @@ spec:
                     nullable: true
                     type: string
                   caSecretName:
-                    description: 'A Secret whose `ca.crt` signs the store''s certificate. Default: the usual authorities.'
+                    description: 'A Secret whose `ca.crt` signs the store''s certificate. Default: the public certificate authorities in the broker''s image.'
                     maxLength: 253
                     nullable: true
                     pattern: ^[a-z0-9][-a-z0-9.]*$
@@ -2583,7 +2600,9 @@ spec:
                     nullable: true
                     type: string
                   pathStyle:
-                    description: 'Whether requests have the bucket in their path instead of their host name. Default: with an endpoint, or dots in its name.'
+                    description: |-
+                      Whether requests have the bucket in their path instead of their host name. Default: true if `endpoint` is set or the
+                      bucket's name has dots.
                     nullable: true
                     type: boolean
                   region:
@@ -2592,13 +2611,13 @@ spec:
                     nullable: true
                     type: string
                   secretName:
-                    description: A Secret with the keys, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. New keys need no restart.
+                    description: A Secret with the access keys, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. New keys need no restart.
                     maxLength: 253
                     nullable: true
                     pattern: ^[a-z0-9][-a-z0-9.]*$
                     type: string
                   url:
-                    description: '`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Clusters may share it.'
+                    description: '`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Several clusters may use the same URL.'
                     maxLength: 1024
                     pattern: ^(s3|gs|az)://[-A-Za-z0-9._]+(/[^?#]*)?$
                     type: string
@@ -2690,11 +2709,11 @@ spec:
             x-kubernetes-validations:
             - message: defaultWalProfile must be low, medium, high, ultra or one of walProfiles
               rule: '!has(self.defaultWalProfile) || self.defaultWalProfile in [''low'', ''medium'', ''high'', ''ultra''] || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)'
-            - message: a secured cluster needs the listener names peer and operator and the ports 9645 and 9646 for itself
+            - message: the listener names peer and operator and the ports 9645 and 9646 are reserved in a secured cluster
               rule: '!(has(self.authorization) || self.listeners.exists(l, dyn(l).?tls.orValue(false) != false || has(l.authentication))) || self.listeners.all(l, !(l.name in [''peer'', ''operator'']) && !(l.port in [9645, 9646]))'
             - message: 'this cluster has several pools: set replicas of one of them, or use `kubectl chronik scale --pool`'
               rule: '!has(self.replicas) || self.pools.size() == 1'
-            - message: 'replicas belongs into a pool: spec.replicas is only for `kubectl scale`'
+            - message: 'set replicas in a pool: spec.replicas is only for `kubectl scale`'
               optionalOldSelf: true
               rule: '!has(self.replicas) || oldSelf.hasValue()'
             - fieldPath: .config
@@ -2714,7 +2733,7 @@ spec:
             nullable: true
             properties:
               activePools:
-                description: The pools that have brokers or their volumes. Only others can be removed from the spec.
+                description: The pools that have brokers or their volumes. Only other pools can be removed from the spec.
                 items:
                   maxLength: 16
                   type: string
@@ -2744,12 +2763,12 @@ spec:
                       nullable: true
                       type: string
                     nodeLostAt:
-                      description: Since when the node of its volumes has been lost.
+                      description: Since when the node of the broker's volumes has been lost.
                       format: date-time
                       nullable: true
                       type: string
                     partitions:
-                      description: Number of partitions with a replica on it.
+                      description: Number of partitions with a replica on this broker.
                       format: int64
                       nullable: true
                       type: integer
@@ -2759,11 +2778,11 @@ spec:
                     pod:
                       type: string
                     quorum:
-                      description: 'Its part in the metadata quorum: controller, voter or observer.'
+                      description: 'The broker''s role in the metadata quorum: controller, voter or observer.'
                       nullable: true
                       type: string
                     rack:
-                      description: Its rack, from the node's label.
+                      description: The broker's rack, from the node's label.
                       nullable: true
                       type: string
                     underReplicated:
@@ -2845,7 +2864,7 @@ spec:
                     type: object
                 type: object
               firstBrokerId:
-                description: The broker that founded the cluster. Set once.
+                description: The broker that bootstrapped the cluster. Set once.
                 format: int32
                 nullable: true
                 type: integer
@@ -2854,10 +2873,10 @@ spec:
                 nullable: true
                 properties:
                   holder:
-                    description: The id of the operation that holds it; `chronik-operator` for those of the operator.
+                    description: The id of the operation that holds the lease; `chronik-operator` for all operations of the operator.
                     type: string
                   renewedAt:
-                    description: When the operator last renewed it.
+                    description: When the operator last renewed the lease.
                     format: date-time
                     nullable: true
                     type: string
@@ -2889,7 +2908,7 @@ spec:
                   type: object
                 type: array
               minimumSizes:
-                description: 'How far the sizes of each pool can be lowered: a size that not all volumes have reached can be taken back.'
+                description: 'How far the sizes of each pool can be lowered: an increase that not all volumes have completed can be reverted.'
                 items:
                   description: The smallest volumes of a pool; 0 while a broker has none.
                   properties:
@@ -2924,7 +2943,7 @@ spec:
                       type: string
                     type: array
                   brokerId:
-                    description: The broker concerned.
+                    description: The broker that the operation is working on.
                     format: int32
                     type: integer
                   startedAt:
@@ -2934,8 +2953,9 @@ spec:
                     type: string
                   step:
                     description: |-
-                      Before it has begun: Scheduled (for a maintenance window), Blocked (a person has to act), PreRestart, Pending or Lease. Then
-                      Draining, Decommissioning, Stopping, Removing, Starting, CatchingUp, Rebalancing or Voting.
+                      The current step. Before the operation has begun: Scheduled (for a maintenance window), Blocked (a person has to
+                      act), PreRestart, Pending or Lease. Then Draining, Decommissioning, Stopping, Removing, Starting, CatchingUp,
+                      Rebalancing or Voting.
                     type: string
                   type:
                     description: |-
@@ -2966,7 +2986,7 @@ spec:
                     nullable: true
                     type: string
                   keyReplacement:
-                    description: The next step, while the keys of the authorities are replaced.
+                    description: The next step, while the keys of the certificate authorities are replaced.
                     nullable: true
                     type: string
                   loadedRevision:
@@ -2975,7 +2995,7 @@ spec:
                     type: string
                   peerTls:
                     default: ''
-                    description: 'TLS between brokers, on the broker that has the least: disabled, allowed, preferred or required.'
+                    description: 'The lowest stage of TLS between brokers among all brokers: disabled, allowed, preferred or required.'
                     type: string
                   usesOperatorListener:
                     default: false

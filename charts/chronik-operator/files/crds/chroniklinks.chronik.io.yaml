@@ -54,7 +54,7 @@ spec:
                 nullable: true
                 type: string
               clusterRef:
-                description: The ChronikCluster that gets the copies, in the same namespace. Immutable.
+                description: The ChronikCluster that the topics are copied to, in the same namespace. Immutable.
                 properties:
                   name:
                     maxLength: 63
@@ -94,8 +94,8 @@ spec:
                 type: boolean
               promotion:
                 description: |-
-                  Ends the copy, and makes the topics writable. `{}` promotes all of them once the source's producers have stopped. Removing
-                  the field cancels a promotion that is still waiting; one that is done cannot be undone.
+                  Stops copying for good, and makes the topics writable. `{}` promotes all of them once the source's producers have
+                  stopped. Removing the field cancels a promotion that is still waiting; one that is done cannot be undone.
                 nullable: true
                 properties:
                   force:
@@ -163,11 +163,11 @@ spec:
                     pattern: ^[a-z0-9][-a-z0-9.]*$
                     type: string
                   tls:
-                    description: Connects with TLS. `{}` trusts the system's authorities. Not needed if `client.properties` has the TLS settings.
+                    description: Connects with TLS. `{}` trusts the system's certificate authorities. Not needed if `client.properties` has the TLS settings.
                     nullable: true
                     properties:
                       caSecretName:
-                        description: A Secret with the authorities to trust in `ca.crt`, such as Strimzi's `NAME-cluster-ca-cert`.
+                        description: A Secret with the certificate authorities to trust in `ca.crt`, such as Strimzi's `NAME-cluster-ca-cert`.
                         maxLength: 253
                         nullable: true
                         pattern: ^[a-z0-9][-a-z0-9.]*$
@@ -179,7 +179,7 @@ spec:
                   rule: has(self.bootstrapServers) != has(self.clusterRef)
                 - message: listener needs clusterRef
                   rule: '!has(self.listener) || has(self.clusterRef)'
-                - message: with clusterRef, TLS follows from the listener
+                - message: 'tls cannot be set with clusterRef: the listener determines it'
                   rule: '!has(self.tls) || !has(self.clusterRef)'
               throttleBytesPerSecond:
                 description: 'The bytes per second that each broker may fetch. Default: no limit.'
@@ -245,12 +245,12 @@ spec:
                 nullable: true
                 properties:
                   bytes:
-                    description: Their estimated size.
+                    description: The estimated size of the records that were not copied yet.
                     format: int64
                     nullable: true
                     type: integer
                   records:
-                    description: The offsets that were missing when the source last answered. Not set if that is unknown.
+                    description: The number of offsets that were not copied yet when the source last answered. Not set if that is unknown.
                     format: int64
                     nullable: true
                     type: integer
@@ -290,12 +290,12 @@ spec:
                       description: How far a copy is behind its source.
                       properties:
                         bytes:
-                          description: Their estimated size.
+                          description: The estimated size of the records that were not copied yet.
                           format: int64
                           nullable: true
                           type: integer
                         records:
-                          description: The offsets that were missing when the source last answered. Not set if that is unknown.
+                          description: The number of offsets that were not copied yet when the source last answered. Not set if that is unknown.
                           format: int64
                           nullable: true
                           type: integer
@@ -309,14 +309,14 @@ spec:
                     name:
                       type: string
                     problem:
-                      description: Why it is not copied at the moment.
+                      description: Why the topic is not copied at the moment.
                       nullable: true
                       type: string
                     state:
                       description: Mirroring, Paused, Failed, Promoting or Promoted.
                       type: string
                     warning:
-                      description: How it may differ from the source.
+                      description: How the topic may differ from the source.
                       nullable: true
                       type: string
                   required:

@@ -79,8 +79,9 @@ spec:
                   maxProperties: 0
                   x-kubernetes-preserve-unknown-fields: true
                 description: |-
-                  Kafka topic settings: texts, numbers, booleans or lists. The list is complete: settings of the topic that are not listed
-                  here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does not manage the topic's settings.
+                  Kafka topic settings: strings, numbers, booleans or lists. The list is complete: settings of the topic that are not
+                  listed here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does
+                  not manage the topic's settings.
                 maxProperties: 64
                 nullable: true
                 type: object
@@ -95,8 +96,8 @@ spec:
                 type: string
               deletionProtection:
                 description: |-
-                  If true, the brokers refuse to delete the topic, whoever asks; with `deletionPolicy: Delete`, the deletion of this object
-                  then waits. Only false ends the protection: if the field is not set, the operator leaves it as it is.
+                  If true, the brokers refuse to delete the topic, for any client; with `deletionPolicy: Delete`, the deletion of this
+                  object then waits. Only false ends the protection: if the field is not set, the operator leaves it as it is.
                 nullable: true
                 type: boolean
               minInSyncReplicas:
@@ -225,16 +226,16 @@ spec:
                 nullable: true
                 type: integer
               reassignment:
-                description: The moves of replicas that are in progress, whoever began them.
+                description: The partition reassignments in progress, whoever began them.
                 nullable: true
                 properties:
                   bytesLeft:
-                    description: Bytes that their new replicas still have to copy.
+                    description: Bytes that the new replicas still have to replicate.
                     format: int64
                     nullable: true
                     type: integer
                   partitionsLeft:
-                    description: Number of partitions that are still being moved.
+                    description: Number of partitions that are still being reassigned.
                     format: int32
                     type: integer
                 required:
