@@ -94,7 +94,7 @@ spec:
                 type: boolean
               promotion:
                 description: |-
-                  Stops copying for good, and makes the topics writable. `{}` promotes all of them once the source's producers have
+                  Stops copying permanently, and makes the topics writable. `{}` promotes all of them once the source's producers have
                   stopped. Removing the field cancels a promotion that is still waiting; one that is done cannot be undone.
                 nullable: true
                 properties:

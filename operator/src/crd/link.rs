@@ -77,7 +77,7 @@ pub struct ChronikLinkSpec {
     /// Stops copying. A promotion waits, unless it is forced.
     #[serde(default)]
     pub paused: bool,
-    /// Stops copying for good, and makes the topics writable. `{}` promotes all of them once the source's producers have
+    /// Stops copying permanently, and makes the topics writable. `{}` promotes all of them once the source's producers have
     /// stopped. Removing the field cancels a promotion that is still waiting; one that is done cannot be undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
