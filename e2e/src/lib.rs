@@ -4,6 +4,7 @@
 
 pub mod client;
 pub mod failover;
+pub mod http;
 pub mod kubernetes;
 pub mod lifecycle;
 pub mod scenarios;

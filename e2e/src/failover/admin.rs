@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::{PATIENCE, broker, clock, net};
-use crate::stage::http::{fetch_metrics, http};
+use crate::http::{fetch_metrics, http};
 
 /// No secret: the brokers can be reached only from the namespaces of the run.
 const TOKEN: &str = "failover";

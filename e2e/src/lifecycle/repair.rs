@@ -10,7 +10,7 @@ use super::run::Run;
 use crate::failover::cluster::Cluster;
 use crate::failover::reader::TOPIC;
 use crate::failover::{PATIENCE, admin};
-use crate::stage::http::fetch_metrics;
+use crate::http::fetch_metrics;
 
 /// A position within the first segment of each partition.
 const DAMAGED_BYTE: u64 = 100_000;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use super::run::Run;
 use crate::failover::cluster::Cluster;
 use crate::failover::{PATIENCE, admin};
-use crate::stage::http::http_get;
+use crate::http::http_get;
 
 const LEASE: &str = "/v1/disruption-lease";
 const HOLDER: &str = r#"{"clusterUID": "lifecycle", "operationId": "rolling restart", "ttl": 3600}"#;

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 
 use super::Figures;
+use super::traffic::{TOPICS, Traffic, apply_topics};
 use crate::stage::cluster::{Cluster, LIMIT};
-use crate::stage::traffic::{TOPICS, Traffic, apply_topics};
 use crate::stage::wait::until;
 use crate::stage::{Stage, kafka, manifest};
 

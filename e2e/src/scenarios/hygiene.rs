@@ -9,9 +9,9 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::Figures;
+use crate::http::fetch_metrics;
 use crate::kubernetes::process::output;
 use crate::stage::api::{number, text};
-use crate::stage::http::fetch_metrics;
 use crate::stage::wait::{s, until};
 use crate::stage::{SYSTEM, Stage, kafka, manifest};
 

@@ -20,6 +20,7 @@ mod seccomp;
 mod securing;
 mod security;
 mod standby;
+mod traffic;
 mod upgrade;
 mod waiting;
 

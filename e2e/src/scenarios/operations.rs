@@ -3,11 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
+use super::traffic::Traffic;
 use super::{Figures, install};
 use crate::stage::api::text;
 use crate::stage::cluster::{Change, Cluster, LIMIT};
 use crate::stage::load::LoadSpec;
-use crate::stage::traffic::Traffic;
 use crate::stage::wait::until;
 use crate::stage::{Stage, kafka};
 

@@ -4,9 +4,9 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Figures;
+use super::traffic::Traffic;
 use crate::stage::api::{items, text};
 use crate::stage::cluster::{Cluster, LIMIT};
-use crate::stage::traffic::Traffic;
 use crate::stage::wait::until;
 use crate::stage::{Stage, manifest};
 

@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Figures;
+use super::traffic::Traffic;
 use crate::stage::cluster::{Cluster, LIMIT};
-use crate::stage::traffic::Traffic;
 use crate::stage::wait::until;
 use crate::stage::{Stage, manifest};
 

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use super::Figures;
+use super::traffic::apply_topics;
 use crate::client::retry::connect_as;
 use crate::stage::api::{condition, text};
 use crate::stage::cluster::{Change, Cluster, LIMIT};
 use crate::stage::load::LoadSpec;
-use crate::stage::traffic::apply_topics;
 use crate::stage::wait::{s, until};
 use crate::stage::{Stage, manifest, took};
 

@@ -3,9 +3,9 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 
+use super::traffic::Traffic;
 use super::{Figures, growth, install};
 use crate::stage::cluster::{Cluster, LIMIT};
-use crate::stage::traffic::Traffic;
 use crate::stage::wait::until;
 use crate::stage::{BROKER_IMAGE, OPERATOR, OPERATOR_IMAGE, SYSTEM, Stage, manifest};
 

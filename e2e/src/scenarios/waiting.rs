@@ -5,9 +5,9 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::Figures;
+use super::traffic::{TOPICS, Traffic};
 use crate::client::smoke::produce_consume;
 use crate::stage::cluster::{Cluster, LIMIT};
-use crate::stage::traffic::{TOPICS, Traffic};
 use crate::stage::wait::s;
 use crate::stage::{Stage, manifest};
 

@@ -3,12 +3,10 @@
 
 pub mod api;
 pub mod cluster;
-pub mod http;
 pub mod kafka;
 pub mod load;
 pub mod manifest;
 pub mod nodes;
-pub mod traffic;
 pub mod wait;
 
 use std::path::{Path, PathBuf};
@@ -18,17 +16,17 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use api::{Api, Condition, condition, text};
 use chronik_rig::metrics::Metrics;
 use chronik_rig::process::tail;
+use nodes::NodeWatch;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-
-use crate::kubernetes::Kubernetes;
-use api::{Api, Condition, condition, text};
-use http::{fetch_metrics, http_get};
-use nodes::NodeWatch;
 use wait::{s, until};
+
+use crate::http::{fetch_metrics, http_get};
+use crate::kubernetes::Kubernetes;
 
 /// The image with `chronik-e2e-client`.
 pub const CLIENT_IMAGE: &str = "localhost/chronik-e2e:dev";

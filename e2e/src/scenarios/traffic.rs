@@ -9,14 +9,14 @@ use anyhow::{Context, Result, ensure};
 use chronik_client::Position;
 use serde_json::json;
 
-use super::cluster::{Cluster, LIMIT};
-use super::load::{ExternalLoad, LoadSpec, PodLoad};
-use super::wait::until;
-use super::{kafka, manifest};
 use crate::client::ledger::Ledger;
 use crate::failover::reader::Clients;
 use crate::failover::silence;
 use crate::lifecycle::watch::Watch;
+use crate::stage::cluster::{Cluster, LIMIT};
+use crate::stage::load::{ExternalLoad, LoadSpec, PodLoad};
+use crate::stage::wait::until;
+use crate::stage::{kafka, manifest};
 
 /// The topics of the two loads, named after the listeners that they use.
 pub const TOPICS: [&str; 2] = ["internal", "outside"];
