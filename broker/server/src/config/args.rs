@@ -29,6 +29,9 @@ pub struct BrokerArgs {
     /// Configuration file, Chronik's or Kafka's: Java properties or YAML
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Apply the KAFKA_* and KAFKA_CFG_* environment variables, as the images of Apache, Confluent and Bitnami do
+    #[arg(long)]
+    pub kafka_environment: bool,
     /// Set any configuration key; can be repeated, and takes precedence over every other source
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub set: Vec<String>,

@@ -23,9 +23,7 @@ pub(super) fn meaning(name: &str) -> Option<Meaning> {
     if let Some((_, meaning)) = TABLE.iter().find(|(names, _)| names.split_whitespace().any(|n| n == name)) {
         return Some(*meaning);
     }
-    if PLUGINS.iter().any(|prefix| name.starts_with(prefix))
-        || CLIENT_KEYS.split_whitespace().any(|key| key == name)
-    {
+    if PLUGINS.iter().any(|prefix| name.starts_with(prefix)) || is_client_key(name) {
         return Some(NoEffect);
     }
     let (_, key) = of_listener(name)?;
@@ -41,6 +39,10 @@ pub(super) fn meaning(name: &str) -> Option<Meaning> {
             key.split_once('.').filter(|(_, key)| key.starts_with("sasl.")).and_then(|(_, key)| meaning(key))
         }
     }
+}
+
+pub(super) fn is_client_key(name: &str) -> bool {
+    CLIENT_KEYS.split_whitespace().any(|key| key == name)
 }
 
 /// Splits `listener.name.NAME.KEY`, which sets a key for one listener, before the key.
@@ -149,7 +151,7 @@ const TABLE: &[(&str, Meaning)] = &[
     ),
     (
         "delete.topic.enable",
-        Unsupported { harmless: &["true"], instead: "the deletion of topics cannot be turned off, only restricted with ACLs; remove the key" },
+        Unsupported { harmless: &["true"], instead: "remove the key, and protect topics with their setting chronik.deletion.protection, or with ACLs" },
     ),
     (
         "log.cleaner.enable",

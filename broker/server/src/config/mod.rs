@@ -10,6 +10,7 @@ mod authentication;
 mod authorizer;
 mod check;
 mod client;
+mod environment;
 mod file;
 mod kafka;
 mod keys;
@@ -19,7 +20,7 @@ mod tier;
 mod tls;
 mod values;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -279,17 +280,8 @@ impl Config {
                 Err(why) => errors.push(ConfigError::File { path: path.clone(), why }),
             }
         }
-        for key in KEYS.iter() {
-            let name = key.env_name();
-            if let Some(value) = process.environment.get(&name) {
-                values.put(key, key.name, value, &Source::Environment(name), &mut errors);
-            }
-        }
-        for (name, key) in tls::variables() {
-            if let Some(value) = process.environment.get(&name) {
-                values.add(vec![(key.to_string(), value.clone())], &Source::Environment(name), &mut errors);
-            }
-        }
+        let warnings =
+            environment::apply(&process.environment, args.kafka_environment, &mut values, &mut errors);
         for (flag, name, value) in args.keys() {
             values.add(vec![(name.to_string(), value)], &Source::Flag(flag), &mut errors);
         }
@@ -301,7 +293,7 @@ impl Config {
                 None => errors.push(ConfigError::BadSet(pair.clone())),
             }
         }
-        Config { warnings: unknown_variables(process), ..Config::default() }.build(values, process, errors)
+        Config { warnings, ..Config::default() }.build(values, process, errors)
     }
 
     /// Checks `text`, a YAML configuration file for this broker, and returns its errors; none if the broker would start
@@ -372,6 +364,16 @@ impl Config {
                 ));
             }
             values.without_effect.insert(keys::SEEDS.to_string(), seeds);
+        }
+        let voters = values
+            .without_effect
+            .get("controller.quorum.voters")
+            .filter(|voters| voters.trim_end_matches([',', ' ']).contains(','));
+        if voters.is_some() && config.raw.peer_listener.is_none() {
+            config.warnings.push(format!(
+                "controller.quorum.voters has no effect, so this broker is a cluster of its own; to form one cluster, set chronik.peer.listener on all brokers, and {} on all but the first",
+                keys::SEEDS
+            ));
         }
         config.raise(&mut values);
         if let Some(limit) = process.memory_limit {
@@ -613,26 +615,6 @@ fn default_data_dir(process: &ProcessContext) -> Option<PathBuf> {
         Some(data) => Some(Path::new(data).join("chronik")),
         None => Some(Path::new(variable("HOME")?).join(".local/share/chronik")),
     }
-}
-
-/// Variables that are not configuration keys: the log filter, and the defaults of the command line tools.
-const OTHER_VARIABLES: [&str; 3] = ["CHRONIK_LOG", "CHRONIK_BOOTSTRAP", "CHRONIK_COMMAND_CONFIG"];
-
-/// A warning for each `CHRONIK_…` variable that matches no key, such as a mistyped one. They cannot be rejected: for every
-/// Service whose name begins with `chronik`, Kubernetes sets such variables itself. Those are skipped.
-fn unknown_variables(process: &ProcessContext) -> Vec<String> {
-    let known: BTreeSet<String> =
-        KEYS.iter().map(Key::env_name).chain(tls::variables().map(|(name, _)| name)).collect();
-    let from_kubernetes = |name: &str| {
-        let port = |rest: &str| rest.chars().next().is_none_or(|c| c == '_');
-        name.ends_with("_SERVICE_HOST")
-            || name.contains("_SERVICE_PORT")
-            || name.rsplit_once("_PORT").is_some_and(|(_, rest)| port(rest))
-    };
-    let ours = process.environment.keys().filter(|n| n.starts_with("CHRONIK_"));
-    let ours = ours.filter(|n| !OTHER_VARIABLES.contains(&n.as_str()) && !n.starts_with("CHRONIK_TEST_"));
-    let unknown = ours.filter(|n| !known.contains(*n) && !from_kubernetes(n));
-    unknown.map(|n| format!("environment variable {n} matches no configuration key and is ignored")).collect()
 }
 
 #[cfg(test)]

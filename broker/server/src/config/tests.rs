@@ -84,12 +84,12 @@ fn each_error_names_key_value_origin_and_what_is_allowed() {
         set: vec!["nonsense".into(), "num.partition=1".into()],
         ..BrokerArgs::default()
     };
-    let all = Config::load(&args, &process(&[("CHRONIK_BROKER_ID", "-1")])).unwrap_err().to_string();
+    let all = Config::load(&args, &process(&[("CHRONIK_BROKER_ID", "-2")])).unwrap_err().to_string();
     let name = properties.path().display();
     for line in [
         "--set \"nonsense\": expected NAME=VALUE".to_string(),
         "unknown key \"num.partition\" (--set); did you mean num.partitions?".to_string(),
-        "broker.id=\"-1\" (environment variable CHRONIK_BROKER_ID): must be a whole number from 0 to 2147483647".to_string(),
+        "broker.id=\"-2\" (environment variable CHRONIK_BROKER_ID): must be a whole number from 0 to 2147483647".to_string(),
         format!("num.partitions=\"none\" (file {name}): must be a whole number from 1 to 2147483647"),
         "chronik.wal.engine=\"maybe\" (flag --wal-engine): must be one of auto, required, disabled".to_string(),
     ] {
@@ -156,11 +156,7 @@ fn every_key_of_kafka_is_known_and_asks_for_nothing_by_default() {
     let file: String = set.iter().map(|(name, default)| format!("{name}={default}\n")).collect();
     let refused = properties(&file).unwrap_err();
     let refused: Vec<&str> = refused.lines().map(|line| line.split_once('=').unwrap().0).collect();
-    let expected = [
-        "broker.id", // -1: generated
-        "group.coordinator.rebalance.protocols",
-    ];
-    assert_eq!(refused, expected);
+    assert_eq!(refused, ["group.coordinator.rebalance.protocols"]);
 }
 
 #[test]
@@ -210,7 +206,7 @@ fn what_chronik_does_not_do_is_refused_with_a_way_out() {
         ("authorizer.class.name", "org.example.Acls", "StandardAuthorizer, or empty"),
         ("max.connections.per.ip.overrides", "h:1", "remove the key"),
         ("listener.name.in.max.connections", "7", "for all listeners"),
-        ("delete.topic.enable", "false", "the deletion of topics cannot be turned off"),
+        ("delete.topic.enable", "false", "remove the key, and protect topics"),
         ("listener.security.protocol.map", "IN:TLS", "the protocols are PLAINTEXT, SSL"),
         ("listeners", "IN://h:1,OUT://0.0.0.0:2", "listener OUT has no security protocol"),
         ("broker.rack", "${dir:/opt:rack}", "write the value itself"),
@@ -413,4 +409,70 @@ fn a_configuration_is_checked_without_being_used() {
     }
     let all = running.check("num.partitions: 0\nfetch.max.bytes: 1\nnonsense: 1", "mine");
     assert_eq!(all.len(), 3, "{all:?}");
+}
+
+#[test]
+fn variables_of_kafka_images_are_applied_on_request_and_named_otherwise() {
+    let environment = process(&[
+        ("KAFKA_LOG_RETENTION_HOURS", "1"),
+        ("KAFKA_CFG_LOG_RETENTION_MS", "-1"),
+        ("KAFKA_CFG_NODE_ID", "7"),
+        ("KAFKA_NUM_PARTITIONS", "2"),
+        ("CHRONIK_NUM_PARTITIONS", "3"),
+        ("KAFKA_LISTENER_NAME_IN__A___B_NUM_NETWORK_THREADS", "1"),
+        ("CLUSTER_ID", "4L6g3nShT-eMCtK--X86sw"),
+        ("KAFKA_HEAP_OPTS", "-Xmx1g"),
+        ("KAFKA_BOOTSTRAP_SERVERS", "kafka:9092"),
+        ("KAFKA_PORT", "tcp://10.0.0.1:9092"),
+        ("KAFKA_PORT_9092_TCP_ADDR", "10.0.0.1"),
+        ("KAFKA_SERVICE_HOST", "10.0.0.1"),
+    ]);
+    let load = |kafka_environment| {
+        Config::load(&BrokerArgs { kafka_environment, ..BrokerArgs::default() }, &environment).unwrap()
+    };
+    let applied = load(true);
+    assert_eq!(
+        (applied.broker_id, applied.cluster_id.as_deref()),
+        (BrokerId(7), Some("4L6g3nShT-eMCtK--X86sw"))
+    );
+    assert_eq!(
+        ["log.retention.ms", "num.partitions"].map(|key| applied.value_of(key)),
+        [Some("-1"), Some("3")]
+    );
+    assert!(applied.without_effect.contains_key("listener.name.in_a-b.num.network.threads"));
+    assert!(
+        matches!(&applied.warnings[..], [only] if only.ends_with(": KAFKA_BOOTSTRAP_SERVERS, KAFKA_HEAP_OPTS"))
+    );
+    let ignored = load(false);
+    assert_eq!((ignored.broker_id, ignored.cluster_id), (BrokerId(1), None));
+    let [warning] = &ignored.warnings[..] else { panic!("{:?}", ignored.warnings) };
+    assert!(
+        warning.contains("--kafka-environment: KAFKA_CFG_LOG_RETENTION_MS, KAFKA_CFG_NODE_ID,"),
+        "{warning}"
+    );
+    assert!(!warning.contains("KAFKA_PORT") && !warning.contains("BOOTSTRAP"), "{warning}");
+}
+
+#[test]
+fn a_variable_that_is_named_after_a_key_of_kafka_names_its_replacement() {
+    for (variable, advice) in [
+        ("CHRONIK_LOG_RETENTION_HOURS", "CHRONIK_LOG_RETENTION_MS"),
+        ("CHRONIK_NODE_ID", "CHRONIK_BROKER_ID"),
+    ] {
+        let warnings = Config::load(&BrokerArgs::default(), &process(&[(variable, "2")])).unwrap().warnings;
+        assert!(matches!(&warnings[..], [only] if only.ends_with(advice)), "{warnings:?}");
+    }
+}
+
+#[test]
+fn a_broker_id_of_minus_one_is_not_set() {
+    assert_eq!(properties("broker.id=-1\nnode.id=4").unwrap().broker_id, BrokerId(4));
+    assert_eq!(properties("node.id=-1").unwrap().broker_id, BrokerId(1));
+}
+
+#[test]
+fn a_broker_that_ignores_other_voters_says_so() {
+    let warnings = |voters| properties(&format!("controller.quorum.voters={voters}")).unwrap().warnings;
+    assert_eq!(warnings("1@kafka:9093"), [""; 0]);
+    assert!(warnings("1@a:9093,2@b:9093")[0].contains("a cluster of its own"));
 }

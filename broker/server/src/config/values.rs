@@ -83,6 +83,10 @@ impl Values {
         source: &Source,
         errors: &mut Vec<ConfigError>,
     ) {
+        // In Kafka, this is how a file says that the id is not set.
+        if key.name == "broker.id" && value.trim() == "-1" {
+            return;
+        }
         let value = kafka::adapted(key.name, value.to_string());
         if let (Some((earlier, from)), Some(alias)) = (self.set.get(key.name), key.alias)
             && from == source
