@@ -29,6 +29,7 @@ use super::authentication::{self, Session};
 use crate::api::quota::Account;
 use crate::api::{self, Close, Frame, Reply, Request, RequestHead, RequestPermit};
 use crate::broker::{Broker, ConnectionInfo};
+use crate::logging::LineLimit;
 use crate::vectored;
 
 /// How long a connection that is being closed may take to receive its remaining responses.
@@ -350,6 +351,10 @@ impl Reader<'_> {
                     Err(_) if buffer.starts_with(&[chronik_tls::HANDSHAKE_BYTE, 3]) => {
                         return self.protocol_error("the client uses TLS, but this listener does not");
                     }
+                    Err(_) if HTTP_METHODS.iter().any(|method| buffer.starts_with(method)) => {
+                        log_http_request(self.broker, self.conn);
+                        return Shutdown::Drain;
+                    }
                     Err(_) if self.sasl_limit().is_some() => {
                         return self.protocol_error("a frame is larger than sasl.server.max.receive.size");
                     }
@@ -571,6 +576,25 @@ async fn write_responses(
         let total: usize = out.iter().map(Bytes::len).sum();
         vectored::write_all(write, &mut out).await?;
         broker.metrics.network.bytes_sent.inc_by(total as u64);
+    }
+}
+
+/// The first four bytes of HTTP requests. As the size of a frame, each is above a gigabyte.
+const HTTP_METHODS: [&[u8]; 5] = [b"GET ", b"HEAD", b"POST", b"PUT ", b"OPTI"];
+
+/// Health checks repeat, so each client is logged once a minute.
+fn log_http_request(broker: &Broker, conn: &ConnectionInfo) {
+    static LIMIT: LineLimit = LineLimit::new();
+    broker.metrics.network.connections_broken.inc();
+    let line = || {
+        format!(
+            "{} sent an HTTP request to the Kafka listener {}; health checks and metrics are at chronik.admin.listen",
+            conn.peer.ip(),
+            conn.listener
+        )
+    };
+    if let Some(line) = LIMIT.admit(line) {
+        tracing::warn!("{line}");
     }
 }
 

@@ -2,19 +2,24 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::setting;
-use tokio::net::{TcpListener, TcpStream};
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use super::connection::{self, Activity, Budget, CloseReason};
 use super::creation_rate::CreationRateLimiter;
 use crate::broker::{Broker, ConnectionInfo};
+use crate::config::HostPort;
+
+/// Connections that wait to be accepted. The kernel lowers this to `net.core.somaxconn`.
+const BACKLOG: u32 = 1024;
 
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a failed accept, for example when the process has no free file descriptors.
@@ -59,6 +64,7 @@ impl Connections {
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
+                    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                     let Ok(descriptor) = self.descriptors.clone().try_acquire_owned() else {
                         self.broker.metrics.network.connections_refused.inc();
                         tracing::warn!(
@@ -192,9 +198,24 @@ impl Drop for ConnectionGuard {
 }
 
 /// Binds a listener. The error names the listener and its address.
-pub async fn bind(name: &str, address: &str) -> io::Result<TcpListener> {
-    let bound = TcpListener::bind(address).await;
+pub async fn bind(name: &str, address: &HostPort) -> io::Result<TcpListener> {
+    let bound = listen(address).await;
     bound.map_err(|e| io::Error::new(e.kind(), format!("listener {name} cannot bind {address}: {e}")))
+}
+
+/// As in Kafka, an address without a host accepts both IPv4 and IPv6, if the machine has IPv6.
+pub async fn listen(address: &HostPort) -> io::Result<TcpListener> {
+    if address.host.is_empty()
+        && let Ok(socket) = TcpSocket::new_v6()
+    {
+        SockRef::from(&socket).set_only_v6(false)?;
+        socket.set_reuseaddr(true)?;
+        match socket.bind((Ipv6Addr::UNSPECIFIED, address.port).into()) {
+            Err(e) if e.kind() == io::ErrorKind::AddrNotAvailable => {}
+            bound => return bound.and_then(|()| socket.listen(BACKLOG)),
+        }
+    }
+    TcpListener::bind(address.to_string()).await
 }
 
 #[cfg(test)]
@@ -236,9 +257,18 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_listener_without_a_host_accepts_both_families() {
+        let listener = listen(&HostPort::parse(":0").unwrap()).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let has_ipv6 = TcpListener::bind("[::1]:0").await.is_ok();
+        assert_eq!(TcpStream::connect(("::1", port)).await.is_ok(), has_ipv6);
+    }
+
+    #[tokio::test]
     async fn changed_limits_apply_to_new_connections() {
         let fixture = Fixture::new().await;
-        let listener = bind("PLAINTEXT", "127.0.0.1:0").await.unwrap();
+        let listener = bind("PLAINTEXT", &HostPort::parse("127.0.0.1:0").unwrap()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let connections = Connections::new(fixture.broker.clone(), 100);
         tokio::spawn(connections.clone().accept(listener, "PLAINTEXT".into()));

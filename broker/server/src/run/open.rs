@@ -41,7 +41,7 @@ use crate::controller::Controller;
 use crate::health::Health;
 use crate::link::LinkService;
 use crate::metrics::Metrics;
-use crate::net::listener::bind;
+use crate::net::listener::{bind, listen};
 use crate::peer::{Introduction, PEER_LISTENER, Part, Peers};
 use crate::placement::{self, Placement, PlacementWatcher};
 use crate::quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Seeds, join_cluster};
@@ -453,7 +453,7 @@ async fn listen_to_peers(
 ) -> Result<Option<(Arc<Peers>, AdvertisedListener)>> {
     let Some(listener) = &config.peer_listener else { return Ok(None) };
     let control = control::start().context("cannot start the thread `control`")?;
-    let address = listener.bind.to_string();
+    let address = listener.bind.clone();
     let socket = control.spawn(async move { bind(PEER_LISTENER, &address).await }).await??;
     let mut advertised = listener.advertised.clone();
     if advertised.port == 0 {
@@ -533,7 +533,7 @@ async fn bind_all(config: &Config) -> Result<Vec<(String, TcpListener)>> {
     let mut bound = Vec::new();
     for listener in &config.listeners {
         let name = listener.name.clone();
-        let listener = bind(&name, &listener.bind.to_string()).await?;
+        let listener = bind(&name, &listener.bind).await?;
         bound.push((name, listener));
     }
     Ok(bound)
@@ -541,7 +541,7 @@ async fn bind_all(config: &Config) -> Result<Vec<(String, TcpListener)>> {
 
 pub(super) async fn admin_listener(config: &Config) -> Result<Option<(TcpListener, SocketAddr)>> {
     let Some(address) = &config.admin_listen else { return Ok(None) };
-    let listener = TcpListener::bind(address.to_string()).await;
+    let listener = listen(address).await;
     let listener =
         listener.with_context(|| format!("the admin server cannot bind {address} (chronik.admin.listen)"))?;
     let bound = listener.local_addr()?;
