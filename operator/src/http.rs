@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
@@ -51,10 +51,9 @@ async fn readyz(State(server): State<Arc<Server>>) -> Response {
     }
 }
 
-async fn metrics(State(server): State<Arc<Server>>) -> Response {
-    const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+async fn metrics(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
     match server.metrics.encode() {
-        Ok(text) => ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response(),
+        Ok(text) => chronik_service::metrics::response(&headers, text),
         Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, e.to_string()).into_response(),
     }
 }
@@ -72,6 +71,32 @@ mod tests {
         assert_eq!(readyz(State(server.clone())).await.status(), StatusCode::SERVICE_UNAVAILABLE);
         server.set_ready();
         assert_eq!(readyz(State(server)).await.status(), StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn metrics_are_in_the_format_that_is_asked_for() {
+        let server = Server::new(Arc::default());
+        let page = async |accept: &str| {
+            let headers = HeaderMap::from_iter([(axum::http::header::ACCEPT, accept.parse().unwrap())]);
+            let response = metrics(State(server.clone()), headers).await;
+            let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            String::from_utf8(body.to_vec()).unwrap()
+        };
+        let (open, classic) =
+            (page("application/openmetrics-text;version=1.0.0,*/*;q=0.1").await, page("*/*").await);
+        assert!(open.ends_with("# EOF\n") && open.contains(" info\n"), "{open}");
+        assert!(!classic.contains("# EOF") && classic.contains("_info gauge\n"), "{classic}");
+        assert!(
+            classic
+                .lines()
+                .filter(|line| line.ends_with(" counter"))
+                .all(|line| line.ends_with("_total counter"))
+        );
+        assert!(
+            open.lines()
+                .filter(|line| !line.starts_with('#'))
+                .eq(classic.lines().filter(|line| !line.starts_with('#')))
+        );
     }
 
     #[tokio::test]

@@ -3,4 +3,5 @@
 pub mod http;
 pub mod http_client;
 pub mod listener;
+pub mod metrics;
 pub mod panic;

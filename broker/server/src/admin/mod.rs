@@ -26,7 +26,7 @@ pub use access::{Access, Caller, Denied, TokenError, read_token};
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{ConnectInfo, Path, RawQuery, Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -162,7 +162,7 @@ async fn readyz(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> R
     (status, Json(json!({ "ready": reasons.is_empty(), "reasons": reasons }))).into_response()
 }
 
-async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
+async fn metrics(State(admin): State<Arc<Admin>>, headers: HeaderMap) -> Response {
     let mut measured = Registry::default();
     if let Some(broker) = admin.broker.get() {
         let (lags, space) = monitoring::measure(broker).await;
@@ -191,9 +191,8 @@ async fn metrics(State(admin): State<Arc<Admin>>) -> Response {
         let transactions = broker.txn.coordinator().inspect(txn::Shard::counts);
         broker.metrics.transactions.set(&transactions);
     }
-    const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     match admin.metrics.encode_with(&measured) {
-        Ok(text) => ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response(),
+        Ok(text) => chronik_service::metrics::response(&headers, text),
         Err(e) => error(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
     }
 }
