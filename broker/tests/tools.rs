@@ -1,6 +1,7 @@
 //! The command line tools in a shell: input as people save it, closed pipes, Ctrl-C, and the flags of Kafka's tools and kcat.
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
@@ -12,6 +13,7 @@ use chronik_rig::server::Server;
 use serde_json::{Value, json};
 
 use crate::common::TIMEOUT;
+use crate::common::cluster::Cluster;
 use crate::logs;
 
 /// Runs commands against one broker.
@@ -245,5 +247,50 @@ fn manual_and_completions(shell: &Shell, dir: &Path) -> Result<()> {
     for name in ["bash", "zsh", "fish"] {
         ensure!(shell.output(&format!("completions {name}"), b"")?.contains("reset-offsets"));
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn produce_and_consume_survive_the_restart_of_every_broker() -> Result<()> {
+    let mut cluster = Cluster::new(3, "")?;
+    cluster.voters(&[1, 2, 3]).await?;
+    cluster.expect("topics create t --partitions 1 --replication-factor 3", "t").await?;
+    let start = |line: &str| cluster.shell.command(line).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let mut consumer = start("consume --topic t --from-beginning --timeout-ms 60000 --max 4")?;
+    let mut producer = start("produce --topic t")?;
+    let mut input = producer.stdin.take().context("stdin")?;
+    let mut output = BufReader::new(consumer.stdout.take().context("stdout")?).lines();
+    let mut pass = |line: &str| {
+        writeln!(input, "{line}")?;
+        ensure!(
+            output.next().transpose()?.as_deref() == Some(line),
+            "{line} is missing, or another line came twice"
+        );
+        Ok(())
+    };
+    pass("first")?;
+    for id in 1..=3 {
+        cluster.kill(id);
+        pass(&format!("without broker {id}"))?;
+        cluster.start(id)?;
+        cluster.voters(&[1, 2, 3]).await?;
+        cluster.move_to("t", 0, &[1, 2, 3]).await?;
+    }
+    drop(input);
+    ensure!(producer.wait()?.success() && consumer.wait()?.success());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn http_requests_to_a_kafka_port_are_logged_once_in_plain_words() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    for _ in 0..3 {
+        let mut stream = TcpStream::connect(&cluster.running[&1].bootstrap)?;
+        stream.write_all(b"GET /health HTTP/1.1\r\n\r\n")?;
+        // It ends when the broker closes the connection, perhaps with a reset.
+        let _ = stream.read_to_end(&mut Vec::new());
+    }
+    let log = cluster.log(1);
+    ensure!(log.matches("sent an HTTP request to the Kafka listener").count() == 1, "{log}");
     Ok(())
 }

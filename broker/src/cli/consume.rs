@@ -11,6 +11,7 @@ use chronik_client::{Client, Position, Record, batches};
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::retry::{is_leader_change, with_retries};
 use super::{Server, count, find_topic, note, runtime, time};
 
 /// Options of `chronik consume`.
@@ -184,14 +185,19 @@ async fn cursors(client: &mut Client, args: &ConsumeArgs) -> Result<Vec<Cursor>>
     let waits = args.follow || args.timeout_ms.is_some();
     let mut cursors = Vec::with_capacity(indices.len());
     for partition in indices {
-        let start = client.list_offset(&args.topic, partition, Position::Earliest).await?;
-        let end = client.list_offset(&args.topic, partition, Position::Latest).await?;
+        let mut find = async |position| {
+            with_retries(is_leader_change, async || {
+                client.list_offset(&args.topic, partition, position).await
+            })
+            .await
+        };
+        let (start, end) = (find(Position::Earliest).await?, find(Position::Latest).await?);
         let next = match begin {
             Start::Earliest => start,
             Start::Latest => end,
             Start::BeforeEnd(records) => end.saturating_sub(records).max(start),
             Start::Time(time) => {
-                match client.list_offset(&args.topic, partition, Position::Time(time)).await? {
+                match find(Position::Time(time)).await? {
                     found if found >= 0 => found,
                     // There is no record at or after this time.
                     _ => end,
@@ -224,7 +230,10 @@ async fn advance(
     wait_ms: i32,
     out: &mut impl Write,
 ) -> Result<u64> {
-    let fetched = client.fetch(&args.topic, cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await?;
+    let fetched = with_retries(is_leader_change, async || {
+        client.fetch(&args.topic, cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await
+    })
+    .await?;
     let mut shown = 0;
     for batch in batches(fetched.records) {
         let batch = batch.with_context(|| format!("{}-{}", args.topic, cursor.partition))?;

@@ -18,6 +18,7 @@ mod output;
 pub mod produce;
 pub mod quorum;
 pub mod quotas;
+mod retry;
 pub mod segment;
 pub mod tier;
 pub mod topics;

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord};
+use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord, Producer};
 use chronik_protocol::compression::Codec;
 use chronik_storage::clock::now_ms;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
+use super::retry::{is_leader_change, was_not_sent, with_retries};
 use super::topics::NO_SUCH_TOPIC;
 use super::{Server, count, find_topic, is_refused, key_value, note, runtime};
 
@@ -109,7 +110,19 @@ pub fn run(args: ProduceArgs) -> Result<()> {
             note("Enter one record per line, and Ctrl-D to finish.");
         }
         let open = partitions.iter().map(|_| PendingBatch::default()).collect();
-        let mut sender = Sender { client: &mut client, args: &args, open, turn: 0, sent: 0, failed: 0 };
+        // Idempotence needs acks=all, and a right that the user may lack.
+        let producer = if args.acks == Acks::All { client.init_producer_id().await.ok() } else { None };
+        let sequences = vec![0; partitions.len()];
+        let mut sender = Sender {
+            client: &mut client,
+            args: &args,
+            producer,
+            sequences,
+            open,
+            turn: 0,
+            sent: 0,
+            failed: 0,
+        };
         let result = sender.run(&lines(args.whole)).await;
         note(format_args!("{} sent to {}.", count(sender.sent, "record"), args.topic));
         result
@@ -202,6 +215,10 @@ struct PendingBatch {
 struct Sender<'a> {
     client: &'a mut Client,
     args: &'a ProduceArgs,
+    /// With a producer id, a batch can be sent again without being stored twice.
+    producer: Option<Producer>,
+    /// The sequence number of the next record, by partition.
+    sequences: Vec<i32>,
     /// The pending batch of each partition.
     open: Vec<PendingBatch>,
     /// Counts batches: lines without a key are sent to one partition per batch, in turn.
@@ -297,9 +314,19 @@ impl Sender<'_> {
         let mut batches = vec![entries.as_slice()];
         while let Some(batch) = batches.pop() {
             let ProduceArgs { topic, acks, .. } = self.args;
-            let records = self.batch(batch)?;
-            match self.client.produce(topic, partition as i32, *acks, records).await {
-                Ok(_) => self.sent += batch.len() as u64,
+            let records = self.batch(batch, self.sequences[partition])?;
+            let may_retry = if self.producer.is_some() { is_leader_change } else { was_not_sent };
+            match with_retries(may_retry, async || {
+                self.client.produce(topic, partition as i32, *acks, records.clone()).await
+            })
+            .await
+            {
+                Ok(_) => {
+                    self.sent += batch.len() as u64;
+                    // Sequence numbers begin again at 0.
+                    self.sequences[partition] =
+                        self.sequences[partition].wrapping_add(batch.len() as i32) & i32::MAX;
+                }
                 Err(ClientError::Refused(why)) if RECORD_ERRORS.contains(&why.code) => match batch {
                     [entry] => self.fail(entry.line, why),
                     _ => {
@@ -317,10 +344,13 @@ impl Sender<'_> {
         Ok(())
     }
 
-    fn batch(&self, entries: &[Entry]) -> Result<Bytes> {
+    fn batch(&self, entries: &[Entry], sequence: i32) -> Result<Bytes> {
         let headers = self.args.header.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes())));
         let headers: Vec<_> = headers.collect();
         let mut batch = BatchBuilder::new();
+        if let Some(producer) = self.producer {
+            batch = batch.producer(producer, sequence);
+        }
         for Entry { timestamp, key, value, .. } in entries {
             let (key, value) = (key.as_deref(), value.as_deref());
             batch.push(NewRecord { timestamp: *timestamp, key, value, headers: &headers });
