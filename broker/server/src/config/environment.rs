@@ -91,7 +91,7 @@ fn is_from_kubernetes(name: &str, value: &str) -> bool {
         || name.ends_with("_PORT") && value.contains("://")
 }
 
-/// Warnings about `CHRONIK_…` variables that set nothing.
+/// Warnings about `CHRONIK_…` variables that set nothing. They cannot be errors, since Kubernetes makes such variables for Services.
 fn unknown_variables(environment: &Environment) -> Vec<String> {
     let known: BTreeSet<String> =
         KEYS.iter().map(Key::env_name).chain(tls::variables().map(|(name, _)| name)).collect();
