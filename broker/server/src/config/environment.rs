@@ -45,7 +45,7 @@ pub(super) fn apply(
         }
         if !others.is_empty() {
             warnings.push(format!(
-                "these environment variables are no broker settings, and are ignored: {}",
+                "these environment variables are not broker settings, and are ignored: {}",
                 others.join(", ")
             ));
         }

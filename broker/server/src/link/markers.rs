@@ -67,7 +67,8 @@ pub(super) async fn add_missing_aborts(
     markers.retain(|marker| aborts.contains_key(&marker.producer_id));
     // Retention also deletes committed records that nothing has replaced, and this copy may be meant to keep those.
     let may_abort = copier.follows_retention || removed.values().all(|start| *start >= data.log_start_offset);
-    // A single abort takes the gap's first offset. With several, the append may be cut after the gap, which nobody would see again.
+    // A single abort takes the gap's first offset. With several, an append that fails after the gap would leave no
+    // sign that the other transactions must be aborted.
     let needs_storing = !removed.is_empty() && aborts.len() > 1;
     let can_store = copier.metadata.image().feature_level() >= LINK_DETAILS_LEVEL;
     let batches = match with_aborts(&new.bytes, cursor.end, markers)
