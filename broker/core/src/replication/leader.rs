@@ -38,7 +38,7 @@ const FOLLOWER_IDLE_MS: i64 = 60_000;
 struct Progress {
     log_start: Offset,
     flushed: Offset,
-    /// Whether it has fetched since it left the ISR, or since the controller refused to add it.
+    /// Whether it has fetched since it left the ISR, or since the leader or the controller last declined to add it.
     may_join: bool,
     /// [`Fetch::is_full`]
     is_full: bool,
@@ -346,7 +346,8 @@ impl Leader {
 
     /// The ISR to propose to the controller, the same one again if there was no response. A replica leaves when it has
     /// not caught up for `lag_max_ms` (`replica.lag.time.max.ms`). One on a `draining` broker joins only if nothing can
-    /// be committed without it, and one whose disk is full is in the ISR only then.
+    /// be committed without it, and one whose disk is full is in the ISR only then. As in Kafka, a replica joins only on a
+    /// fetch of its own.
     pub fn proposal(
         &mut self,
         log: &PartitionLog,
@@ -367,7 +368,9 @@ impl Leader {
                     wanted.remove(id);
                 }
             }
-            for (_, joining) in self.followers.iter_mut().filter(|(id, _)| !self.isr.contains(id)) {
+            for (id, joining) in self.followers.iter_mut().filter(|(id, _)| !self.isr.contains(id)) {
+                // It may be gone by the time that it is wanted.
+                joining.may_join &= wanted.contains(id);
                 // Once it is in the ISR, it has the whole time to fetch what is not committed yet.
                 joining.in_sync_ms = now_ms;
             }

@@ -342,6 +342,18 @@ fn whoever_has_left_is_proposed_only_when_it_asks_again() {
     assert!(ask(&mut leader, 3).is_some());
 }
 
+/// It has everything, but its broker was being drained when it last asked, and may be unreachable by now.
+#[test]
+fn whoever_was_not_wanted_is_proposed_only_when_it_asks_again() {
+    let mut node = Node::with(&[(1, 8)]);
+    let mut leader = node.lead(&image(2, 1, &[1, 2]), 1);
+    let mut ask = |follower, draining: &[i32]| {
+        leader.fetched(BrokerId(follower), &fetch(2, 8, 8), node.log(), 0);
+        leader.proposal(node.log(), 0, LAG_MAX_MS, &isr(draining)).map(|proposal| proposal.isr)
+    };
+    assert_eq!([ask(3, &[3]), ask(2, &[]), ask(3, &[])], [None, None, Some(isr(&[1, 2, 3]))]);
+}
+
 #[test]
 fn below_the_minimum_nothing_is_committed() {
     let mut node = Node::with(&[(1, 8)]);

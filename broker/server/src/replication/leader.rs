@@ -289,12 +289,22 @@ impl Replication {
         of_follower.map(|session| lock(&session.wanted).streams.len()).sum()
     }
 
-    /// Counts followers that have nothing to report as in sync, since they would report any flush. Fenced ones may be dead.
+    /// Repeats the last reports of followers, as of their last requests: these stand for all partitions of a session, since any
+    /// flush would have been reported. Fenced followers may be dead.
+    ///
+    /// A session outlives its connection. If its requests have ceased, the last one still says until when a member of the ISR was in
+    /// sync, but lets nobody join: the next record would wait for a follower that cannot fetch it.
     pub fn count_idle_followers(&self) {
         let (mut idle, image) = (Vec::new(), self.metadata.image());
         let is_active = |(id, epoch): (BrokerId, BrokerEpoch)| {
             image.broker(id).is_some_and(|broker| broker.is_active() && broker.broker_epoch == epoch)
         };
+        let is_in_isr = |follower: BrokerId, id: TopicIdPartition| {
+            let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
+            partition.is_some_and(|partition| partition.isr.contains(&follower))
+        };
+        // A follower sends its next request when the last one is answered, which takes `poll` at most.
+        let silent_before_ms = steady_ms() - 2 * self.poll.as_millis() as i64;
         let sessions: Vec<Arc<Session>> = lock(&self.sessions).values().cloned().collect();
         for session in sessions.iter().filter(|session| is_active(session.follower)) {
             let wanted = lock(&session.wanted);
@@ -304,7 +314,9 @@ impl Replication {
         }
         // Without the lock, since there may be many.
         for (partition, fetch, (follower, last_ms)) in idle {
-            if let Some(log) = self.logs.get(partition) {
+            if (last_ms >= silent_before_ms || is_in_isr(follower.0, partition))
+                && let Some(log) = self.logs.get(partition)
+            {
                 log.fetched(follower, &fetch, last_ms);
             }
         }

@@ -16,6 +16,7 @@ use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId, TopicId, TopicIdP
 use chronik_protocol::record_batch::{
     BatchBuilder, BatchLimits, EndMarker, Origin, TimestampType, check_produced,
 };
+use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::{Logs, PartitionHandle};
 use chronik_storage::logs;
 use chronik_storage::metrics::StorageMetrics;
@@ -333,19 +334,29 @@ async fn a_replica_that_was_away_catches_up() {
     let leader = members[2].partition(id);
     append(&leader, "a", Until::Committed).await.unwrap();
     members[0].replication.stop();
-    until("it is missed", || state(&members[0]).isr == [BrokerId(3), BrokerId(2)]).await;
+    let is_missed = |member: &Member| state(member).isr == [BrokerId(3), BrokerId(2)];
+    until("it is missed", || members.iter().all(is_missed)).await;
+    // It lacks nothing, and the leader still has its session, but that has fallen silent.
+    let proposal = || leader.isr_change(steady_ms(), 3_600_000, |_| BrokerEpoch::default());
+    until("the leader has settled", || proposal().is_none()).await;
+    members[2].replication.count_idle_followers();
+    assert_eq!(proposal().map(|(proposal, _)| proposal.isr), None);
     // More than an answer has, and than the write-ahead log.
     let text = "x".repeat(100_000);
     for _ in 0..60 {
         append(&leader, &text, Until::Committed).await.unwrap();
     }
     assert_eq!(members[0].partition(id).is_behind(), Some((BrokerId(3), false)));
+    // It is not wanted until it has nothing more to report. Then the requests of its session let it join.
+    members[2].logs.queues.draining.store(Arc::new(BTreeSet::from([BrokerId(1)])));
     let again = &mut members[0];
     again.replication =
         Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1).unwrap();
+    until("it has everything", || members[0].high_watermark(id) == 61 && leader.replica_lag() == Some(0))
+        .await;
+    members[2].logs.queues.draining.store(Arc::default());
     until("it is in sync again", || state(&members[2]).isr.len() == 3).await;
-    until("it has everything", || members[0].high_watermark(id) == 61).await;
-    assert_eq!(members[0].partition(id).is_behind(), None);
+    until("it follows like the others", || members[0].partition(id).is_behind().is_none()).await;
 
     // Nobody remembers what is gone.
     let asked =
