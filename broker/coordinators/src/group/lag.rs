@@ -1,19 +1,24 @@
 //! How far consumer groups are behind. The coordinator knows their offsets, and the leader of each partition knows the
 //! records after them.
 
+use std::collections::BTreeMap;
+
 use chronik_core::log::AbortedTransaction;
 use chronik_core::metadata::MetadataImage;
-use chronik_protocol::ids::Offset;
+use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_protocol::record_batch::BatchHeader;
 use serde::{Deserialize, Serialize};
 
+pub use super::uncommitted::FirstEnds;
+use super::uncommitted::Uncommitted;
 use super::{Group, Shard};
 use crate::share::state::Progress;
 
-/// A group has one series of metrics, and this many for each topic and each partition.
+/// A group has one series of metrics, and at most this many for each topic and each partition. A partition without a committed
+/// offset has one less, which makes up for the additional one of its topic.
 const SERIES: usize = 2;
 
-/// A group with its committed offsets.
+/// A group with its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupLag {
     pub id: String,
@@ -24,29 +29,34 @@ pub struct GroupLag {
     pub topics: Vec<TopicLag>,
 }
 
-/// The partitions of a topic for which a group has committed offsets.
+/// The partitions of a topic for which a group has committed offsets, or is expected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicLag {
     pub name: String,
     pub partitions: Vec<PartitionLag>,
 }
 
-/// A committed offset, and the unread records after it.
+/// A group's offset in a partition, and the unread records after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionLag {
     pub index: i32,
-    pub committed: Offset,
+    pub committed: Option<Offset>,
+    /// Without a committed offset: where the log ended when it was first measured. The group may have skipped the earlier records.
+    pub first_end: Option<Offset>,
     /// In a share group: how many offsets after the committed one are done.
     pub done: i64,
     /// `None` unless the leader has answered.
     pub unread: Option<Unread>,
 }
 
-/// The records of a partition from a committed offset on.
+/// The records of a partition from a group's offset on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unread {
     pub high_watermark: Offset,
     pub oldest: Oldest,
+    /// The start and the end of the log. Older brokers do not send them.
+    #[serde(default)]
+    pub bounds: Option<(Offset, Offset)>,
 }
 
 /// The first batch that a consumer would be given.
@@ -80,10 +90,24 @@ impl Oldest {
 }
 
 impl PartitionLag {
+    /// The offset from which the group has to read. Beyond all records until it is known.
+    pub fn position(&self) -> Offset {
+        self.committed.or(self.first_end).unwrap_or(Offset::MAX)
+    }
+
+    /// Takes the leader's answer for the [position](Self::position).
+    pub fn answered(&mut self, unread: Unread) {
+        if self.committed.is_none() {
+            // A new leader's high watermark may be too low, and old records would count as new ones.
+            self.first_end.get_or_insert(unread.bounds.map_or(unread.high_watermark, |(_, log_end)| log_end));
+        }
+        self.unread = Some(unread);
+    }
+
     /// The lag in records. Never negative, although a client may commit any offset, and a new leader may not know the
     /// high watermark yet.
     pub fn records(&self) -> Option<i64> {
-        Some(self.unread?.high_watermark.saturating_sub(self.committed).saturating_sub(self.done).max(0))
+        Some(self.unread?.high_watermark.saturating_sub(self.position()).saturating_sub(self.done).max(0))
     }
 
     /// The age of the oldest unread record. Never negative, although a producer may give it any timestamp.
@@ -110,7 +134,8 @@ impl GroupLag {
             let name = image.topic_by_id(of_topic.first()?.partition.topic_id)?.name.to_string();
             let lag = |it: &Progress| PartitionLag {
                 index: it.partition.partition,
-                committed: it.start,
+                committed: Some(it.start),
+                first_end: None,
                 done: it.done,
                 unread: None,
             };
@@ -127,6 +152,33 @@ impl GroupLag {
 /// The sum of the lags; `None` if one is unknown.
 pub fn records<'a>(mut partitions: impl Iterator<Item = &'a PartitionLag>) -> Option<i64> {
     partitions.try_fold(0_i64, |sum, p| Some(sum.saturating_add(p.records()?)))
+}
+
+/// All records of the partitions without a committed offset: their lag if the group has begun at the start. `None` if one is
+/// unknown.
+pub fn uncommitted_records<'a>(partitions: impl Iterator<Item = &'a PartitionLag>) -> Option<i64> {
+    partitions.filter(|p| p.committed.is_none()).try_fold(0_i64, |sum, p| {
+        let Unread { high_watermark, bounds, .. } = p.unread?;
+        Some(sum.saturating_add(high_watermark.saturating_sub(bounds?.0).max(0)))
+    })
+}
+
+/// What a measurement passes on to the next one. `image` says which topic each name meant.
+pub fn first_ends(groups: &[GroupLag], image: &MetadataImage) -> FirstEnds {
+    let mut all = FirstEnds::new();
+    for group in groups {
+        let mut ends = BTreeMap::new();
+        for topic in &group.topics {
+            let Some(topic_id) = image.topic(&topic.name).map(|topic| topic.id) else { continue };
+            let end =
+                |p: &PartitionLag| Some((TopicIdPartition { topic_id, partition: p.index }, p.first_end?));
+            ends.extend(topic.partitions.iter().filter_map(end));
+        }
+        if !ends.is_empty() {
+            all.insert(group.id.clone(), ends);
+        }
+    }
+    all
 }
 
 /// The greatest known age, so that an offline partition does not silence an alert. 0 only if all are known.
@@ -155,15 +207,20 @@ impl SeriesBudget {
 }
 
 impl Shard {
-    /// The groups that fit into the budget, with their committed offsets. A group is complete or left out, since a part of it would
+    /// The groups that fit into the budget, with their partitions. A group is complete or left out, since a part of it would
     /// give wrong sums.
-    pub fn lags(&self, budget: &mut SeriesBudget) -> Vec<GroupLag> {
+    pub fn lags(&self, budget: &mut SeriesBudget, known: &FirstEnds) -> Vec<GroupLag> {
         let mut lags = Vec::new();
         for (id, group) in &self.groups {
-            let topics = || self.offsets.of(id).into_iter().flatten();
-            if !budget
-                .admit(id, 1 + topics().map(|(_, partitions)| SERIES * (1 + partitions.len())).sum::<usize>())
-            {
+            let offsets = self.offsets.of(id);
+            let committed = || offsets.into_iter().flatten();
+            let uncommitted =
+                if budget.left > 0 { self.uncommitted(id, group, known) } else { Uncommitted::new() };
+            let is_new = |topic: &str| offsets.is_none_or(|topics| !topics.contains_key(topic.as_bytes()));
+            let counts = committed().map(|(_, partitions)| 1 + partitions.len()).chain(
+                uncommitted.iter().map(|(topic, partitions)| usize::from(is_new(topic)) + partitions.len()),
+            );
+            if !budget.admit(id, 1 + SERIES * counts.sum::<usize>()) {
                 continue;
             }
             let (state, members) = match group {
@@ -171,24 +228,33 @@ impl Shard {
                 Group::Consumer(group) => (group.state().name(), group.members().len()),
                 Group::Share(group) => (group.state(), group.member_count()),
             };
-            let topics = topics().map(|(name, partitions)| {
-                let partitions = partitions.iter().map(|(index, committed)| PartitionLag {
-                    index: *index,
-                    committed: committed.value.offset,
-                    done: 0,
-                    unread: None,
-                });
+            let lag = |index, committed, first_end| PartitionLag {
+                index,
+                committed,
+                first_end,
+                done: 0,
+                unread: None,
+            };
+            let mut topics: BTreeMap<&str, Vec<PartitionLag>> = BTreeMap::new();
+            for (name, partitions) in committed() {
                 // Clients commit -1 for a partition in which they have no position.
-                let partitions = partitions.filter(|p| p.committed >= 0).collect();
-                TopicLag { name: name.to_string(), partitions }
-            });
-            let topics = topics.filter(|topic| !topic.partitions.is_empty()).collect();
+                let partitions = partitions.iter().filter(|(_, it)| it.value.offset >= 0);
+                let partitions = partitions.map(|(index, it)| lag(*index, Some(it.value.offset), None));
+                topics.insert(name.as_str(), partitions.collect());
+            }
+            for (name, partitions) in uncommitted {
+                let partitions = partitions.into_iter().map(|(index, first_end)| lag(index, None, first_end));
+                topics.entry(name).or_default().extend(partitions);
+            }
+            let topics = topics.into_iter().filter(|(_, partitions)| !partitions.is_empty());
             lags.push(GroupLag {
                 id: id.to_string(),
                 state,
                 members,
                 is_share_group: matches!(group, Group::Share(_)),
-                topics,
+                topics: topics
+                    .map(|(name, partitions)| TopicLag { name: name.to_string(), partitions })
+                    .collect(),
             });
         }
         lags

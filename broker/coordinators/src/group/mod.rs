@@ -21,6 +21,7 @@ mod share;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod uncommitted;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use chronik_coordinators::group::lag::{GroupLag, age_ms, records};
+use chronik_coordinators::group::lag::{GroupLag, age_ms, records, uncommitted_records};
 use chronik_core::metadata::MetadataImage;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -47,7 +47,7 @@ impl Collector for LagSeries {
         gauges(
             &mut encoder,
             ("kafka_consumergroup_current_offset", "The offset that a group has committed."),
-            partitions().map(|(labels, p)| (labels, p.committed)),
+            partitions().filter_map(|(labels, p)| Some((labels, p.committed?))),
         )?;
         gauges(
             &mut encoder,
@@ -66,6 +66,16 @@ impl Collector for LagSeries {
                 "Age of the oldest record that a group has not committed.",
             ),
             topics().filter_map(|(labels, all)| Some((labels, age_ms(all.iter(), *at_ms)? as f64 / 1e3))),
+        )?;
+        gauges(
+            &mut encoder,
+            (
+                "chronik_consumer_group_uncommitted_records",
+                "Records in the assigned partitions for which a group has no committed offset.",
+            ),
+            topics()
+                .filter(|(_, all)| all.iter().any(|p| p.committed.is_none()))
+                .filter_map(|(labels, all)| Some((labels, uncommitted_records(all.iter())?))),
         )?;
         let help = "Groups without metrics of their lag because of chronik.metrics.lag.series.max.";
         encoder

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_coordinators::group::lag::{GroupLag, Oldest, PartitionLag, SeriesBudget, Unread};
+use chronik_coordinators::group::lag::{
+    FirstEnds, GroupLag, Oldest, PartitionLag, SeriesBudget, Unread, first_ends,
+};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, Offset, TopicIdPartition};
@@ -29,12 +31,13 @@ const READ_BYTES: usize = 4096;
 /// The maximum number of reads in one partition, to get past markers and aborted records.
 const READS_MAX: usize = 16;
 
-/// A committed offset.
+/// The offset from which a group has to read.
 type Position = (TopicIdPartition, Offset);
 
 pub(super) async fn measure(broker: Arc<Broker>, last: Option<Arc<Lags>>) -> Lags {
     let image = broker.metadata.image();
-    let (mut groups, omitted) = committed(&broker, &image).await;
+    let ends = last.as_ref().map(|last| first_ends(&last.groups, &last.image)).unwrap_or_default();
+    let (mut groups, omitted) = loaded_groups(&broker, &image, &ends).await;
     let mut known = HashMap::new();
     for topic in last.iter().flat_map(|last| &last.groups).flat_map(|group| &group.topics) {
         // The name may be that of a new topic now.
@@ -63,19 +66,22 @@ pub(super) async fn measure(broker: Arc<Broker>, last: Option<Arc<Lags>>) -> Lag
     }
     for topic in groups.iter_mut().flat_map(|group| &mut group.topics) {
         for p in &mut topic.partitions {
-            p.unread = locate(&image, &topic.name, p).and_then(|(position, _)| *unread.get(&position)?);
+            let answer = locate(&image, &topic.name, p).and_then(|(position, _)| *unread.get(&position)?);
+            if let Some(answer) = answer {
+                p.answered(answer);
+            }
         }
     }
     Lags { at_ms: chronik_storage::clock::now_ms(), image, groups, omitted }
 }
 
 /// The groups of all partitions that have been loaded, and the number of those beyond the limit.
-async fn committed(broker: &Broker, image: &MetadataImage) -> (Vec<GroupLag>, usize) {
+async fn loaded_groups(broker: &Broker, image: &MetadataImage, ends: &FirstEnds) -> (Vec<GroupLag>, usize) {
     // The value was validated when it was set.
     let left = setting!("chronik.metrics.lag.series.max").value(image).parse().unwrap_or(0);
     let (mut groups, mut budget) = {
         let budget = RefCell::new(SeriesBudget { left, omitted: 0 });
-        let groups = broker.groups.inspect(|shard| shard.lags(&mut budget.borrow_mut()));
+        let groups = broker.groups.inspect(|shard| shard.lags(&mut budget.borrow_mut(), ends));
         (Vec::from_iter(groups.into_iter().flatten()), budget.into_inner())
     };
     let shared = groups.iter().filter(|group| group.is_share_group);
@@ -115,7 +121,7 @@ pub async fn high_watermarks(
 fn locate(image: &MetadataImage, topic: &str, p: &PartitionLag) -> Option<(Position, BrokerId)> {
     let topic = image.topic(topic)?;
     let id = TopicIdPartition { topic_id: topic.id, partition: p.index };
-    Some(((id, p.committed), topic.partition(p.index)?.leader))
+    Some(((id, p.position()), topic.partition(p.index)?.leader))
 }
 
 async fn ask(broker: &Broker, leader: BrokerId, requests: &[UnreadRequest]) -> Vec<Option<Unread>> {
@@ -128,11 +134,11 @@ async fn ask(broker: &Broker, leader: BrokerId, requests: &[UnreadRequest]) -> V
     }
 }
 
-/// What is unread after each committed offset. `None` for partitions that this broker does not serve as their leader.
+/// What is unread after each position. `None` for partitions that this broker does not serve as their leader.
 pub async fn answer(broker: &Broker, requests: &[UnreadRequest]) -> Vec<Option<Unread>> {
     let (image, deadline) = (broker.metadata.image(), Instant::now() + READ_LIMIT);
     let mut answers = Vec::new();
-    for UnreadRequest { position: (id, committed), last } in requests {
+    for UnreadRequest { position: (id, offset), last } in requests {
         let led =
             image.topic_by_id(id.topic_id).and_then(|topic| broker.led_partition(topic, id.partition).ok());
         let Some(log) = led.and_then(|led| led.log().ok()).filter(|log| log.is_whole()) else {
@@ -140,14 +146,15 @@ pub async fn answer(broker: &Broker, requests: &[UnreadRequest]) -> Vec<Option<U
             continue;
         };
         let offsets = log.offsets();
-        let from = offsets.log_start.max(*committed);
+        let from = offsets.log_start.max(*offset);
         let oldest = match *last {
             _ if from >= offsets.high_watermark => Oldest::Nothing,
             Some(last @ Oldest::Decided { last_offset, .. }) if last_offset >= from => last,
             _ if Instant::now() >= deadline => Oldest::Unknown,
             _ => timeout_at(deadline, read_oldest(&*log, from, offsets)).await.unwrap_or(Oldest::Unknown),
         };
-        answers.push(Some(Unread { high_watermark: offsets.high_watermark, oldest }));
+        let bounds = Some((offsets.log_start, offsets.log_end));
+        answers.push(Some(Unread { high_watermark: offsets.high_watermark, oldest, bounds }));
         // Reads from memory never wait, and this worker also serves clients.
         tokio::task::consume_budget().await;
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_coordinators::group::lag::{GroupLag, age_ms, records};
+use chronik_coordinators::group::lag::{GroupLag, age_ms, records, uncommitted_records};
 use chronik_protocol::ids::BrokerId;
 
 use crate::broker::Broker;
@@ -43,7 +43,7 @@ pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
     });
     let groups = lags.iter().flat_map(|lags| lags.groups.iter().map(|group| summary(group, lags.at_ms)));
     let mut groups: Vec<_> = groups.collect();
-    groups.sort_by_key(|group| Reverse((group.lag_ms, group.lag_records)));
+    groups.sort_by_key(|group| Reverse((group.lag_ms, group.lag_records, group.uncommitted_records)));
     let more_groups = groups.len().saturating_sub(GROUPS_MAX) + lags.map_or(0, |lags| lags.omitted);
     groups.truncate(GROUPS_MAX);
     let profiles = image.wal_profiles().keys().filter_map(|name| {
@@ -89,5 +89,6 @@ fn summary(group: &GroupLag, now_ms: i64) -> GroupReport {
         topics: group.topics.iter().map(|topic| topic.name.clone()).collect(),
         lag_records: records(group.partitions()),
         lag_ms: age_ms(group.partitions(), now_ms),
+        uncommitted_records: uncommitted_records(group.partitions()),
     }
 }

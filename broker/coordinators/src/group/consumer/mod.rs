@@ -159,7 +159,6 @@ impl ConsumerGroup {
         &self.members
     }
 
-    #[cfg(test)]
     pub fn owners(&self) -> &BTreeMap<TopicIdPartition, StrBytes> {
         &self.owners
     }

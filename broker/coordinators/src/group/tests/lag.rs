@@ -7,16 +7,16 @@ use super::fixture::*;
 
 fn lags(fixture: &Fixture, left: usize) -> (Vec<GroupLag>, SeriesBudget) {
     let mut budget = SeriesBudget { left, omitted: 0 };
-    (fixture.shard.lags(&mut budget), budget)
+    (fixture.shard.lags(&mut budget, &FirstEnds::new()), budget)
 }
 
 fn partition(committed: i64, unread: Option<(i64, Oldest)>) -> PartitionLag {
-    let unread = unread.map(|(high_watermark, oldest)| Unread { high_watermark, oldest });
-    PartitionLag { index: 0, committed, done: 0, unread }
+    let unread = unread.map(|(high_watermark, oldest)| Unread { high_watermark, oldest, bounds: None });
+    PartitionLag { index: 0, committed: Some(committed), first_end: None, done: 0, unread }
 }
 
 #[test]
-fn only_committed_positions_have_a_lag() {
+fn without_members_only_committed_positions_have_a_lag() {
     let mut fixture = Fixture::new();
     fixture.commit_without_member("t", &[(0, 5), (1, -1)]);
     fixture.commit_without_member("u", &[(0, -1)]);
@@ -57,6 +57,25 @@ fn lag_is_never_negative_and_never_guessed() {
     assert_eq!(of(&[&behind, &offline]), (None, Some(600)));
     assert_eq!(of(&[&beyond_the_end, &offline]), (None, None));
     assert_eq!(of(&[&partition(4, Some((10, Oldest::Unknown)))]), (Some(6), None));
+}
+
+#[test]
+fn without_a_commit_only_later_records_are_a_lag() {
+    let mut p = PartitionLag { committed: None, ..partition(0, None) };
+    let committed = partition(4, None);
+    let figures = |p: &PartitionLag| {
+        (p.position(), p.records(), p.age_ms(1000), uncommitted_records([p, &committed].into_iter()))
+    };
+    assert_eq!(figures(&p), (i64::MAX, None, None, None));
+    // A new leader does not know yet that all 10 offsets are committed.
+    p.answered(Unread { high_watermark: 7, oldest: Oldest::Nothing, bounds: Some((2, 10)) });
+    assert_eq!(figures(&p), (10, Some(0), Some(0), Some(5)));
+    let oldest = Oldest::Decided { last_offset: 10, timestamp_ms: 400 };
+    p.answered(Unread { high_watermark: 13, oldest, bounds: Some((2, 13)) });
+    assert_eq!(figures(&p), (10, Some(3), Some(600), Some(11)));
+    // The answer of an older broker.
+    p.answered(Unread { high_watermark: 13, oldest: Oldest::Unknown, bounds: None });
+    assert_eq!(figures(&p), (10, Some(3), None, None));
 }
 
 #[test]

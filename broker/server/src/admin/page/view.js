@@ -226,7 +226,7 @@ function showTopics({ topics, reports, cluster }, rate) {
 
 function showGroups({ reports }) {
   const groups = reports.flatMap((report) => report.groups);
-  groups.sort((a, b) => b.lagMs - a.lagMs || b.lagRecords - a.lagRecords || a.id.localeCompare(b.id));
+  groups.sort((a, b) => b.lagMs - a.lagMs || b.lagRecords - a.lagRecords || b.uncommittedRecords - a.uncommittedRecords || a.id.localeCompare(b.id));
   const lag = (group, text) => span(group.lagMs > BEHIND_MS ? "warn" : "", text);
   const columns = [
     ["Group", (group) => name(group.id)],
@@ -235,6 +235,7 @@ function showGroups({ reports }) {
     ["Members", (group) => count(group.members), "number"],
     ["Lag", (group) => lag(group, count(group.lagRecords)), "number"],
     ["Oldest unread", (group) => lag(group, age(group.lagMs)), "number"],
+    ["Without a commit", (group) => count(group.uncommittedRecords), "number"],
   ];
   const total = groups.length + sum(reports.map((report) => report.moreGroups));
   fill("groups", groups, columns, { total, empty: "No consumer groups." });

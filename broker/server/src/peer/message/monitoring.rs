@@ -33,7 +33,7 @@ pub struct TopicLags {
     pub recovery_point_age_ms: Option<u64>,
 }
 
-/// Asks about the unread records after a committed offset.
+/// Asks about the unread records after a group's offset.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UnreadRequest {
     pub position: (TopicIdPartition, Offset),
@@ -96,6 +96,9 @@ pub struct GroupReport {
     pub topics: Vec<String>,
     pub lag_records: Option<i64>,
     pub lag_ms: Option<i64>,
+    /// The records in assigned partitions without a committed offset, which the group may have skipped or not.
+    #[serde(default)]
+    pub uncommitted_records: Option<i64>,
 }
 
 /// Histograms since the broker's start, without their empty buckets.

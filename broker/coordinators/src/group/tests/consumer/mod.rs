@@ -12,3 +12,4 @@ mod offsets;
 mod reconcile;
 mod static_members;
 mod topics;
+mod uncommitted;

@@ -1,0 +1,72 @@
+//! The partitions that a group consumes, but for which it has committed no offset.
+//!
+//! Only the consumer knows where it began in these (`auto.offset.reset`). But wherever that was, it has to read what is written
+//! later. So their [lag](super::lag) counts from the end that the log had when it was first measured.
+
+use std::collections::BTreeMap;
+
+use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::{Offset, TopicIdPartition};
+use kafka_protocol::protocol::StrBytes;
+
+use super::embedded::{Assignment, by_id};
+use super::{Group, Shard, classic, consumer};
+
+/// By group, the partitions without a committed offset, and where each one ended when it was first measured.
+pub type FirstEnds = BTreeMap<String, BTreeMap<TopicIdPartition, Offset>>;
+
+/// The partitions of one group by topic, with their first ends if they were measured before.
+pub(super) type Uncommitted<'a> = BTreeMap<&'a str, BTreeMap<i32, Option<Offset>>>;
+
+impl Shard {
+    /// The partitions without a committed offset that are assigned to a member, or were. A stuck consumer crashes or is
+    /// expelled, so a partition is only forgotten when the group has become stable without its topic.
+    pub(super) fn uncommitted(&self, id: &StrBytes, group: &Group, known: &FirstEnds) -> Uncommitted<'_> {
+        let known = known.get(id.as_str());
+        let mut partitions = group.assigned(&self.image);
+        partitions.extend(known.into_iter().flat_map(BTreeMap::keys));
+        let mut found = Uncommitted::new();
+        for at in partitions {
+            // The leader of a classic group may assign anything.
+            let topic = self.image.topic_by_id(at.topic_id);
+            let Some(topic) = topic.filter(|topic| topic.partition(at.partition).is_some()) else { continue };
+            let of_topic = self.offsets.of(id).and_then(|topics| topics.get(topic.name.as_bytes()));
+            let committed = of_topic.and_then(|of_topic| of_topic.get(&at.partition));
+            if committed.is_none_or(|committed| committed.value.offset < 0) {
+                let first_end = known.and_then(|known| known.get(&at)).copied();
+                found.entry(&*topic.name).or_default().insert(at.partition, first_end);
+            }
+        }
+        if !found.is_empty() && group.is_stable() {
+            found.retain(|topic, _| group.is_subscribed_to(&StrBytes::from_string((*topic).to_owned())));
+        }
+        found
+    }
+}
+
+impl Group {
+    /// The partitions for which its members are expected to commit offsets.
+    fn assigned(&self, image: &MetadataImage) -> Vec<TopicIdPartition> {
+        match self {
+            Group::Classic(group) if group.has_consumer_type() => {
+                let members = group.members().values();
+                let assignments = members.filter_map(|member| Assignment::decode(&member.assignment).ok());
+                let topics = assignments.flat_map(|assignment| by_id(&assignment.partitions, image));
+                let partitions = topics.flat_map(|(topic_id, partitions)| {
+                    partitions.into_iter().map(move |partition| TopicIdPartition { topic_id, partition })
+                });
+                partitions.collect()
+            }
+            Group::Consumer(group) => group.owners().keys().copied().collect(),
+            Group::Classic(_) | Group::Share(_) => Vec::new(),
+        }
+    }
+
+    fn is_stable(&self) -> bool {
+        match self {
+            Group::Classic(group) => group.state() == classic::State::Stable,
+            Group::Consumer(group) => group.state() == consumer::State::Stable,
+            Group::Share(group) => group.member_count() > 0,
+        }
+    }
+}
