@@ -1,5 +1,7 @@
 //! The two I/O engines for several groups in flight: io_uring through tokio-uring, and `pwrite` on ordinary threads. A lone
 //! group is written by the calling thread. In each way, a group is reported as written only after it has been flushed.
+//!
+//! Each operation of io_uring that is used here must also be tried in [`super::choice`].
 
 use std::cell::Cell;
 use std::fs::File;
@@ -15,17 +17,6 @@ use tokio::sync::Notify;
 
 use super::FlushMode;
 use crate::threads::priority::request_short_slices;
-
-/// The configured engine (`chronik.wal.engine`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EngineChoice {
-    /// io_uring if the kernel allows it, else `pwrite`.
-    Auto,
-    /// io_uring; without it, the broker does not start.
-    Required,
-    /// `pwrite`.
-    Disabled,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
@@ -43,50 +34,26 @@ impl fmt::Display for Engine {
 }
 
 /// Small enough for several rings to fit into a limit of 8 MiB of locked memory.
-const RING_ENTRIES: u32 = 64;
+pub(super) const RING_ENTRIES: u32 = 64;
 
 /// Longer than nearly every flush.
 const SUBMIT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-fn ring() -> io::Result<tokio_uring::Runtime> {
+pub(super) fn ring() -> io::Result<tokio_uring::Runtime> {
     tokio_uring::Runtime::new(tokio_uring::builder().entries(RING_ENTRIES))
 }
 
-/// Chooses the engine. The text is the reason, shown in the log, `/v1/identity` and a metric's label.
-pub fn choose(choice: EngineChoice) -> Result<(Engine, String), String> {
-    if choice == EngineChoice::Disabled {
-        return Ok((Engine::Pwrite, "chronik.wal.engine=disabled".to_string()));
-    }
-    // On a separate thread, since a tokio runtime cannot be created inside another.
-    let probed = std::thread::scope(|s| {
-        let probe = s.spawn(|| ring()?.block_on(async { tokio_uring::no_op().await }));
-        probe.join().unwrap_or_else(|_| Err(io::Error::other("the probe of io_uring panicked")))
-    });
-    match (probed, choice) {
-        (Ok(()), _) => Ok((Engine::IoUring, "the kernel offers io_uring".to_string())),
-        (Err(e), EngineChoice::Required) => {
-            Err(format!("chronik.wal.engine=required, but io_uring cannot be used here: {} ({e})", hint(&e)))
-        }
-        (Err(e), _) => Ok((Engine::Pwrite, format!("io_uring cannot be used: {} ({e})", hint(&e)))),
-    }
-}
-
-fn hint(e: &io::Error) -> &'static str {
-    match e.raw_os_error() {
-        Some(libc::ENOSYS) => "the kernel is older than io_uring",
-        Some(libc::EPERM) => "a seccomp profile or kernel.io_uring_disabled forbids it",
-        Some(libc::ENOMEM) => "the limit on locked memory (memlock) is too small",
-        _ => "the kernel refused to set up an io_uring",
-    }
+pub(super) fn on_ring<T>(ring: &tokio_uring::Runtime, future: impl Future<Output = T>) -> T {
+    ring.block_on(async {
+        tokio_uring::spawn(wake_while_pending());
+        future.await
+    })
 }
 
 /// Runs a future on the engine's runtime, on the current thread.
 pub fn block_on<T>(engine: Engine, future: impl Future<Output = T>) -> io::Result<T> {
     match engine {
-        Engine::IoUring => Ok(ring()?.block_on(async {
-            tokio_uring::spawn(wake_while_pending());
-            future.await
-        })),
+        Engine::IoUring => Ok(on_ring(&ring()?, future)),
         Engine::Pwrite => {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -125,7 +92,7 @@ async fn wake_while_pending() {
 }
 
 /// Waits for an operation of io_uring.
-async fn submitted<T>(operation: impl Future<Output = T>) -> T {
+pub(super) async fn submitted<T>(operation: impl Future<Output = T>) -> T {
     let _operation = Operation::begin();
     operation.await
 }

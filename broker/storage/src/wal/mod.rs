@@ -4,6 +4,7 @@
 //! files, [`Recovering::start`] begins a new generation and starts the thread.
 
 pub mod buffer;
+pub mod choice;
 pub mod committer;
 pub mod engine;
 pub mod files;
@@ -26,6 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+pub use choice::EngineChoice;
 use chronik_core::plant;
 use chronik_core::wal::adaptive::Delay;
 use chronik_core::wal::commit::Tally;
@@ -34,7 +36,7 @@ use chronik_core::wal::pool::Pool;
 use chronik_core::wal::profile::WalProfile;
 use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryError};
 use chronik_protocol::ids::{DiskUuid, WalPosition};
-pub use engine::{Engine, EngineChoice};
+pub use engine::Engine;
 pub use inbox::Inbox;
 pub use mode::{ChosenMode, FlushMode, WriteMode};
 pub use pacer::Pacer;

@@ -43,18 +43,17 @@ pub struct DepthRate {
 
 const ROUNDS: usize = 24;
 const GROUP_BLOCKS: usize = 12;
+const SCRATCH_BYTES: usize = 64 * GROUP_BLOCKS * BLOCK;
 pub const DEPTHS: [usize; 4] = [1, 2, 4, 8];
 /// No further group is begun after this time, so that a slow or busy disk is measured quickly, too.
 const DEPTH_LIMIT: Duration = Duration::from_millis(100);
 
 /// A temporary file for measuring, which is already deleted from the directory.
-fn scratch(dir: &Path, flush: FlushMode) -> io::Result<File> {
+pub(super) fn scratch(dir: &Path, flush: FlushMode, bytes: usize) -> io::Result<File> {
     const NAME: &str = "probe.tmp";
     let path = dir.join(NAME);
     let _ = std::fs::remove_file(&path);
-    files::create_zeroed(dir, NAME, (64 * GROUP_BLOCKS * BLOCK) as u64, &Pacer::default(), &|| {
-        Pressure::FULL
-    })?;
+    files::create_zeroed(dir, NAME, bytes as u64, &Pacer::default(), &|| Pressure::FULL)?;
     let file = files::open_for_groups(&path, flush);
     std::fs::remove_file(&path)?;
     file
@@ -73,7 +72,7 @@ async fn write_one(file: &GroupFile, flush: FlushMode, blocks: usize, n: usize) 
 /// milliseconds.
 pub fn flush_times(dir: &Path, engine: Engine) -> io::Result<FlushTimes> {
     let modes = [FlushMode::Dsync, FlushMode::Fdatasync];
-    let files = [scratch(dir, modes[0])?, scratch(dir, modes[1])?];
+    let files = [scratch(dir, modes[0], SCRATCH_BYTES)?, scratch(dir, modes[1], SCRATCH_BYTES)?];
     block_on(engine, async {
         let files = files.map(|file| GroupFile::new(engine, 1, file));
         let mut times = [[0; ROUNDS]; 2];
@@ -89,7 +88,7 @@ pub fn flush_times(dir: &Path, engine: Engine) -> io::Result<FlushTimes> {
 
 /// Measures the groups per second for each number of groups in flight in [`DEPTHS`].
 pub fn depth_rates(dir: &Path, engine: Engine, flush: FlushMode) -> io::Result<Vec<DepthRate>> {
-    let file = scratch(dir, flush)?;
+    let file = scratch(dir, flush, SCRATCH_BYTES)?;
     block_on(engine, async {
         let mut rates = Vec::new();
         for in_flight in DEPTHS {
