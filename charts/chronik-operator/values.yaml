@@ -66,6 +66,9 @@ resources:
 podLabels: {}
 # -- Annotations for the operator's pods.
 podAnnotations: {}
+# -- Security context of the operator's pods, in addition to `runAsNonRoot` and the default seccomp profile. If not
+# empty, it replaces user and group 10001, which are also left out on OpenShift.
+podSecurityContext: {}
 # -- Node selector of the operator's pods.
 nodeSelector: {}
 # -- Tolerations of the operator's pods.
@@ -91,6 +94,15 @@ metrics:
     # -- Scrape timeout.
     scrapeTimeout: 10s
     # -- Extra labels, for a Prometheus that selects ServiceMonitors by label.
+    labels: {}
+  podMonitor:
+    # -- Create PodMonitors instead of ServiceMonitors. They need no Service, and give the same labels to alerts and dashboard.
+    enabled: false
+    # -- Scrape interval.
+    interval: 30s
+    # -- Scrape timeout.
+    scrapeTimeout: 10s
+    # -- Extra labels, for a Prometheus that selects PodMonitors by label.
     labels: {}
   prometheusRule:
     # -- Create a PrometheusRule with alerts. Requires the CRDs of the Prometheus operator.

@@ -33,11 +33,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile:
-          type: RuntimeDefault
+        {{- include "chronik-operator.podSecurity" . | nindent 8 }}
       containers:
         - name: operator
           image: {{ include "chronik-operator.image" .Values.image }}

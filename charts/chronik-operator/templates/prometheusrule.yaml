@@ -1,4 +1,8 @@
 {{- if .Values.metrics.prometheusRule.enabled }}
+{{- /* These values are absent after `helm upgrade --reuse-values` from a chart that did not have them. */}}
+{{- $lagSeconds := .Values.metrics.prometheusRule.lagSeconds | default 600 }}
+{{- $diskFreePercent := .Values.metrics.prometheusRule.diskFreePercent | default 10 }}
+{{- $certificateDays := .Values.metrics.prometheusRule.certificateDays | default 14 }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -123,7 +127,7 @@ spec:
             summary: "{{ "{{ $labels.broker_cluster }}" }} has no active controller."
             description: A majority of the voters is down or unreachable, so no leaders can be elected. `kubectl chronik status` shows the brokers.
         - alert: ChronikConsumerLag
-          expr: max by (namespace, broker_cluster, consumergroup, topic) (chronik_consumer_group_lag_seconds) > {{ .Values.metrics.prometheusRule.lagSeconds }}
+          expr: max by (namespace, broker_cluster, consumergroup, topic) (chronik_consumer_group_lag_seconds) > {{ $lagSeconds }}
           for: 5m
           labels:
             severity: warning
@@ -140,7 +144,7 @@ spec:
             description: The limit of lag series is reached. Raise chronik.metrics.lag.series.max, or delete groups that are no longer used.
         # The write-ahead log has a fixed size, so only the usage of the data disk grows.
         - alert: ChronikDiskAlmostFull
-          expr: chronik_disk_free_bytes{dir="data"} / chronik_disk_size_bytes * 100 < {{ .Values.metrics.prometheusRule.diskFreePercent }}
+          expr: chronik_disk_free_bytes{dir="data"} / chronik_disk_size_bytes * 100 < {{ $diskFreePercent }}
           for: 5m
           labels:
             severity: critical
@@ -156,12 +160,12 @@ spec:
             summary: "The disk of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} will be full within a day."
             description: Disk usage has been growing for hours. The dashboard shows the size of each topic. Enlarge the volume, shorten the retention, or add brokers.
         - alert: ChronikCertificateExpiring
-          expr: (min by (namespace, broker_cluster, listener) (chronik_tls_certificate_expiry_timestamp_seconds > 0) - time()) / 86400 < {{ .Values.metrics.prometheusRule.certificateDays }}
+          expr: (min by (namespace, broker_cluster, listener) (chronik_tls_certificate_expiry_timestamp_seconds > 0) - time()) / 86400 < {{ $certificateDays }}
           for: 15m
           labels:
             severity: warning
           annotations:
-            summary: "A certificate of listener {{ "{{ $labels.listener }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} expires in less than {{ .Values.metrics.prometheusRule.certificateDays }} days, or has expired."
+            summary: "A certificate of listener {{ "{{ $labels.listener }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} expires in less than {{ $certificateDays }} days, or has expired."
             description: If you provide the certificate in your own Secret, renew it. Otherwise see the operator's log. If a broker cannot use a new certificate, its log says why.
         - alert: ChronikTierFailing
           expr: max by (namespace, broker_cluster, pod) (chronik_tier_failing) > 0

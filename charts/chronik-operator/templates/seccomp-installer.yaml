@@ -36,6 +36,25 @@ metadata:
     {{- include "chronik-operator.labels" . | nindent 4 }}
 automountServiceAccountToken: false
 ---
+{{- if and .Values.rbac.create (include "chronik-operator.isOpenShift" .) }}
+# No other of OpenShift's security context constraints allows root, a hostPath volume and a seccomp profile together.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}
+  namespace: {{ $namespace | quote }}
+  labels:
+    {{- include "chronik-operator.labels" . | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: system:openshift:scc:privileged
+subjects:
+  - kind: ServiceAccount
+    name: {{ $name }}
+    namespace: {{ $namespace | quote }}
+---
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -75,6 +94,11 @@ spec:
         runAsGroup: 0
         seccompProfile:
           type: RuntimeDefault
+        {{- if include "chronik-operator.isOpenShift" . }}
+        # SELinux keeps ordinary containers from writing to the node's directories.
+        seLinuxOptions:
+          type: spc_t
+        {{- end }}
       containers:
         - name: installer
           image: {{ include "chronik-operator.image" .Values.image }}

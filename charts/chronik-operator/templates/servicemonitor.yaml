@@ -40,34 +40,9 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: chronik
-      app.kubernetes.io/component: broker
-      app.kubernetes.io/managed-by: chronik-operator
-  namespaceSelector:
-    {{- if .Values.watchNamespaces }}
-    matchNames:
-      {{- toYaml .Values.watchNamespaces | nindent 6 }}
-    {{- else }}
-    any: true
-    {{- end }}
+  {{- include "chronik-operator.brokerSelectors" . | nindent 2 }}
   endpoints:
-    - port: admin
-      path: /metrics
-      interval: {{ .Values.metrics.serviceMonitor.interval }}
+    - interval: {{ .Values.metrics.serviceMonitor.interval }}
       scrapeTimeout: {{ .Values.metrics.serviceMonitor.scrapeTimeout }}
-      # Secured brokers use HTTPS, each cluster with its own authority. A scrape sends no credentials.
-      tlsConfig:
-        insecureSkipVerify: true
-      relabelings:
-        - targetLabel: job
-          replacement: chronik-broker
-        - sourceLabels: [__meta_kubernetes_pod_annotation_chronik_io_peer_tls]
-          regex: .+
-          targetLabel: __scheme__
-          replacement: https
-        # The dashboard uses this label to distinguish clusters.
-        - sourceLabels: [__meta_kubernetes_service_label_chronik_io_cluster]
-          targetLabel: broker_cluster
+      {{- include "chronik-operator.brokerEndpoint" "service" | nindent 6 }}
 {{- end }}
