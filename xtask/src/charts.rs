@@ -1,14 +1,16 @@
 //! `cargo xtask charts`: generates the tables of values in the READMEs of the charts.
 //!
 //! With `--check` it compares the READMEs with `values.yaml`, `values.yaml` with its schema, and every metric in charts
-//! and documents with those that the programs export.
+//! and documents with those that the programs export. It also renders the templates, with Helm.
 
 mod metrics;
+mod templates;
 mod values;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::conda::HELM;
 
 /// Generate the tables in the READMEs of the charts, or check charts and documents.
 #[derive(clap::Args)]
@@ -54,6 +56,14 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 /// Fails with a list of everything that is inconsistent.
 pub fn check(root: &Path, live: &Live) -> Result<()> {
     let mut wrong = Vec::new();
+    // The tests on Kubernetes only ask about the metrics of their programs, and need not wait for Helm.
+    if live.broker.is_none() && live.operator.is_none() {
+        let helm = HELM.program(root)?;
+        for chart in CHARTS {
+            let found = templates::check(root, &helm, chart)?;
+            wrong.extend(found.into_iter().map(|what| format!("charts/{chart}: {what}")));
+        }
+    }
     for chart in CHARTS {
         let directory = root.join("charts").join(chart);
         if text_of(&directory.join("README.md"))? != readme(root, chart)? {
