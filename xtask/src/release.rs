@@ -8,16 +8,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::conda::HELM;
+use chronik_rig::system::on_path;
 
 use crate::images::{self, IMAGES, Image, sha256_of_file};
 use sbom::Sbom;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const PLUGIN: &str = "kubectl-chronik";
-/// The package and program that is also the plugin.
-const OPERATOR: &str = "chronik-operator";
+/// The programs that are also files of their own: package, program, file. The operator is the kubectl plugin, too.
+const PROGRAMS: [(&str, &str, &str); 2] =
+    [("chronik-broker", "chronik", "chronik"), ("chronik-operator", "chronik-operator", "kubectl-chronik")];
 
-/// Build a release: charts, images, the kubectl plugin, an SBOM and checksums.
+/// Build a release: charts, images, the broker, the kubectl plugin, an SBOM and checksums.
 #[derive(clap::Args)]
 pub struct Args {
     /// Output directory; it must be empty or absent
@@ -29,9 +31,12 @@ pub struct Args {
     /// Use programs from this directory instead of building them. The SBOM assumes that they are built from this source
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
-    /// The Helm program
-    #[arg(long, value_name = "PROGRAM", default_value = "helm")]
-    helm: PathBuf,
+    /// The Helm program [default: the one in PATH, or else a download]
+    #[arg(long, value_name = "PROGRAM")]
+    helm: Option<PathBuf>,
+    /// Leave out the charts, which are the same for all architectures
+    #[arg(long, conflicts_with = "helm")]
+    no_charts: bool,
 }
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
@@ -58,7 +63,11 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 
 fn write(root: &Path, args: &Args, out: &Path) -> Result<()> {
     // First, so that a missing Helm is noticed before the long build.
-    charts::package(root, &args.helm, args.registry.as_deref(), out)?;
+    if !args.no_charts {
+        let helm = args.helm.clone().or_else(|| on_path("helm")).map_or_else(|| HELM.program(root), Ok);
+        let helm = helm.context("install Helm, or name it with --helm")?;
+        charts::package(root, &helm, args.registry.as_deref(), out)?;
+    }
     let programs = args.bin_dir.clone().map_or_else(|| programs::build(root), Ok)?;
     let mut sbom = Sbom::new(&crate::charts::text_of(&root.join("Cargo.lock"))?);
     for image in released() {
@@ -73,12 +82,14 @@ fn write(root: &Path, args: &Args, out: &Path) -> Result<()> {
             sbom.add_library(&reference, &library)?;
         }
     }
-    let (operator, plugin) = (programs.join(OPERATOR), out.join(PLUGIN));
-    if !images::strip(&operator, &plugin) {
-        std::fs::copy(&operator, &plugin)?;
+    for (package, program, name) in PROGRAMS {
+        let (program, file) = (programs.join(program), out.join(name));
+        if !images::strip(&program, &file) {
+            std::fs::copy(&program, &file)?;
+        }
+        sbom.add_file("application", name, &file)?;
+        sbom.add_crates(name, &sbom::linked_crates(root, package)?)?;
     }
-    sbom.add_file("application", PLUGIN, &plugin)?;
-    sbom.add_crates(PLUGIN, &sbom::linked_crates(root, OPERATOR)?)?;
     std::fs::write(out.join("chronik.cdx.json"), format!("{:#}\n", sbom.document()))?;
 
     let mut sums = String::new();
@@ -89,7 +100,7 @@ fn write(root: &Path, args: &Args, out: &Path) -> Result<()> {
 }
 
 fn released() -> impl Iterator<Item = &'static Image> {
-    IMAGES.iter().filter(|image| matches!(image.name, "broker" | "operator"))
+    IMAGES.iter().filter(|image| matches!(image.name, "broker" | "dev" | "operator"))
 }
 
 fn repository(registry: &str, image: &str) -> String {

@@ -1,4 +1,4 @@
-//! The software bill of materials, in CycloneDX 1.6: the images and the plugin, their crates and shared libraries.
+//! The software bill of materials, in CycloneDX 1.6: the images and the programs, their crates and shared libraries.
 //!
 //! The crates come from `cargo tree`. `cargo metadata` resolves features for the whole workspace with its tests, and so
 //! lists crates that are not in the program.
@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use super::{VERSION, stdout_of};
 use crate::images::{cargo, sha256_of_file};
 
-const RELEASE: &str = "chronik";
+/// The `bom-ref` of the whole release. That of the program is `chronik`.
+const RELEASE: &str = "chronik-release";
 
 #[derive(Default)]
 pub struct Sbom {
@@ -113,7 +114,7 @@ impl Sbom {
             "specVersion": "1.6",
             "version": 1,
             "metadata": {"component": {
-                "type": "application", "bom-ref": RELEASE, "name": RELEASE, "version": VERSION,
+                "type": "application", "bom-ref": RELEASE, "name": "chronik", "version": VERSION,
                 "licenses": [{"expression": env!("CARGO_PKG_LICENSE")}],
             }},
             "components": self.components.values().collect::<Vec<_>>(),
