@@ -6,8 +6,9 @@ use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
 
-use super::cluster::Client;
+use super::cluster::{Client, Target};
 use super::error::{ClientError, Refusal, check};
+use super::retry::{first_error, unless_refused};
 
 impl Client {
     /// The rules that a filter selects.
@@ -25,7 +26,7 @@ impl Client {
             .with_operation(filter.operation)
             .with_permission_type(filter.permission_type);
         // Other brokers may not have the latest changes yet.
-        let response = self.call_controller(&request).await?;
+        let response = self.call(Target::Controller, &request, |r| r.error_code).await?;
         check(response.error_code, response.error_message.as_deref(), || "list ACLs".to_owned())?;
         let all = response.resources.iter().flat_map(|r| {
             r.acls.iter().map(|a| {
@@ -54,7 +55,10 @@ impl Client {
                 .with_permission_type(acl.permission as i8)
         });
         let request = CreateAclsRequest::default().with_creations(creations.collect());
-        for (result, acl) in self.call_controller(&request).await?.results.iter().zip(acls) {
+        let response = self
+            .call(Target::Controller, &request, |r| first_error(r.results.iter().map(|it| it.error_code)))
+            .await?;
+        for (result, acl) in response.results.iter().zip(acls) {
             let what = || format!("create an ACL for {} on {}", acl.principal, acl.name);
             check(result.error_code, result.error_message.as_deref(), what)?;
         }
@@ -68,14 +72,31 @@ impl Client {
     pub async fn delete_acls(&mut self, filters: &[Filter]) -> Result<Vec<Acl>, ClientError> {
         let request = DeleteAclsRequest::default().with_filters(filters.iter().map(encoded).collect());
         let what = || "delete ACLs".to_owned();
+        let mut before = Vec::new();
+        if self.has_retries() {
+            for filter in filters {
+                before.extend(unless_refused(self.acls(filter).await)?.unwrap_or_default());
+            }
+        }
+        let (response, was_repeated) = self
+            .change(Target::Controller, &request, |r| {
+                first_error(r.filter_results.iter().map(|it| it.error_code))
+            })
+            .await?;
         let mut deleted = Vec::new();
-        for result in self.call_controller(&request).await?.filter_results {
+        for result in response.filter_results {
             check(result.error_code, result.error_message.as_deref(), what)?;
             for a in result.matching_acls {
                 check(a.error_code, a.error_message.as_deref(), what)?;
                 let codes = [a.resource_type, a.pattern_type, a.operation, a.permission_type];
                 deleted.push(decoded(codes, [&a.resource_name, &a.principal, &a.host])?);
             }
+        }
+        if was_repeated {
+            // The response lacks those that an earlier attempt has deleted.
+            deleted.extend(before);
+            deleted.sort();
+            deleted.dedup();
         }
         Ok(deleted)
     }

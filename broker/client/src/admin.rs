@@ -1,18 +1,19 @@
 //! Topics and configuration, by Kafka's administrative requests.
 
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
-use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeLogDirsRequest,
-    IncrementalAlterConfigsRequest,
+    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DeleteTopicsResponse,
+    DescribeLogDirsRequest, DescribeLogDirsResponse, IncrementalAlterConfigsRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::cluster::{Client, topic_name};
+use super::cluster::{Client, Target, Topic, topic_name};
 use super::error::{ClientError, check};
+use super::retry::{first_error, unless_refused};
 
 /// The timeout that the server applies to administrative requests, in milliseconds.
 const ADMIN_TIMEOUT_MS: i32 = 30_000;
@@ -186,40 +187,15 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `KAFKA_STORAGE_ERROR`.
+    /// `BROKER_NOT_AVAILABLE` if the broker is not running.
     pub async fn log_dirs(&mut self, broker: i32) -> Result<Vec<LogDir>, ClientError> {
-        self.log_dirs_of(broker, None).await
+        let request = DescribeLogDirsRequest::default().with_topics(None);
+        log_dirs_in(broker, self.call(Target::Broker(broker), &request, |r| r.error_code).await?)
     }
 
-    /// The log directories with only these partitions, or with all for `None`.
-    pub(super) async fn log_dirs_of(
-        &mut self,
-        broker: i32,
-        topics: Option<Vec<DescribableLogDirTopic>>,
-    ) -> Result<Vec<LogDir>, ClientError> {
-        let what = || format!("describe the log directories of broker {broker}");
-        let request = DescribeLogDirsRequest::default().with_topics(topics);
-        let response = self.broker(broker).await?.call(&request).await?;
-        check(response.error_code, None, what)?;
-        let dirs = response.results.into_iter().map(|dir| {
-            check(dir.error_code, None, what)?;
-            let mut partitions = Vec::new();
-            for topic in dir.topics {
-                let sizes = topic.partitions.iter().map(|p| PartitionSize {
-                    topic: topic.name.to_string(),
-                    partition: p.partition_index,
-                    bytes: u64::try_from(p.partition_size).unwrap_or(0),
-                });
-                partitions.extend(sizes);
-            }
-            partitions.sort();
-            Ok(LogDir {
-                path: dir.log_dir.to_string(),
-                total_bytes: u64::try_from(dir.total_bytes).ok(),
-                usable_bytes: u64::try_from(dir.usable_bytes).ok(),
-                partitions,
-            })
-        });
-        dirs.collect()
+    /// The topic before a change that may be repeated; `None` without retries, or if it is missing or cannot be described.
+    async fn topic_before(&mut self, name: &str) -> Result<Option<Topic>, ClientError> {
+        if self.has_retries() { unless_refused(self.topic(name).await) } else { Ok(None) }
     }
 
     /// Creates a topic. Returns its number of partitions and its replication factor.
@@ -238,9 +214,26 @@ impl Client {
             .with_configs(configs.collect());
         let request =
             CreateTopicsRequest::default().with_topics(vec![new_topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
-        let response = self.call_controller(&request).await?;
+        let is_new = self.topic_before(&topic.name).await?.is_none();
+        let (response, was_repeated) = self
+            .change(Target::Controller, &request, |r| first_error(r.topics.iter().map(|it| it.error_code)))
+            .await?;
         let what = || format!("create topic {}", topic.name);
         let result = first(response.topics, what)?;
+        if is_new
+            && was_repeated
+            && result.error_code == ResponseError::TopicAlreadyExists.code()
+            && let Some(found) = unless_refused(self.topic(&topic.name).await)?
+        {
+            let partitions = found.partitions.len() as i32;
+            let replicas = found.partitions.first().map_or(0, |first| first.replicas.len() as i16);
+            // Otherwise, somebody else has created it.
+            if topic.partitions.is_none_or(|wanted| wanted == partitions)
+                && topic.replication_factor.is_none_or(|wanted| wanted == replicas)
+            {
+                return Ok((partitions, replicas));
+            }
+        }
         check(result.error_code, result.error_message.as_deref(), what)?;
         Ok((result.num_partitions, result.replication_factor))
     }
@@ -250,8 +243,22 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn delete_topic(&mut self, name: &str) -> Result<(), ClientError> {
-        let topic = DeleteTopicState::default().with_name(Some(topic_name(name)));
-        self.delete(topic, &format!("delete topic {name}")).await
+        let what = format!("delete topic {name}");
+        let by_name = deletion(DeleteTopicState::default().with_name(Some(topic_name(name))));
+        let Some(Topic { id, .. }) = self.topic_before(name).await?.filter(|topic| !topic.id.is_nil()) else {
+            return check_deletion(self.call(Target::Controller, &by_name, deletion_code).await?, &what);
+        };
+        let answered = self.reach(Target::Controller).await?.call(&by_name).await;
+        match answered.and_then(|response| check_deletion(response, &what)) {
+            Err(error) if error.is_transient() => {}
+            result => return result,
+        }
+        // By now, the name may belong to a new topic, which a producer has created.
+        let response = self.call(Target::Controller, &deletion_by_id(id), deletion_code).await?;
+        if deletion_code(&response) == ResponseError::UnknownTopicId.code() {
+            return Ok(());
+        }
+        check_deletion(response, &what)
     }
 
     /// Deletes the topic with this id, but not another topic with the same name (KIP-516).
@@ -259,17 +266,12 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn delete_topic_by_id(&mut self, id: uuid::Uuid) -> Result<(), ClientError> {
-        let topic = DeleteTopicState::default().with_name(None).with_topic_id(id);
-        self.delete(topic, &format!("delete the topic with the id {id}")).await
-    }
-
-    async fn delete(&mut self, topic: DeleteTopicState, what: &str) -> Result<(), ClientError> {
-        let request =
-            DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
-        let response = self.call_controller(&request).await?;
-        let what = || what.to_string();
-        let result = first(response.responses, what)?;
-        Ok(check(result.error_code, result.error_message.as_deref(), what)?)
+        let (response, was_repeated) =
+            self.change(Target::Controller, &deletion_by_id(id), deletion_code).await?;
+        if was_repeated && deletion_code(&response) == ResponseError::UnknownTopicId.code() {
+            return Ok(());
+        }
+        check_deletion(response, &format!("delete the topic with the id {id}"))
     }
 
     /// Increases the number of partitions of a topic to `count`.
@@ -283,9 +285,19 @@ impl Client {
             .with_assignments(None);
         let request =
             CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
-        let response = self.call_controller(&request).await?;
+        let before = self.topic_before(name).await?.map(|topic| topic.partitions.len() as i32);
+        let (response, was_repeated) = self
+            .change(Target::Controller, &request, |r| first_error(r.results.iter().map(|it| it.error_code)))
+            .await?;
         let what = || format!("increase topic {name} to {count} partitions");
         let result = first(response.results, what)?;
+        if was_repeated
+            && result.error_code == ResponseError::InvalidPartitions.code()
+            && before.is_some_and(|before| before < count)
+            && self.topic(name).await?.partitions.len() as i32 == count
+        {
+            return Ok(());
+        }
         Ok(check(result.error_code, result.error_message.as_deref(), what)?)
     }
 
@@ -310,14 +322,59 @@ impl Client {
             .with_resource_name(name)
             .with_configs(changes.collect());
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![altered]);
-        let response = match resource.broker() {
-            Some(id) => self.broker(id).await?.call(&request).await?,
-            None => self.call_controller(&request).await?,
-        };
+        let target = resource.broker().map_or(Target::Controller, Target::BrokerOrAny);
+        let response =
+            self.call(target, &request, |r| first_error(r.responses.iter().map(|it| it.error_code))).await?;
         let what = || format!("alter the settings of {resource}");
         let result = first(response.responses, what)?;
         Ok(check(result.error_code, result.error_message.as_deref(), what)?)
     }
+}
+
+pub(super) fn log_dirs_in(
+    broker: i32,
+    response: DescribeLogDirsResponse,
+) -> Result<Vec<LogDir>, ClientError> {
+    let what = || format!("describe the log directories of broker {broker}");
+    check(response.error_code, None, what)?;
+    let dirs = response.results.into_iter().map(|dir| {
+        check(dir.error_code, None, what)?;
+        let mut partitions = Vec::new();
+        for topic in dir.topics {
+            let sizes = topic.partitions.iter().map(|p| PartitionSize {
+                topic: topic.name.to_string(),
+                partition: p.partition_index,
+                bytes: u64::try_from(p.partition_size).unwrap_or(0),
+            });
+            partitions.extend(sizes);
+        }
+        partitions.sort();
+        Ok(LogDir {
+            path: dir.log_dir.to_string(),
+            total_bytes: u64::try_from(dir.total_bytes).ok(),
+            usable_bytes: u64::try_from(dir.usable_bytes).ok(),
+            partitions,
+        })
+    });
+    dirs.collect()
+}
+
+fn deletion(topic: DeleteTopicState) -> DeleteTopicsRequest {
+    DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS)
+}
+
+fn deletion_by_id(id: uuid::Uuid) -> DeleteTopicsRequest {
+    deletion(DeleteTopicState::default().with_name(None).with_topic_id(id))
+}
+
+fn deletion_code(response: &DeleteTopicsResponse) -> i16 {
+    first_error(response.responses.iter().map(|it| it.error_code))
+}
+
+fn check_deletion(response: DeleteTopicsResponse, what: &str) -> Result<(), ClientError> {
+    let what = || what.to_owned();
+    let result = first(response.responses, what)?;
+    Ok(check(result.error_code, result.error_message.as_deref(), what)?)
 }
 
 /// The result of a request for a single item.

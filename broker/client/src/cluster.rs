@@ -1,10 +1,12 @@
 //! A client for a whole cluster. It finds brokers and partition leaders, and keeps one connection to each broker it
 //! needs.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{ApiKey, MetadataRequest, MetadataResponse, TopicName};
@@ -12,7 +14,9 @@ use kafka_protocol::protocol::{StrBytes, VersionRange};
 use uuid::Uuid;
 
 use super::connection::{Connection, RequestVersion};
-use super::error::{ClientError, check};
+use super::coordinators::Kind;
+use super::error::{ClientError, Refusal, check};
+use super::retry::Policy;
 use super::transport::{Plaintext, Transport};
 
 /// A broker from a Metadata response, with the address of the listener that the client uses.
@@ -67,6 +71,27 @@ pub struct Cluster {
     pub topics: Vec<Topic>,
 }
 
+/// The broker that a request is for.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Target<'a> {
+    Any,
+    /// The controller, or any broker if the controller is unknown.
+    Controller,
+    /// This broker and no other.
+    Broker(i32),
+    /// This broker, or any other one if the cluster does not list it.
+    BrokerOrAny(i32),
+    /// The leader of a topic's partition.
+    Leader(&'a str, i32),
+    /// The coordinator of a group.
+    Group(&'a str),
+    /// The coordinator of a transactional id.
+    Transaction(&'a str),
+}
+
+/// Boxed, because it is large and part of every request.
+type Connecting<'a> = Pin<Box<dyn Future<Output = Result<&'a mut Connection, ClientError>> + Send + 'a>>;
+
 /// A client for a cluster. It handles one call at a time.
 #[derive(Debug)]
 pub struct Client {
@@ -81,6 +106,7 @@ pub struct Client {
     leaders: HashMap<(String, i32), String>,
     /// Whether a connection has failed since `brokers` was read. That broker may have another address now.
     needs_metadata: bool,
+    pub(super) policy: Policy,
 }
 
 impl Client {
@@ -112,6 +138,7 @@ impl Client {
             brokers: BTreeMap::new(),
             leaders: HashMap::new(),
             needs_metadata: false,
+            policy: Policy::default(),
         };
         client.any_connection().await?;
         Ok(client)
@@ -123,11 +150,19 @@ impl Client {
     /// # Errors
     /// [`ClientError`], also if one of the topics does not exist.
     pub async fn cluster(&mut self, topics: Option<&[&str]>) -> Result<Cluster, ClientError> {
-        let named = |name: &&str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-        let request = MetadataRequest::default()
-            .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
-            .with_allow_auto_topic_creation(false);
+        let request = metadata_request(topics);
+        let response = self.call(Target::Any, &request, |response| response.error_code).await?;
+        self.remember(response)
+    }
+
+    /// Like [`Client::cluster`], without retries.
+    pub(super) async fn refresh(&mut self, topics: Option<&[&str]>) -> Result<Cluster, ClientError> {
+        let request = metadata_request(topics);
         let response = self.any_connection().await?.call(&request).await?;
+        self.remember(response)
+    }
+
+    fn remember(&mut self, response: MetadataResponse) -> Result<Cluster, ClientError> {
         let cluster = read(response)?;
         self.brokers.clone_from(&cluster.brokers);
         self.needs_metadata = false;
@@ -165,31 +200,42 @@ impl Client {
     /// # Errors
     /// [`ClientError`] if no server can be reached.
     pub async fn offered(&mut self, api: ApiKey) -> Result<Option<VersionRange>, ClientError> {
-        Ok(self.any_connection().await?.offered(api))
+        Ok(self.reach(Target::Any).await?.offered(api))
     }
 
-    /// Sends an administrative request to the controller, or to any broker if the controller is unknown.
-    pub(super) async fn call_controller<R: RequestVersion>(
-        &mut self,
-        request: &R,
-    ) -> Result<R::Response, ClientError> {
-        let cluster = self.cluster(Some(&[])).await?;
+    /// Finds the target and connects to it, without retries.
+    pub(super) fn connection<'a>(&'a mut self, target: Target<'a>) -> Connecting<'a> {
+        Box::pin(async move {
+            match target {
+                Target::Any => self.any_connection().await,
+                Target::Controller => self.controller().await,
+                Target::Broker(id) => self.listed_broker(id).await?.ok_or_else(|| not_running(id)),
+                Target::BrokerOrAny(id) => self.broker(id).await,
+                Target::Leader(topic, partition) => self.leader(topic, partition).await,
+                Target::Group(id) => self.coordinator(Kind::Group, id).await,
+                Target::Transaction(id) => self.coordinator(Kind::Transaction, id).await,
+            }
+        })
+    }
+
+    async fn controller(&mut self) -> Result<&mut Connection, ClientError> {
+        let cluster = self.refresh(Some(&[])).await?;
         let controller = cluster.controller.and_then(|id| cluster.brokers.get(&id));
         match controller {
             Some(broker) => {
                 self.preferred.clone_from(&broker.address);
-                self.connection_to(&broker.address).await?.call(request).await
+                self.connection_to(&broker.address).await
             }
-            None => self.any_connection().await?.call(request).await,
+            None => self.any_connection().await,
         }
     }
 
-    /// Sends a request to any broker.
+    /// Sends a request to any broker, at most once.
     ///
     /// # Errors
     /// [`ClientError`]. Error codes in the response are left to the caller.
     pub async fn call_any<R: RequestVersion>(&mut self, request: &R) -> Result<R::Response, ClientError> {
-        self.any_connection().await?.call(request).await
+        self.reach(Target::Any).await?.call(request).await
     }
 
     /// The connection to a broker. If there is no such broker, a connection to any other one, which will return an
@@ -212,21 +258,17 @@ impl Client {
 
     async fn address_of(&mut self, id: i32) -> Result<Option<String>, ClientError> {
         if self.needs_metadata || !self.brokers.contains_key(&id) {
-            self.cluster(Some(&[])).await?;
+            self.refresh(Some(&[])).await?;
         }
         Ok(self.brokers.get(&id).map(|broker| broker.address.clone()))
     }
 
     /// The connection to the leader of a partition.
-    pub(super) async fn leader(
-        &mut self,
-        topic: &str,
-        partition: i32,
-    ) -> Result<&mut Connection, ClientError> {
+    async fn leader(&mut self, topic: &str, partition: i32) -> Result<&mut Connection, ClientError> {
         let key = (topic.to_owned(), partition);
         if !self.leaders.contains_key(&key) {
-            let known = self.topic(topic).await?;
-            if !known.partitions.iter().any(|known| known.index == partition) {
+            let known = self.refresh(Some(&[topic])).await?.topics;
+            if !known.iter().flat_map(|topic| &topic.partitions).any(|known| known.index == partition) {
                 return Err(ClientError::NoPartition { topic: key.0, partition });
             }
         }
@@ -241,7 +283,7 @@ impl Client {
         self.leaders.remove(&(topic.to_owned(), partition));
     }
 
-    async fn any_connection(&mut self) -> Result<&mut Connection, ClientError> {
+    pub(super) async fn any_connection(&mut self) -> Result<&mut Connection, ClientError> {
         let live = self.connections.iter().filter(|(_, c)| !c.is_broken()).map(|(address, _)| address);
         if let Some(address) = live.max_by_key(|address| **address == self.preferred).cloned() {
             self.preferred.clone_from(&address);
@@ -253,6 +295,13 @@ impl Client {
         });
         let mut known: Vec<String> = self.bootstrap.clone();
         known.extend(self.brokers.values().map(|broker| broker.address.clone()));
+        if self.has_retries() {
+            // The servers take turns, since one that has lost contact with the others accepts connections and then closes them.
+            let mut seen = HashSet::new();
+            known.retain(|address| seen.insert(address.clone()));
+            let last = known.iter().position(|address| *address == self.preferred);
+            known.rotate_left(last.map_or(0, |at| at + 1));
+        }
         for address in known {
             match Connection::connect_with(&address, self.timeout, &*self.transport).await {
                 Ok(connection) => {
@@ -287,6 +336,21 @@ impl Client {
             }
         }
     }
+}
+
+fn not_running(broker: i32) -> ClientError {
+    ClientError::Refused(Refusal {
+        what: format!("reach broker {broker}"),
+        code: ResponseError::BrokerNotAvailable.code(),
+        message: Some("it is not running".to_owned()),
+    })
+}
+
+fn metadata_request(topics: Option<&[&str]>) -> MetadataRequest {
+    let named = |name: &&str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+    MetadataRequest::default()
+        .with_topics(topics.map(|topics| topics.iter().map(named).collect()))
+        .with_allow_auto_topic_creation(false)
 }
 
 /// Converts a topic name to the codec's type.

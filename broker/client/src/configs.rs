@@ -8,8 +8,9 @@ use kafka_protocol::messages::{ApiKey, DescribeConfigsRequest};
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{ConfigEntry, ConfigSource, Configurable, Resource, first};
-use super::cluster::Client;
+use super::cluster::{Client, Target};
 use super::error::{ClientError, check};
+use super::retry::first_error;
 
 /// The first version of DescribeConfigs that returns documentation.
 const DOCUMENTED_FROM: i16 = 3;
@@ -105,6 +106,11 @@ impl Client {
         Ok(found.first().and_then(|found| entry(found).value))
     }
 
+    /// Whether a broker is worth waiting for.
+    async fn is_registered(&mut self, id: i32) -> Result<bool, ClientError> {
+        Ok(self.members().await?.brokers.iter().any(|(broker, _)| broker.id == id))
+    }
+
     async fn describe(
         &mut self,
         resource: &dyn Configurable,
@@ -123,10 +129,13 @@ impl Client {
             .with_resources(vec![requested])
             .with_include_synonyms(with_details)
             .with_include_documentation(with_details && documented);
-        let response = match resource.broker() {
-            Some(id) => self.broker(id).await?.call(&request).await?,
-            None => self.call_any(&request).await?,
+        let target = match resource.broker() {
+            Some(id) if self.has_retries() && self.is_registered(id).await? => Target::Broker(id),
+            Some(id) => Target::BrokerOrAny(id),
+            None => Target::Any,
         };
+        let response =
+            self.call(target, &request, |r| first_error(r.results.iter().map(|it| it.error_code))).await?;
         let what = || format!("describe the settings of {resource}");
         let result = first(response.results, what)?;
         check(result.error_code, result.error_message.as_deref(), what)?;

@@ -91,6 +91,38 @@ pub enum ClientError {
     },
 }
 
+impl ClientError {
+    /// Whether the restart of a broker explains the error, so that a later attempt may succeed. The request may have had its effect.
+    pub fn is_transient(&self) -> bool {
+        use ResponseError::*;
+        match self {
+            // Invalid data is a wrong protocol or certificate.
+            Self::Connect { source, .. } | Self::Io { source, .. } => {
+                source.kind() != std::io::ErrorKind::InvalidData
+            }
+            Self::Timeout { .. } | Self::NoLeader { .. } => true,
+            Self::Refused(refusal) => matches!(
+                ResponseError::try_from_code(refusal.code),
+                Some(
+                    NotLeaderOrFollower
+                        | LeaderNotAvailable
+                        | OffsetNotAvailable
+                        | BrokerNotAvailable
+                        | NotController
+                        | RequestTimedOut
+                        | CoordinatorLoadInProgress
+                        | CoordinatorNotAvailable
+                        | NotCoordinator
+                )
+            ),
+            Self::Malformed { .. }
+            | Self::Unsupported { .. }
+            | Self::Request { .. }
+            | Self::NoPartition { .. } => false,
+        }
+    }
+}
+
 /// Kafka's name of an error code, e.g. `UNKNOWN_TOPIC_OR_PARTITION` for 3.
 pub fn error_name(code: i16) -> String {
     let camel = match ResponseError::try_from_code(code) {

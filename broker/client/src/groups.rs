@@ -1,5 +1,6 @@
 //! Administration of consumer groups. This client never joins one itself.
 
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::Assignment;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -12,9 +13,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::first;
-use super::cluster::{Client, topic_name};
-use super::coordinators::Kind;
+use super::cluster::{Client, Target, topic_name};
 use super::error::{ClientError, check};
+use super::retry::unless_refused;
 
 /// `GROUP_ID_NOT_FOUND`, and `UNSUPPORTED_VERSION` if the new protocol is disabled.
 pub(super) const OF_ANOTHER_TYPE: [i16; 2] = [69, 35];
@@ -118,6 +119,8 @@ impl Client {
             }));
         }
         groups.sort();
+        // A group may have moved from one broker to the next.
+        groups.dedup_by(|next, one| next.id == one.id);
         Ok(groups)
     }
 
@@ -140,7 +143,7 @@ impl Client {
         let code = |r: &<DescribeGroupsRequest as kafka_protocol::protocol::Request>::Response| {
             r.groups.first().map_or(0, |group| group.error_code)
         };
-        let response = self.call_coordinator(Kind::Group, id, &request, code).await?;
+        let response = self.call(Target::Group(id), &request, code).await?;
         let what = || format!("describe group {id}");
         let group = first(response.groups, what)?;
         check(group.error_code, None, what)?;
@@ -169,7 +172,7 @@ impl Client {
         let code = |r: &<ConsumerGroupDescribeRequest as kafka_protocol::protocol::Request>::Response| {
             r.groups.first().map_or(0, |group| group.error_code)
         };
-        let response = self.call_coordinator(Kind::Group, id, &request, code).await?;
+        let response = self.call(Target::Group(id), &request, code).await?;
         let what = || format!("describe group {id}");
         let group = first(response.groups, what)?;
         if OF_ANOTHER_TYPE.contains(&group.error_code) {
@@ -208,7 +211,7 @@ impl Client {
         let code = |r: &<OffsetFetchRequest as kafka_protocol::protocol::Request>::Response| {
             r.groups.first().map_or(0, |group| group.error_code)
         };
-        let response = self.call_coordinator(Kind::Group, id, &request, code).await?;
+        let response = self.call(Target::Group(id), &request, code).await?;
         let what = || format!("fetch the offsets of group {id}");
         let group = first(response.groups, what)?;
         check(group.error_code, None, what)?;
@@ -257,7 +260,7 @@ impl Client {
             let mut codes = r.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
             codes.find(|code| *code != 0).unwrap_or(0)
         };
-        let response = self.call_coordinator(Kind::Group, id, &request, code).await?;
+        let response = self.call(Target::Group(id), &request, code).await?;
         for topic in &response.topics {
             for partition in &topic.partitions {
                 check(partition.error_code, None, || {
@@ -280,9 +283,14 @@ impl Client {
         let code = |r: &<DeleteGroupsRequest as kafka_protocol::protocol::Request>::Response| {
             r.results.first().map_or(0, |result| result.error_code)
         };
-        let response = self.call_coordinator(Kind::Group, id, &request, code).await?;
+        let existed = self.has_retries()
+            && unless_refused(self.describe_group(id).await)?.is_some_and(|group| group.state != "Dead");
+        let (response, was_repeated) = self.change(Target::Group(id), &request, code).await?;
         let what = || format!("delete group {id}");
         let result = first(response.results, what)?;
+        if existed && was_repeated && result.error_code == ResponseError::GroupIdNotFound.code() {
+            return Ok(());
+        }
         Ok(check(result.error_code, None, what)?)
     }
 }

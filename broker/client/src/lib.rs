@@ -4,7 +4,7 @@
 //! It is deliberately small: one request at a time per connection, no membership in consumer groups, no background tasks. Errors
 //! returned by the server are reported with Kafka's error names. The server is not trusted: lengths are checked
 //! before memory is allocated, and record batches are decoded by this crate's own reader, which keeps duplicate
-//! header keys.
+//! header keys. A client waits only for coordinators, unless it is [told to survive restarts](Client::set_retry_limit).
 //!
 //! All that this crate exports is stable, also the types that are defined in `chronik-core` and `chronik-protocol`. Programs need
 //! neither of those crates.
@@ -24,6 +24,7 @@ mod quotas;
 mod reassignments;
 mod records;
 mod replicas;
+mod retry;
 mod share_groups;
 mod share_member;
 mod sizes;
@@ -56,8 +57,7 @@ pub use kafka_protocol::error::ResponseError;
 pub use plan::{Placed, Placement, Plan};
 pub use quorum::{Members, Quorum, QuorumReplica};
 pub use reassignments::{Move, Reassignment};
-pub use records::{Acks, Fetched, Position};
-pub use replicas::ReplicaFetched;
+pub use records::{Acks, Fetched, Position, ReplicaFetched};
 pub use share_groups::ShareOffset;
 pub use share_member::{Acquired, ShareMember, Verdict};
 pub use sizes::{Sizes, readable};

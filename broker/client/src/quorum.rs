@@ -1,19 +1,21 @@
 //! The members of a cluster: all brokers, also those that do not serve (KIP-1073), the metadata quorum (KIP-595, KIP-853), and
 //! the features that they agree on (KIP-584).
 
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_quorum_request::{PartitionData as RequestedPartition, TopicData};
 use kafka_protocol::messages::describe_quorum_response::{Node, ReplicaState};
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{
-    AddRaftVoterRequest, ApiKey, DescribeClusterRequest, DescribeQuorumRequest, RemoveRaftVoterRequest,
-    UnregisterBrokerRequest, UpdateFeaturesRequest,
+    AddRaftVoterRequest, ApiKey, DescribeClusterRequest, DescribeQuorumRequest, DescribeQuorumResponse,
+    RemoveRaftVoterRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::admin::first;
-use super::cluster::{Broker, Client, address, topic_name};
+use super::cluster::{Broker, Client, Target, address, topic_name};
 use super::error::{ClientError, check};
+use super::retry::first_error;
 
 /// The first version of DescribeCluster that can return fenced brokers.
 const FENCED_FROM: i16 = 2;
@@ -64,7 +66,7 @@ impl Client {
         let offered = self.offered(ApiKey::DescribeCluster).await?;
         let with_fenced = offered.is_some_and(|versions| versions.max >= FENCED_FROM);
         let request = DescribeClusterRequest::default().with_include_fenced_brokers(with_fenced);
-        let response = self.call_any(&request).await?;
+        let response = self.call(Target::Any, &request, |r| r.error_code).await?;
         check(response.error_code, response.error_message.as_deref(), || "describe the cluster".to_owned())?;
         let brokers = response.brokers.into_iter().map(|broker| {
             let address = address(&broker.host, broker.port);
@@ -87,7 +89,11 @@ impl Client {
             .with_topic_name(topic_name("__cluster_metadata"))
             .with_partitions(vec![RequestedPartition::default()]);
         let request = DescribeQuorumRequest::default().with_topics(vec![log]);
-        let response = self.call_any(&request).await?;
+        let code = |r: &DescribeQuorumResponse| {
+            let partitions = r.topics.iter().flat_map(|topic| &topic.partitions);
+            first_error([r.error_code].into_iter().chain(partitions.map(|it| it.error_code)))
+        };
+        let response = self.call(Target::Any, &request, code).await?;
         let what = || "describe the metadata quorum".to_owned();
         check(response.error_code, response.error_message.as_deref(), what)?;
         let partition = first(first(response.topics, what)?.partitions, what)?;
@@ -114,19 +120,25 @@ impl Client {
     /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `DUPLICATE_VOTER`.
     pub async fn set_voter(&mut self, member: &QuorumReplica, votes: bool) -> Result<(), ClientError> {
         let (id, directory) = (member.id, member.directory);
-        let (verb, code, message) = if votes {
+        let (verb, code, message, was_repeated) = if votes {
             let request = AddRaftVoterRequest::default()
                 .with_cluster_id(None)
                 .with_timeout_ms(i32::try_from(self.timeout().as_millis()).unwrap_or(i32::MAX));
-            let response =
-                self.call_controller(&request.with_voter_id(id).with_voter_directory_id(directory)).await?;
-            ("add", response.error_code, response.error_message)
+            let request = request.with_voter_id(id).with_voter_directory_id(directory);
+            let (response, was_repeated) =
+                self.change(Target::Controller, &request, |r| r.error_code).await?;
+            ("add", response.error_code, response.error_message, was_repeated)
         } else {
             let request = RemoveRaftVoterRequest::default().with_cluster_id(None);
-            let response =
-                self.call_controller(&request.with_voter_id(id).with_voter_directory_id(directory)).await?;
-            ("remove", response.error_code, response.error_message)
+            let request = request.with_voter_id(id).with_voter_directory_id(directory);
+            let (response, was_repeated) =
+                self.change(Target::Controller, &request, |r| r.error_code).await?;
+            ("remove", response.error_code, response.error_message, was_repeated)
         };
+        let done = if votes { ResponseError::DuplicateVoter } else { ResponseError::VoterNotFound };
+        if was_repeated && code == done.code() {
+            return Ok(());
+        }
         Ok(check(code, message.as_deref(), || format!("{verb} voter {id}"))?)
     }
 
@@ -135,8 +147,11 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn unregister_broker(&mut self, id: i32) -> Result<(), ClientError> {
-        let response =
-            self.call_controller(&UnregisterBrokerRequest::default().with_broker_id(id.into())).await?;
+        let request = UnregisterBrokerRequest::default().with_broker_id(id.into());
+        let (response, was_repeated) = self.change(Target::Controller, &request, |r| r.error_code).await?;
+        if was_repeated && response.error_code == ResponseError::BrokerIdNotRegistered.code() {
+            return Ok(());
+        }
         Ok(check(response.error_code, response.error_message.as_deref(), || {
             format!("unregister broker {id}")
         })?)
@@ -156,7 +171,8 @@ impl Client {
             .with_feature(StrBytes::from_string(name.to_owned()))
             .with_max_version_level(level);
         let request = UpdateFeaturesRequest::default().with_feature_updates(vec![update]);
-        let response = self.call_controller(&request.with_validate_only(validate_only)).await?;
+        let request = request.with_validate_only(validate_only);
+        let response = self.call(Target::Controller, &request, |r| r.error_code).await?;
         Ok(check(response.error_code, response.error_message.as_deref(), || {
             format!("raise {name} to {level}")
         })?)

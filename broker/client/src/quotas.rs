@@ -9,8 +9,9 @@ use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use kafka_protocol::protocol::StrBytes;
 
-use super::cluster::Client;
+use super::cluster::{Client, Target};
 use super::error::{ClientError, Refusal, check};
+use super::retry::first_error;
 
 impl Client {
     /// The quotas of all entities that have the parts of `filter`, and maybe others. An empty entity selects all.
@@ -29,7 +30,7 @@ impl Client {
         });
         let request = DescribeClientQuotasRequest::default().with_components(components.collect());
         // Other brokers may not have the latest changes yet.
-        let response = self.call_controller(&request).await?;
+        let response = self.call(Target::Controller, &request, |r| r.error_code).await?;
         let what = || "list quotas".to_owned();
         check(response.error_code, response.error_message.as_deref(), what)?;
         let unknown = |why| Refusal {
@@ -78,7 +79,10 @@ impl Client {
         });
         let entry = EntryData::default().with_entity(parts.collect()).with_ops(ops.collect());
         let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
-        for result in self.call_controller(&request).await?.entries {
+        let response = self
+            .call(Target::Controller, &request, |r| first_error(r.entries.iter().map(|it| it.error_code)))
+            .await?;
+        for result in response.entries {
             check(result.error_code, result.error_message.as_deref(), || {
                 format!("change the quotas of {entity}")
             })?;

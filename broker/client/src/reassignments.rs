@@ -4,11 +4,13 @@ use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 use kafka_protocol::messages::{
-    AlterPartitionReassignmentsRequest, BrokerId, ElectLeadersRequest, ListPartitionReassignmentsRequest,
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, BrokerId, ElectLeadersRequest,
+    ListPartitionReassignmentsRequest,
 };
 
-use super::cluster::{Client, topic_name};
+use super::cluster::{Client, Target, topic_name};
 use super::error::{ClientError, check};
+use super::retry::first_error;
 
 /// The requested replicas of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +61,11 @@ impl Client {
                 .with_partitions(partitions.collect())
         });
         let request = AlterPartitionReassignmentsRequest::default().with_topics(topics.collect());
-        let response = self.call_controller(&request).await?;
+        let code = |r: &AlterPartitionReassignmentsResponse| {
+            let partitions = r.responses.iter().flat_map(|topic| &topic.partitions);
+            first_error([r.error_code].into_iter().chain(partitions.map(|it| it.error_code)))
+        };
+        let response = self.call(Target::Controller, &request, code).await?;
         check(response.error_code, response.error_message.as_deref(), || "reassign partitions".to_owned())?;
         for topic in response.responses {
             for result in topic.partitions {
@@ -75,7 +81,8 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn reassignments(&mut self) -> Result<Vec<Reassignment>, ClientError> {
-        let response = self.call_any(&ListPartitionReassignmentsRequest::default().with_topics(None)).await?;
+        let request = ListPartitionReassignmentsRequest::default().with_topics(None);
+        let response = self.call(Target::Any, &request, |r| r.error_code).await?;
         check(response.error_code, response.error_message.as_deref(), || {
             "list the reassignments".to_owned()
         })?;
@@ -97,8 +104,8 @@ impl Client {
     /// # Errors
     /// [`ClientError`], if the server rejects the request as a whole.
     pub async fn elect_preferred_leaders(&mut self) -> Result<(), ClientError> {
-        let response =
-            self.call_controller(&ElectLeadersRequest::default().with_topic_partitions(None)).await?;
+        let request = ElectLeadersRequest::default().with_topic_partitions(None);
+        let response = self.call(Target::Controller, &request, |r| r.error_code).await?;
         Ok(check(response.error_code, None, || "elect the preferred leaders".to_owned())?)
     }
 }

@@ -5,18 +5,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    BrokerId, DeleteRecordsRequest, FetchRequest, FetchResponse, InitProducerIdRequest, ListOffsetsRequest,
-    ProduceRequest, TransactionalId,
+    BrokerId, DeleteRecordsRequest, DeleteRecordsResponse, FetchRequest, FetchResponse,
+    InitProducerIdRequest, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest, ProduceResponse,
+    TransactionalId,
 };
 
 use super::admin::first;
-use super::batch::Producer;
-use super::cluster::{Client, topic_name};
+use super::batch::{Producer, header};
+use super::cluster::{Client, Target, topic_name};
 use super::error::{ClientError, check};
+use super::retry::{COORDINATOR_NOT_READY, first_error};
 
 /// Which replicas must have stored a record before the producer gets a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,14 +87,22 @@ pub struct Fetched {
     pub log_start_offset: i64,
 }
 
+/// What one replica returns to a consumer.
+#[derive(Debug, Clone)]
+pub struct ReplicaFetched {
+    /// The records, and the bounds of the log.
+    pub fetched: Fetched,
+    /// All transactions below this offset are decided.
+    pub last_stable_offset: i64,
+    /// The aborted transactions among the records: producer id and first offset. Only for `read_committed`.
+    pub aborted: Vec<(i64, i64)>,
+}
+
 /// The maximum time that the server waits for new records, in milliseconds.
 const FETCH_WAIT_MS_MAX: i32 = 5_000;
 
 /// The time that the server may wait for other replicas, in milliseconds.
 const PRODUCE_TIMEOUT_MS: i32 = 30_000;
-
-/// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`, `NOT_COORDINATOR`.
-const COORDINATOR_NOT_READY: [i16; 3] = [14, 15, 16];
 
 /// How long to retry the request for a producer id.
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(15);
@@ -120,6 +129,8 @@ impl Client {
         acks: Acks,
         batch: Bytes,
     ) -> Result<Option<i64>, ClientError> {
+        // The leader recognizes a repetition by the producer id, which is negative if there is none.
+        let is_idempotent = batch.get(header::PRODUCER_ID).is_some_and(|first| first.cast_signed() >= 0);
         let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
         let data = TopicProduceData::default().with_name(topic_name(topic)).with_partition_data(vec![data]);
         let request = ProduceRequest::default()
@@ -127,12 +138,20 @@ impl Client {
             .with_acks(acks.wire())
             .with_timeout_ms(PRODUCE_TIMEOUT_MS)
             .with_topic_data(vec![data]);
-        let leader = self.leader(topic, partition).await?;
+        let leader = Target::Leader(topic, partition);
         if acks == Acks::None {
-            leader.send(&request).await?;
+            self.reach(leader).await?.send(&request).await?;
             return Ok(None);
         }
-        let response = leader.call(&request).await?;
+        let code = |r: &ProduceResponse| {
+            first_error(
+                r.responses.iter().flat_map(|topic| &topic.partition_responses).map(|it| it.error_code),
+            )
+        };
+        let response = match is_idempotent {
+            true => self.call(leader, &request, code).await?,
+            false => self.reach(leader).await?.call(&request).await?,
+        };
         let what = || format!("produce to {topic}-{partition}");
         let result = first(first(response.responses, what)?.partition_responses, what)?;
         if result.error_code != 0 {
@@ -155,11 +174,31 @@ impl Client {
         bytes_max: i32,
         wait_ms: i32,
     ) -> Result<Fetched, ClientError> {
+        Ok(self.fetch_isolated((topic, partition), offset, bytes_max, wait_ms, false).await?.fetched)
+    }
+
+    /// Like [`Client::fetch`]. With `read_committed`, it ends before the first open transaction, and names the aborted ones, whose
+    /// records the caller has to skip.
+    ///
+    /// # Errors
+    /// As [`Client::fetch`].
+    pub async fn fetch_isolated(
+        &mut self,
+        (topic, partition): (&str, i32),
+        offset: i64,
+        bytes_max: i32,
+        wait_ms: i32,
+        read_committed: bool,
+    ) -> Result<ReplicaFetched, ClientError> {
         let request = fetch_request(topic, partition, offset, bytes_max)
-            .with_max_wait_ms(wait_ms.clamp(0, FETCH_WAIT_MS_MAX));
-        let response = self.leader(topic, partition).await?.call(&request).await?;
-        let result = fetched(response, || format!("fetch {topic}-{partition} from offset {offset}"));
-        result.map(|(fetched, _)| fetched).inspect_err(|_| self.forget_leader(topic, partition))
+            .with_max_wait_ms(wait_ms.clamp(0, FETCH_WAIT_MS_MAX))
+            .with_isolation_level(read_committed.into());
+        let code = |r: &FetchResponse| {
+            let partitions = r.responses.iter().flat_map(|topic| &topic.partitions);
+            first_error([r.error_code].into_iter().chain(partitions.map(|it| it.error_code)))
+        };
+        let response = self.call(Target::Leader(topic, partition), &request, code).await?;
+        fetched(response, || format!("fetch {topic}-{partition} from offset {offset}"))
     }
 
     /// Looks up the offset of a position in a partition. -1 if there is no record at or after the given time.
@@ -172,6 +211,23 @@ impl Client {
         partition: i32,
         position: Position,
     ) -> Result<i64, ClientError> {
+        self.look_up((topic, partition), position, false).await
+    }
+
+    /// The last stable offset of a partition: the start of its first open transaction, or else [`Position::Latest`].
+    ///
+    /// # Errors
+    /// As [`Client::list_offset`].
+    pub async fn stable_offset(&mut self, topic: &str, partition: i32) -> Result<i64, ClientError> {
+        self.look_up((topic, partition), Position::Latest, true).await
+    }
+
+    async fn look_up(
+        &mut self,
+        (topic, partition): (&str, i32),
+        position: Position,
+        read_committed: bool,
+    ) -> Result<i64, ClientError> {
         let timestamp = match position {
             Position::Earliest => -2,
             Position::Latest => -1,
@@ -181,14 +237,16 @@ impl Client {
             ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
         let requested =
             ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(vec![requested]);
-        let request =
-            ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![requested]);
-        let response = self.leader(topic, partition).await?.call(&request).await?;
+        let request = ListOffsetsRequest::default()
+            .with_replica_id(BrokerId(-1))
+            .with_isolation_level(read_committed.into())
+            .with_topics(vec![requested]);
+        let code = |r: &ListOffsetsResponse| {
+            first_error(r.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
+        };
+        let response = self.call(Target::Leader(topic, partition), &request, code).await?;
         let what = || format!("find the {position:?} offset of {topic}-{partition}");
         let result = first(first(response.topics, what)?.partitions, what)?;
-        if result.error_code != 0 {
-            self.forget_leader(topic, partition);
-        }
         check(result.error_code, None, what)?;
         Ok(result.offset)
     }
@@ -217,10 +275,13 @@ impl Client {
             DeleteRecordsTopic::default().with_name(topic_name(topic)).with_partitions(vec![requested]);
         let request =
             DeleteRecordsRequest::default().with_timeout_ms(PRODUCE_TIMEOUT_MS).with_topics(vec![requested]);
-        let response = self.leader(topic, partition).await?.call(&request).await?;
+        let code = |r: &DeleteRecordsResponse| {
+            first_error(r.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
+        };
+        let response = self.call(Target::Leader(topic, partition), &request, code).await?;
         let what = || format!("delete the records of {topic}-{partition} before offset {before}");
         let result = first(first(response.topics, what)?.partitions, what)?;
-        check(result.error_code, None, what).inspect_err(|_| self.forget_leader(topic, partition))?;
+        check(result.error_code, None, what)?;
         Ok(result.low_watermark)
     }
 
@@ -236,7 +297,7 @@ impl Client {
             .with_transaction_timeout_ms(60_000);
         let started = Instant::now();
         let response = loop {
-            let response = self.call_any(&request).await?;
+            let response = self.call(Target::Any, &request, |_| 0).await?;
             // A broker that has just started may not be ready yet.
             if !COORDINATOR_NOT_READY.contains(&response.error_code)
                 || started.elapsed() > PRODUCER_ID_TIMEOUT
@@ -265,18 +326,23 @@ pub(super) fn fetch_request(topic: &str, partition: i32, offset: i64, bytes_max:
         .with_topics(vec![requested])
 }
 
-/// The result for the only partition of a response, and its other fields.
+/// The result for the only partition of a response.
 pub(super) fn fetched(
     response: FetchResponse,
     what: impl Fn() -> String + Copy,
-) -> Result<(Fetched, PartitionData), ClientError> {
+) -> Result<ReplicaFetched, ClientError> {
     check(response.error_code, None, what)?;
-    let mut result = first(first(response.responses, what)?.partitions, what)?;
+    let result = first(first(response.responses, what)?.partitions, what)?;
     check(result.error_code, None, what)?;
     let fetched = Fetched {
-        records: result.records.take().unwrap_or_default(),
+        records: result.records.unwrap_or_default(),
         high_watermark: result.high_watermark,
         log_start_offset: result.log_start_offset,
     };
-    Ok((fetched, result))
+    let aborted = result.aborted_transactions.into_iter().flatten();
+    Ok(ReplicaFetched {
+        fetched,
+        last_stable_offset: result.last_stable_offset,
+        aborted: aborted.map(|aborted| (aborted.producer_id.0, aborted.first_offset)).collect(),
+    })
 }

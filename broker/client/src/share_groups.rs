@@ -9,12 +9,10 @@ use kafka_protocol::messages::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest,
     ShareGroupDescribeRequest, ShareGroupDescribeResponse,
 };
-use tokio::time::Instant;
 
 use super::admin::first;
-use super::cluster::{Client, topic_name};
+use super::cluster::{Client, Target, topic_name};
 use super::connection::encode;
-use super::coordinators::Kind;
 use super::error::{ClientError, check};
 use super::groups::{CommittedOffset, Group, GroupEpochs, GroupMember, OF_ANOTHER_TYPE, group_id};
 
@@ -33,7 +31,7 @@ impl Client {
         let request = ShareGroupDescribeRequest::default().with_group_ids(vec![group_id(id)]);
         let code = |r: &ShareGroupDescribeResponse| r.groups.first().map_or(0, |group| group.error_code);
         let what = || format!("describe group {id}");
-        let group = first(self.call_coordinator(Kind::Group, id, &request, code).await?.groups, what)?;
+        let group = first(self.call(Target::Group(id), &request, code).await?.groups, what)?;
         if OF_ANOTHER_TYPE.contains(&group.error_code) {
             return Ok(None);
         }
@@ -68,12 +66,21 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn share_offsets(&mut self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
+        let mut retry = self.coordinator_retry();
+        loop {
+            match self.share_offsets_once(id).await {
+                Err(error) if retry.after(&error).await => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn share_offsets_once(&mut self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
         let group =
             DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group_id(id)).with_topics(None);
         let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![group]);
-        let coordinator = self.coordinator(Kind::Group, id, Instant::now() + self.timeout()).await?;
         let (mut offsets, code) = self
-            .broker(coordinator)
+            .connection(Target::Group(id))
             .await?
             .call_newer::<DescribeShareGroupOffsetsRequest, _>(
                 1,
@@ -111,9 +118,8 @@ impl Client {
         let request = AlterShareGroupOffsetsRequest::default()
             .with_group_id(group_id(id))
             .with_topics(topics.collect());
-        let response = self
-            .call_coordinator(Kind::Group, id, &request, |r: &AlterShareGroupOffsetsResponse| r.error_code)
-            .await?;
+        let response =
+            self.call(Target::Group(id), &request, |r: &AlterShareGroupOffsetsResponse| r.error_code).await?;
         check(response.error_code, response.error_message.as_deref(), || {
             format!("set the offsets of group {id}")
         })?;

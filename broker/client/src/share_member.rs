@@ -19,9 +19,8 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::batch::{BatchError, Record, batches};
-use super::cluster::{Client, topic_name};
+use super::cluster::{Client, Target, topic_name};
 use super::connection::encode;
-use super::coordinators::Kind;
 use super::error::{ClientError, check};
 use super::groups::group_id;
 
@@ -117,9 +116,25 @@ impl ShareMember {
         max_records: i32,
         wait: Duration,
     ) -> Result<Vec<Acquired>, ClientError> {
-        if Instant::now() >= self.heartbeat_due {
-            self.heartbeat(client).await?;
+        let mut retry = client.retry();
+        loop {
+            if Instant::now() >= self.heartbeat_due {
+                self.heartbeat(client).await?;
+            }
+            // The records of a lost response are released when its connection ends.
+            match self.fetch_once(client, max_records, wait).await {
+                Err(error) if retry.after(&error).await => {}
+                result => return result,
+            }
         }
+    }
+
+    async fn fetch_once(
+        &mut self,
+        client: &mut Client,
+        max_records: i32,
+        wait: Duration,
+    ) -> Result<Vec<Acquired>, ClientError> {
         self.turn += 1;
         let Some((&leader, partitions)) =
             self.partitions.iter().cycle().nth(self.turn % self.partitions.len().max(1))
@@ -223,7 +238,8 @@ impl ShareMember {
     /// [`ClientError`]. The group removes the member after its session timeout then.
     pub async fn leave(self, client: &mut Client) -> Result<(), ClientError> {
         for leader in self.sessions.keys() {
-            client.broker(*leader).await?.call(&self.acknowledgement(END)).await?;
+            // If this fails, the session has ended with its connection.
+            let _ = client.call_once(Target::Broker(*leader), &self.acknowledgement(END)).await;
         }
         self.call_coordinator(client, END).await.map(drop)
     }
@@ -276,7 +292,7 @@ impl ShareMember {
             .with_member_id(self.id.clone())
             .with_member_epoch(epoch)
             .with_subscribed_topic_names(Some(vec![topic_name(&self.topic)]));
-        client.call_coordinator(Kind::Group, &self.group, &request, |response| response.error_code).await
+        client.call(Target::Group(&self.group), &request, |response| response.error_code).await
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 
+use kafka_protocol::messages::DescribeLogDirsRequest;
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 
-use super::cluster::{Client, topic_name};
+use super::admin::log_dirs_in;
+use super::cluster::{Client, Target, topic_name};
 use super::error::ClientError;
 use super::reassignments::Reassignment;
 
@@ -37,8 +39,10 @@ impl Client {
 
     async fn sizes_of(&mut self, topics: Option<Vec<DescribableLogDirTopic>>) -> Result<Sizes, ClientError> {
         let mut sizes = Sizes(HashMap::new());
+        let request = DescribeLogDirsRequest::default().with_topics(topics);
         for id in self.cluster(Some(&[])).await?.brokers.into_keys() {
-            let dirs = self.log_dirs_of(id, topics.clone()).await.unwrap_or_default();
+            let answered = self.call_once(Target::Broker(id), &request).await;
+            let dirs = answered.and_then(|response| log_dirs_in(id, response)).unwrap_or_default();
             for replica in dirs.into_iter().flat_map(|dir| dir.partitions) {
                 sizes.0.entry((replica.topic, replica.partition)).or_default().insert(id, replica.bytes);
             }

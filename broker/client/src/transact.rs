@@ -11,9 +11,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::batch::Producer;
-use super::cluster::{Client, topic_name};
+use super::cluster::{Client, Target, topic_name};
 use super::connection::RequestVersion;
-use super::coordinators::Kind;
 use super::error::{ClientError, check};
 use super::records::Acks;
 
@@ -97,7 +96,7 @@ impl Client {
     ) -> Result<R::Response, ClientError> {
         let deadline = Instant::now() + self.timeout();
         loop {
-            let response = self.call_coordinator(Kind::Transaction, id, request, code).await?;
+            let response = self.call(Target::Transaction(id), request, code).await?;
             if code(&response) != ResponseError::ConcurrentTransactions.code() || Instant::now() >= deadline {
                 check(code(&response), None, || format!("{what} for the transactional id {id}"))?;
                 return Ok(response);

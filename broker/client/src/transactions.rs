@@ -4,8 +4,7 @@ use kafka_protocol::messages::{DescribeTransactionsRequest, ListTransactionsRequ
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::first;
-use super::cluster::Client;
-use super::coordinators::Kind;
+use super::cluster::{Client, Target};
 use super::error::{ClientError, check};
 
 /// A transactional id in a list.
@@ -55,6 +54,8 @@ impl Client {
             }));
         }
         transactions.sort();
+        // An id may have moved from one broker to the next.
+        transactions.dedup_by(|next, one| next.id == one.id);
         Ok(transactions)
     }
 
@@ -68,7 +69,7 @@ impl Client {
         let code = |r: &<DescribeTransactionsRequest as kafka_protocol::protocol::Request>::Response| {
             r.transaction_states.first().map_or(0, |state| state.error_code)
         };
-        let response = self.call_coordinator(Kind::Transaction, id, &request, code).await?;
+        let response = self.call(Target::Transaction(id), &request, code).await?;
         let what = || format!("describe transactional id {id}");
         let state = first(response.transaction_states, what)?;
         check(state.error_code, None, what)?;

@@ -1,14 +1,16 @@
 //! Users with SCRAM passwords (KIP-554).
 
 use chronik_core::security::users::ScramMechanism;
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
 use kafka_protocol::messages::{AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest};
 use kafka_protocol::protocol::StrBytes;
 
-use super::cluster::Client;
+use super::cluster::{Client, Target};
 use super::error::{ClientError, check};
+use super::retry::first_error;
 
 /// A password as it is sent to the server.
 pub struct SaltedPassword {
@@ -24,8 +26,8 @@ impl Client {
     /// # Errors
     /// [`ClientError`].
     pub async fn users(&mut self) -> Result<Vec<(String, ScramMechanism, i32)>, ClientError> {
-        let response =
-            self.call_controller(&DescribeUserScramCredentialsRequest::default().with_users(None)).await?;
+        let request = DescribeUserScramCredentialsRequest::default().with_users(None);
+        let response = self.call(Target::Controller, &request, |r| r.error_code).await?;
         check(response.error_code, response.error_message.as_deref(), || "list users".to_owned())?;
         let mut users = Vec::new();
         for result in response.results {
@@ -67,7 +69,14 @@ impl Client {
     }
 
     async fn alter_user(&mut self, request: AlterUserScramCredentialsRequest) -> Result<(), ClientError> {
-        for result in self.call_controller(&request).await?.results {
+        let (response, was_repeated) = self
+            .change(Target::Controller, &request, |r| first_error(r.results.iter().map(|it| it.error_code)))
+            .await?;
+        for result in response.results {
+            // An earlier attempt has deleted the password.
+            if was_repeated && result.error_code == ResponseError::ResourceNotFound.code() {
+                continue;
+            }
             check(result.error_code, result.error_message.as_deref(), || {
                 format!("change user {}", result.user)
             })?;
