@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::compression::Codec;
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use crate::common::TIMEOUT;
 use crate::common::cluster::Cluster;
 use crate::logs;
+use crate::transactions::Producer;
 
 /// Runs commands against one broker.
 pub struct Shell {
@@ -66,7 +67,8 @@ impl Shell {
 async fn tools_work_in_a_shell() -> Result<()> {
     let dir = tempfile::tempdir()?;
     // As in `chronik broker 2>&1 | head`: it keeps serving, also when it logs something.
-    let mut broker = crate::common::start_after("exec 2> >(true)", dir.path(), "")?;
+    let mut broker =
+        crate::common::start_after("exec 2> >(true)", dir.path(), "transaction.state.log.num.partitions: 1")?;
     broker.wait_ready()?;
     let shell = Shell { server: broker.bootstrap.clone() };
     shell.output("configs alter --loggers 3 --config chronik_broker.net=DEBUG", b"")?;
@@ -74,6 +76,8 @@ async fn tools_work_in_a_shell() -> Result<()> {
     good_lines_are_sent(&shell).context("produce")?;
     values_can_be_null_and_compressed(&shell, &broker).await.context("produce with null and compression")?;
     kafka_flags_work(&shell).context("flags of other tools")?;
+    only_printed_records_count_as_the_last(&shell, &broker).context("consume in transactions")?;
+    new_partitions_are_followed(&shell).context("consume --follow")?;
     offsets_move_to_a_time(&shell, &broker).await.context("reset-offsets")?;
     closed_pipes_end_quietly(&shell, dir.path()).context("closed pipes")?;
     an_interrupted_benchmark_leaves_nothing(&shell).context("bench")?;
@@ -164,6 +168,42 @@ fn kafka_flags_work(shell: &Shell) -> Result<()> {
     Ok(())
 }
 
+fn only_printed_records_count_as_the_last(shell: &Shell, broker: &Server) -> Result<()> {
+    shell.output("topics create t --partitions 1", b"")?;
+    let mut producer = Producer::connect(broker, "tx")?;
+    producer.init(60_000)?;
+    for (values, commit) in [("a b", true), ("x", false), ("c", true), ("y", false)] {
+        values.split(' ').try_for_each(|value| producer.produce(value))?;
+        producer.end(commit)?;
+    }
+    producer.produce("open")?;
+    for (flags, printed) in [
+        ("--offset -3", "c\ny\nopen\n"),
+        ("--offset -2 --isolation-level read_committed", "b\nc\n"),
+        ("--offset -4 --isolation-level read_committed", "a\nb\nc\n"),
+        ("--offset -1 --isolation-level read_committed --timeout-ms 1", "c\n"),
+        ("--offset -0", ""),
+    ] {
+        let output = shell.output(&format!("consume --topic t {flags}"), b"")?;
+        ensure!(output == printed, "{flags}: {output}");
+    }
+    producer.end(false)
+}
+
+fn new_partitions_are_followed(shell: &Shell) -> Result<()> {
+    shell.output("topics create growing --partitions 1", b"")?;
+    shell.output("produce --topic growing", b"old")?;
+    let follow = "consume --topic growing --follow --offset -1 --max 2 --timeout-ms 60000";
+    let mut consumer = shell.command(follow).stdout(Stdio::piped()).spawn()?;
+    let mut output = BufReader::new(consumer.stdout.take().context("stdout")?).lines();
+    ensure!(output.next().transpose()?.as_deref() == Some("old"));
+    shell.output("topics alter growing --partitions 2", b"")?;
+    shell.output("produce --topic growing --partition 1", b"new")?;
+    ensure!(output.next().transpose()?.as_deref() == Some("new"));
+    ensure!(consumer.wait()?.success());
+    Ok(())
+}
+
 async fn offsets_move_to_a_time(shell: &Shell, broker: &Server) -> Result<()> {
     let mut client = logs::client(broker).await?;
     logs::topic(&mut client, "times", &[("retention.ms", "-1")]).await?;
@@ -251,33 +291,59 @@ fn manual_and_completions(shell: &Shell, dir: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn produce_and_consume_survive_the_restart_of_every_broker() -> Result<()> {
-    let mut cluster = Cluster::new(3, "")?;
+async fn tools_survive_the_restart_of_every_broker() -> Result<()> {
+    let small = "offsets.topic.num.partitions: 1\nshare.coordinator.state.topic.num.partitions: 1\n\
+        group.share.assignment.interval.ms: 0\n";
+    let mut cluster = Cluster::new(3, small)?;
     cluster.voters(&[1, 2, 3]).await?;
     cluster.expect("topics create t --partitions 1 --replication-factor 3", "t").await?;
+    cluster.expect("configs alter --group g -c share.auto.offset.reset=earliest", "").await?;
     let start = |line: &str| cluster.shell.command(line).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut consumer = start("consume --topic t --from-beginning --timeout-ms 60000 --max 4")?;
+    let mut member = start("consume --topic t --share-group g --timeout-ms 60000")?;
     let mut producer = start("produce --topic t")?;
     let mut input = producer.stdin.take().context("stdin")?;
     let mut output = BufReader::new(consumer.stdout.take().context("stdout")?).lines();
+    let mut shared = BufReader::new(member.stdout.take().context("stdout")?).lines();
     let mut pass = |line: &str| {
         writeln!(input, "{line}")?;
         ensure!(
             output.next().transpose()?.as_deref() == Some(line),
             "{line} is missing, or another line came twice"
         );
+        // A share group delivers a record again if its acknowledgement was lost.
+        while shared.next().context("the member has ended")?? != line {}
         Ok(())
     };
     pass("first")?;
     for id in 1..=3 {
+        cluster.expect("cluster status", "all in sync").await?;
         cluster.kill(id);
+        // Each has one attempt, and the first ones run before the cluster has noticed the loss.
+        for line in [
+            "topics create new --partitions 1 --replication-factor 2",
+            "groups list",
+            "groups describe g",
+            "topics describe t",
+            "topics delete new",
+            "cluster cordon 1 --no-wait",
+            "cluster cordon 1 --undo",
+        ] {
+            cluster.shell.output(line, b"")?;
+        }
         pass(&format!("without broker {id}"))?;
         cluster.start(id)?;
         cluster.voters(&[1, 2, 3]).await?;
         cluster.move_to("t", 0, &[1, 2, 3]).await?;
     }
     drop(input);
-    ensure!(producer.wait()?.success() && consumer.wait()?.success());
+    rustix::process::kill_process(rustix::process::Pid::from_child(&member), rustix::process::Signal::TERM)?;
+    ensure!(producer.wait()?.success() && consumer.wait()?.success() && member.wait()?.success());
+
+    (1..=3).for_each(|id| cluster.kill(id));
+    let began = Instant::now();
+    let why = cluster.shell.refusal("topics list", b"")?;
+    ensure!(why.contains("cannot connect to") && began.elapsed() < Duration::from_secs(20), "{why}");
     Ok(())
 }
 

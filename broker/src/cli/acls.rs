@@ -213,11 +213,12 @@ pub fn run(args: AclsArgs) -> Result<()> {
 async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
     match &args.command {
         Command::List(rules) => {
-            select(&rules.filters(PatternFilter::Match, None)?, args.server.connect().await?).await
+            select(&rules.filters(PatternFilter::Match, None)?, args.server.connect_with_retries().await?)
+                .await
         }
         Command::Add(rules) => {
             let acls: Vec<Acl> = rules.exact_filters()?.into_iter().map(rule).collect::<Result<_>>()?;
-            args.server.connect().await?.create_acls(&acls).await?;
+            args.server.connect_with_retries().await?.create_acls(&acls).await?;
             let acls = BTreeSet::from_iter(acls);
             note(format!("Added {}.", count(acls.len(), "ACL")));
             Ok(acls)
@@ -227,7 +228,7 @@ async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
                 !rules.user.is_empty() || !rules.resources().is_empty(),
                 "name a user or a resource whose ACLs are to be removed"
             );
-            let (filters, mut client) = (rules.exact_filters()?, args.server.connect().await?);
+            let (filters, mut client) = (rules.exact_filters()?, args.server.connect_with_retries().await?);
             if *dry_run {
                 return select(&filters, client).await;
             }

@@ -94,30 +94,30 @@ enum Command {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: ClusterArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let mut client = args.server.connect().await?;
+        let client = args.server.connect_with_retries().await?;
         let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
-        execute(&mut client, args.command, &mut out).await?;
+        execute(client, args.command, &mut out).await?;
         Ok(out.finish()?)
     })
 }
 
-async fn execute(client: &mut Client, command: Command, out: &mut impl Write) -> Result<()> {
+async fn execute(mut client: Client, command: Command, out: &mut impl Write) -> Result<()> {
     match command {
         Command::Status { json, admin } => status::run(client, &admin, json, out).await,
-        Command::Verify(args) => verify::run(client, &args, out).await,
+        Command::Verify(args) => verify::run(&mut client, &args, out).await,
         Command::Recopy(args) => recopy::run(client, &args, out).await,
         Command::GiveUp(args) => give_up::run(client, &args, out).await,
         Command::Replicate { replication_factor, options } => {
-            plan::replicate(client, replication_factor.into(), &options, out).await
+            plan::replicate(&mut client, replication_factor.into(), &options, out).await
         }
-        Command::Rebalance { execute, options } => plan::rebalance(client, execute, &options, out).await,
-        Command::Reassignments(args) => reassignments::run(client, &args, out).await,
+        Command::Rebalance { execute, options } => plan::rebalance(&mut client, execute, &options, out).await,
+        Command::Reassignments(args) => reassignments::run(&mut client, &args, out).await,
         Command::Drain(args) => maintenance::run(client, Operation::Drain, &args, out).await,
         Command::Cordon(args) => maintenance::run(client, Operation::Cordon, &args, out).await,
         Command::Decommission(args) => maintenance::run(client, Operation::Decommission, &args, out).await,
-        Command::Unregister(args) => members::unregister(client, &args, out).await,
-        Command::AddVoter(args) => members::set_voter(client, &args, true, out).await,
-        Command::RemoveVoter(args) => members::set_voter(client, &args, false, out).await,
-        Command::Upgrade { dry_run } => members::upgrade(client, dry_run, out).await,
+        Command::Unregister(args) => members::unregister(&mut client, &args, out).await,
+        Command::AddVoter(args) => members::set_voter(&mut client, &args, true, out).await,
+        Command::RemoveVoter(args) => members::set_voter(&mut client, &args, false, out).await,
+        Command::Upgrade { dry_run } => members::upgrade(&mut client, dry_run, out).await,
     }
 }

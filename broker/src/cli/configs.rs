@@ -97,7 +97,7 @@ fn has_log_levels(resource: &dyn Configurable) -> bool {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: ConfigsArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let mut client = args.server.connect().await?;
+        let mut client = args.server.connect_with_retries().await?;
         let mut out = std::io::stdout().lock();
         match args.command {
             Command::Describe { of, names, all, json } => {

@@ -1,17 +1,19 @@
 //! `chronik consume`: prints the records of a topic, without a group or as a member of a share group.
 
+mod last;
+mod reader;
 mod share;
 
 use std::io::{BufWriter, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
-use chronik_client::{Client, Position, Record, batches};
+use chronik_client::{Position, Record, Topic};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::retry::{is_leader_change, with_retries};
+use self::reader::{Reader, WAIT_MS};
 use super::{Server, count, find_topic, note, runtime, time};
 
 /// Options of `chronik consume`.
@@ -28,7 +30,7 @@ pub struct ConsumeArgs {
     /// Start at the first available record (the default, unless only --follow is used)
     #[arg(long, conflicts_with = "offset")]
     from_beginning: bool,
-    /// Start at this offset, at `earliest` or `latest`, or, if negative, this many records before the end
+    /// Start at this offset, at `earliest` or `latest`, or, if negative, at the last so many records of each partition
     #[arg(long, short, value_name = "OFFSET", allow_negative_numbers = true, value_parser = start)]
     offset: Option<Start>,
     /// Start at the first record at or after this time: a date, such as 2026-11-23 or 2026-11-23T15:04:05 (UTC), or
@@ -38,10 +40,13 @@ pub struct ConsumeArgs {
     /// Consume as a member of this share group, and accept each record once it is printed. Waits for new records
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "offset", "from_beginning", "from_time"])]
     share_group: Option<String>,
+    /// Whether to print the records of open and aborted transactions [default: read_uncommitted]
+    #[arg(long, value_name = "LEVEL", value_enum, conflicts_with = "share_group")]
+    isolation_level: Option<Isolation>,
     /// Stop after this many records
     #[arg(long, short = 'n', alias = "max-messages", short_alias = 'c')]
     max: Option<u64>,
-    /// Wait for new records; without another option, start at the end
+    /// Wait for new records, also in new partitions; without another option, start at the end
     #[arg(long, short)]
     follow: bool,
     /// Wait for new records, but stop when none arrives for this long
@@ -50,6 +55,13 @@ pub struct ConsumeArgs {
     /// Output format of a record
     #[arg(long, value_enum)]
     format: Option<Format>,
+}
+
+impl ConsumeArgs {
+    /// Whether it waits for new records.
+    fn waits(&self) -> bool {
+        self.follow || self.timeout_ms.is_some()
+    }
 }
 
 /// Where to start in each partition.
@@ -89,9 +101,18 @@ enum Format {
     Json,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum Isolation {
+    /// Print them
+    ReadUncommitted,
+    /// Skip aborted records, and go no further than the first open transaction
+    ReadCommitted,
+}
+
 const FETCH_BYTES: i32 = 4 << 20;
-/// How long a fetch waits for new records, in milliseconds.
-const FOLLOW_WAIT_MS: i32 = 500;
+/// How often to look for new partitions while waiting for records.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The position in a partition.
 struct Cursor {
@@ -125,25 +146,32 @@ pub fn run(args: ConsumeArgs) -> Result<()> {
 }
 
 async fn consume(args: &ConsumeArgs, format: Format, out: &mut impl Write) -> Result<u64> {
-    let mut client = args.server.connect().await?;
+    let mut client = args.server.connect_with_retries().await?;
     if let Some(group) = &args.share_group {
         return share::consume(&mut client, args, group, format, out).await;
     }
-    let mut cursors = cursors(&mut client, args).await?;
+    let mut topic = find_topic(&mut client, &args.topic).await?;
+    let read_committed = args.isolation_level == Some(Isolation::ReadCommitted);
+    let mut reader = Reader { client: &mut client, topic: &args.topic, read_committed };
+    let mut cursors = cursors(&mut reader, &topic, args).await?;
     let max = args.max.unwrap_or(u64::MAX);
     let timeout = args.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
-    let mut last_record = Instant::now();
+    let (mut last_record, mut last_look) = (Instant::now(), Instant::now());
     let mut shown = 0;
     while shown < max && !cursors.is_empty() {
+        if args.waits() && args.partition.is_none() && last_look.elapsed() >= LOOK_EVERY {
+            cursors.extend(new_cursors(&mut reader, &mut topic).await?);
+            last_look = Instant::now();
+        }
         let round = Instant::now();
         let mut quiet = true;
         let alone = cursors.len() == 1;
         for cursor in &mut cursors {
             let before = cursor.next;
             let left_ms = timeout.saturating_sub(last_record.elapsed()).as_millis();
-            let wait = if cursor.end.is_some() || alone { FOLLOW_WAIT_MS } else { 0 };
+            let wait = if cursor.end.is_some() || alone { WAIT_MS } else { 0 };
             let wait = wait.min(i32::try_from(left_ms).unwrap_or(i32::MAX));
-            shown += advance(&mut client, args, cursor, format, max - shown, wait, out).await?;
+            shown += advance(&mut reader, cursor, format, max - shown, wait, out).await?;
             quiet &= cursor.next == before;
             if shown == max {
                 break;
@@ -166,8 +194,7 @@ async fn consume(args: &ConsumeArgs, format: Format, out: &mut impl Write) -> Re
 }
 
 /// The start and end positions in all selected partitions.
-async fn cursors(client: &mut Client, args: &ConsumeArgs) -> Result<Vec<Cursor>> {
-    let topic = find_topic(client, &args.topic).await?;
+async fn cursors(reader: &mut Reader<'_>, topic: &Topic, args: &ConsumeArgs) -> Result<Vec<Cursor>> {
     let selected = |index: &i32| args.partition.is_none_or(|partition| partition == *index);
     let indices: Vec<i32> = topic.partitions.iter().map(|p| p.index).filter(selected).collect();
     ensure!(
@@ -182,28 +209,24 @@ async fn cursors(client: &mut Client, args: &ConsumeArgs) -> Result<Vec<Cursor>>
         true => Start::Latest,
         false => Start::Earliest,
     });
-    let waits = args.follow || args.timeout_ms.is_some();
     let mut cursors = Vec::with_capacity(indices.len());
     for partition in indices {
-        let mut find = async |position| {
-            with_retries(is_leader_change, async || {
-                client.list_offset(&args.topic, partition, position).await
-            })
-            .await
-        };
-        let (start, end) = (find(Position::Earliest).await?, find(Position::Latest).await?);
+        let bounds = reader.bounds(partition).await?;
         let next = match begin {
-            Start::Earliest => start,
-            Start::Latest => end,
-            Start::BeforeEnd(records) => end.saturating_sub(records).max(start),
+            Start::Earliest => bounds.start,
+            Start::Latest => bounds.end,
+            Start::BeforeEnd(records) => last::start(reader, partition, bounds.clone(), records).await?,
             Start::Time(time) => {
-                match find(Position::Time(time)).await? {
+                match reader.client.list_offset(&args.topic, partition, Position::Time(time)).await? {
                     found if found >= 0 => found,
                     // There is no record at or after this time.
-                    _ => end,
+                    _ => bounds.end,
                 }
             }
             Start::Offset(offset) => {
+                // An offset in an open transaction is valid, too.
+                let end = reader.client.list_offset(&args.topic, partition, Position::Latest).await?;
+                let start = bounds.start;
                 ensure!(
                     (start..=end).contains(&offset),
                     "offset {offset} is out of range: {}-{partition} has offsets {start} to {end}",
@@ -212,7 +235,7 @@ async fn cursors(client: &mut Client, args: &ConsumeArgs) -> Result<Vec<Cursor>>
                 offset
             }
         };
-        let cursor = Cursor { partition, next, end: (!waits).then_some(end) };
+        let cursor = Cursor { partition, next, end: (!args.waits()).then_some(bounds.end) };
         if !cursor.is_done() {
             cursors.push(cursor);
         }
@@ -220,37 +243,41 @@ async fn cursors(client: &mut Client, args: &ConsumeArgs) -> Result<Vec<Cursor>>
     Ok(cursors)
 }
 
+/// Cursors at the start of the partitions that were added to `topic`, which is brought up to date.
+async fn new_cursors(reader: &mut Reader<'_>, topic: &mut Topic) -> Result<Vec<Cursor>> {
+    let now = reader.client.topic(reader.topic).await?;
+    ensure!(now.id == topic.id, "topic {} was deleted and created again", topic.name);
+    let mut cursors = Vec::new();
+    for partition in now.partitions.into_iter().skip(topic.partitions.len()) {
+        let next = reader.bounds(partition.index).await?.start;
+        cursors.push(Cursor { partition: partition.index, next, end: None });
+        topic.partitions.push(partition);
+    }
+    Ok(cursors)
+}
+
 /// Fetches once and prints at most `max` records. Returns the number of printed records.
 async fn advance(
-    client: &mut Client,
-    args: &ConsumeArgs,
+    reader: &mut Reader<'_>,
     cursor: &mut Cursor,
     format: Format,
     max: u64,
     wait_ms: i32,
     out: &mut impl Write,
 ) -> Result<u64> {
-    let fetched = with_retries(is_leader_change, async || {
-        client.fetch(&args.topic, cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await
-    })
-    .await?;
+    let page = reader.read(cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await?;
+    let wanted = cursor.next..cursor.end.unwrap_or(i64::MAX);
     let mut shown = 0;
-    for batch in batches(fetched.records) {
-        let batch = batch.with_context(|| format!("{}-{}", args.topic, cursor.partition))?;
-        if batch.next_offset <= cursor.next {
-            continue;
-        }
-        // Control batches contain transaction markers, which are not shown.
-        let records = if batch.is_control() { Vec::new() } else { batch.records()? };
-        for record in records.iter().filter(|record| record.offset >= cursor.next) {
-            if shown == max || cursor.end.is_some_and(|end| record.offset >= end) {
-                return Ok(shown);
-            }
+    for batch in &page.batches {
+        for record in batch.records()?.iter().filter(|record| wanted.contains(&record.offset)) {
             show(out, format, cursor.partition, record)?;
             shown += 1;
+            if shown == max {
+                return Ok(shown);
+            }
         }
-        cursor.next = batch.next_offset;
     }
+    cursor.next = page.next;
     Ok(shown)
 }
 

@@ -8,6 +8,7 @@ use chronik_client::{Client, CommittedOffset, Group, GroupEpochs, GroupMember, P
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::retry::{Optional, SHORT_RETRY_LIMIT};
 use super::{Server, Table, count, find_topic, note, runtime, table, time};
 
 /// List, describe and delete consumer groups and share groups, and reset their offsets
@@ -111,7 +112,7 @@ struct ResetTarget {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: GroupsArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let mut client = args.server.connect().await?;
+        let mut client = args.server.connect_with_retries().await?;
         let mut out = std::io::stdout().lock();
         match args.command {
             Command::List { json } => list(&mut client, json, &mut out).await,
@@ -158,9 +159,12 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
             rows.entry(at.clone()).or_default().member = Some(number);
         }
     }
+    let mut optional = Optional::within(SHORT_RETRY_LIMIT);
     for ((topic, partition), row) in &mut rows {
-        // Fails if the topic was deleted.
-        row.end = client.list_offset(topic, *partition, Position::Latest).await.ok();
+        // Fails if the topic was deleted, or the partition is offline.
+        row.end = optional
+            .get(client, async |client| client.list_offset(topic, *partition, Position::Latest).await)
+            .await;
     }
     match json {
         true => Ok(writeln!(out, "{:#}", as_json(&group, &rows))?),

@@ -29,7 +29,7 @@ const INPUT_TIP: &str = "`--key-separator TEXT` separates keys, and `--null-mark
 const ENTITY_TIP: &str = "select the entity with `--topic NAME`, `--broker ID`, `--loggers ID`, `--client-metrics NAME` or `--cluster`";
 
 /// Flags that fail with a tip: the command, the flag with its value if it takes one, and the tip.
-const TIPS: [(&str, &str, &str); 34] = [
+const TIPS: [(&str, &str, &str); 33] = [
     ("", "-L", "`chronik topics list` lists the topics"),
     ("", "-P", "`chronik produce` writes records"),
     ("", "-C", "`chronik consume` prints records"),
@@ -46,11 +46,6 @@ const TIPS: [(&str, &str, &str); 34] = [
     ("consume", "-J", "use `--format json`"),
     ("consume", "-G GROUP", GROUP_TIP),
     ("consume", "--group GROUP", GROUP_TIP),
-    (
-        "consume",
-        "--isolation-level LEVEL",
-        "this command also prints the records of open and aborted transactions",
-    ),
     ("consume", "--property NAME=VALUE", RECORD_TIP),
     ("consume", "--formatter-property NAME=VALUE", RECORD_TIP),
     ("groups", "--list", "`chronik groups list` is a command"),

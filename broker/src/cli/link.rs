@@ -9,8 +9,9 @@ use std::io::Write;
 use anyhow::{Result, ensure};
 use chronik_core::link::status::{LinkStatus, Preview, Selection};
 use chronik_core::link::{LinkSpec, check_name};
+use chronik_server::admin::Failure;
 use clap::{Args, Subcommand};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -122,17 +123,13 @@ struct LinkClient {
     admin: AdminServer,
 }
 
-async fn connect(cluster: &ClusterOptions) -> Result<AdminServer> {
-    cluster.admin.connect(&mut cluster.server.connect().await?).await
-}
-
 impl LinkClient {
     async fn of(target: Target) -> Result<LinkClient> {
-        Ok(LinkClient { admin: connect(&target.cluster).await?, target })
+        Ok(LinkClient { admin: target.cluster.connect().await?, target })
     }
 
     async fn call<T: DeserializeOwned>(
-        &self,
+        &mut self,
         method: Method,
         rest: &str,
         body: &impl Serialize,
@@ -142,11 +139,11 @@ impl LinkClient {
             .await
     }
 
-    async fn status(&self) -> Result<LinkStatus> {
+    async fn status(&mut self) -> Result<LinkStatus> {
         self.admin.get(&format!("/v1/links/{}", self.target.name)).await
     }
 
-    async fn define(&self, spec: &LinkSpec, is_dry_run: bool, out: &mut impl Write) -> Result<()> {
+    async fn define(&mut self, spec: &LinkSpec, is_dry_run: bool, out: &mut impl Write) -> Result<()> {
         if is_dry_run {
             return show::preview(&self.call::<Preview>(Method::POST, "/preview", spec).await?, out);
         }
@@ -176,7 +173,7 @@ pub fn run(args: LinkArgs) -> Result<()> {
 async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
     match command {
         Command::Create { definition, link } => {
-            let (spec, link) = (definition.apply(LinkSpec::default())?, LinkClient::of(link).await?);
+            let (spec, mut link) = (definition.apply(LinkSpec::default())?, LinkClient::of(link).await?);
             let (name, all) = (&link.target.name, link.admin.get::<Vec<LinkStatus>>("/v1/links").await?);
             let is_taken = all.iter().any(|other| other.name == *name && other.spec != spec);
             ensure!(
@@ -186,11 +183,12 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
             link.define(&spec, definition.dry_run, out).await
         }
         Command::Alter { definition, link } => {
-            let link = LinkClient::of(link).await?;
-            link.define(&definition.apply(link.status().await?.spec)?, definition.dry_run, out).await
+            let mut link = LinkClient::of(link).await?;
+            let spec = definition.apply(link.status().await?.spec)?;
+            link.define(&spec, definition.dry_run, out).await
         }
         Command::List { json, cluster } => {
-            show::list(&connect(&cluster).await?.get::<Vec<LinkStatus>>("/v1/links").await?, json, out)
+            show::list(&cluster.connect().await?.get::<Vec<LinkStatus>>("/v1/links").await?, json, out)
         }
         Command::Status { json, link } => match LinkClient::of(link).await?.status().await? {
             status if json => Ok(writeln!(out, "{:#}", json!(status))?),
@@ -205,8 +203,14 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
             promote::run(LinkClient::of(link).await?, some.topics, &options, out).await
         }
         Command::Delete { delete_topics, link } => {
-            let link = LinkClient::of(link).await?;
-            link.call::<Value>(Method::DELETE, &format!("?topics={delete_topics}"), &()).await?;
+            let mut link = LinkClient::of(link).await?;
+            link.status().await?;
+            match link.call::<Value>(Method::DELETE, &format!("?topics={delete_topics}"), &()).await {
+                // It was there a moment ago, so this is the refusal of a repetition.
+                Err(e)
+                    if e.downcast_ref::<Failure>().is_some_and(|it| it.status == StatusCode::NOT_FOUND) => {}
+                result => drop(result?),
+            }
             Ok(writeln!(out, "Deleted link {}.", link.target.name)?)
         }
     }

@@ -3,11 +3,11 @@
 use std::io::Write;
 
 use anyhow::Result;
-use chronik_client::{LogDir, readable};
+use chronik_client::{LogDir, ResponseError, readable};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{Server, Table, count, runtime};
+use super::{Server, Table, count, is_refused, note, runtime};
 
 /// Show the disk space used by each partition
 #[derive(Debug, Args)]
@@ -31,14 +31,21 @@ pub struct LogDirsArgs {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: LogDirsArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let mut client = args.server.connect().await?;
+        let mut client = args.server.connect_with_retries().await?;
         let topics: Vec<&str> = args.topic.iter().map(String::as_str).collect();
         // Fails if one of the topics does not exist.
         let cluster = client.cluster((!topics.is_empty()).then_some(&topics)).await?;
         let mut out = std::io::stdout().lock();
         let mut listed = Vec::new();
         for id in cluster.brokers.keys() {
-            for mut dir in client.log_dirs(*id).await? {
+            let dirs = match client.log_dirs(*id).await {
+                Err(error) if is_refused(&error, ResponseError::BrokerNotAvailable.code()) => {
+                    note(format_args!("Broker {id} has stopped, and is left out."));
+                    continue;
+                }
+                dirs => dirs?,
+            };
+            for mut dir in dirs {
                 dir.partitions.retain(|p| topics.is_empty() || topics.contains(&p.topic.as_str()));
                 match args.json {
                     true => listed.push(as_json(*id, &dir)),

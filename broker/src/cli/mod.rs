@@ -4,6 +4,7 @@
 //! Each command consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
 //! `run` returns the error of a closed pipe like any other, and `main` then ends the program quietly.
 
+mod aborted;
 pub mod acls;
 pub mod cluster;
 pub mod configs;
@@ -54,7 +55,17 @@ pub struct Server {
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Server {
-    /// Connects a client to one of the servers.
+    /// Connects a client that waits while brokers restart.
+    ///
+    /// # Errors
+    /// At once when no server responds.
+    pub async fn connect_with_retries(&self) -> Result<Client, ClientError> {
+        let mut client = self.connect().await?;
+        retry::enable(&mut client).await?;
+        Ok(client)
+    }
+
+    /// Connects a client that reports each failure, as a benchmark needs.
     ///
     /// # Errors
     /// When no server responds.

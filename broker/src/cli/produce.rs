@@ -12,7 +12,6 @@ use chronik_storage::clock::now_ms;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
-use super::retry::{is_leader_change, was_not_sent, with_retries};
 use super::topics::NO_SUCH_TOPIC;
 use super::{Server, count, find_topic, is_refused, key_value, note, runtime};
 
@@ -96,7 +95,7 @@ fn unescape(text: &str) -> Result<String, std::convert::Infallible> {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: ProduceArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let mut client = args.server.connect().await?;
+        let mut client = args.server.connect_with_retries().await?;
         let partitions = partitions(&mut client, &args.topic).await?;
         if let Some(partition) = args.partition {
             ensure!(
@@ -315,12 +314,7 @@ impl Sender<'_> {
         while let Some(batch) = batches.pop() {
             let ProduceArgs { topic, acks, .. } = self.args;
             let records = self.batch(batch, self.sequences[partition])?;
-            let may_retry = if self.producer.is_some() { is_leader_change } else { was_not_sent };
-            match with_retries(may_retry, async || {
-                self.client.produce(topic, partition as i32, *acks, records.clone()).await
-            })
-            .await
-            {
+            match self.client.produce(topic, partition as i32, *acks, records).await {
                 Ok(_) => {
                     self.sent += batch.len() as u64;
                     // Sequence numbers begin again at 0.

@@ -126,7 +126,7 @@ pub fn run(args: QuotasArgs) -> Result<()> {
     runtime()?.block_on(async {
         match args.command {
             Command::List { whose, json } => {
-                let quotas = args.server.connect().await?.quotas(&whose.filter()).await?;
+                let quotas = args.server.connect_with_retries().await?.quotas(&whose.filter()).await?;
                 table(&quotas, json).list(json, "No quotas.", &mut out)
             }
             Command::Set { whose, limits } => {
@@ -137,13 +137,13 @@ pub fn run(args: QuotasArgs) -> Result<()> {
                         .all(|name| name.trim_start_matches("User:") != "*"),
                     "quotas have no wildcards; use --default-user or --default-client-id"
                 );
-                let (entity, mut client) = (whose.entity()?, args.server.connect().await?);
+                let (entity, mut client) = (whose.entity()?, args.server.connect_with_retries().await?);
                 let changes: Vec<_> = limits.iter().map(|(kind, limit)| (*kind, Some(*limit))).collect();
                 client.alter_quotas(&entity, &changes).await?;
                 table(&[(entity, limits.into_iter().collect())].into(), false).print(&mut out)
             }
             Command::Remove { whose, kinds } => {
-                let (entity, mut client) = (whose.entity()?, args.server.connect().await?);
+                let (entity, mut client) = (whose.entity()?, args.server.connect_with_retries().await?);
                 let mut found = client.quotas_of(&entity).await?;
                 found.retain(|kind, _| kinds.is_empty() || kinds.contains(kind));
                 ensure!(!found.is_empty(), "{entity} has no such quota; see `chronik quotas list`");

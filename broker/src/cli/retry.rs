@@ -1,45 +1,55 @@
-//! Repeats requests while the leader of a partition changes, as it does in every rolling restart.
+//! How long the tools wait while brokers restart. The client repeats Kafka's requests, and `cluster::admin` the others.
 
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use chronik_client::{ClientError, ResponseError};
+use chronik_client::{Client, ClientError};
 
-/// Longer than an election after a broker has died.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(100);
+use super::note;
 
-/// Repeats `request` while it fails with an error that `may_retry` accepts.
-pub async fn with_retries<T>(
-    may_retry: fn(&ClientError) -> bool,
-    mut request: impl AsyncFnMut() -> Result<T, ClientError>,
-) -> Result<T, ClientError> {
-    let mut first_failure = None;
-    loop {
-        match request().await {
-            Err(error)
-                if may_retry(&error)
-                    && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT =>
-            {
-                tokio::time::sleep(PAUSE).await;
-            }
-            result => return result,
-        }
+/// Longer than an election after a broker has died, and than most restarts.
+pub const RETRY_LIMIT: Duration = Duration::from_secs(30);
+/// For what a command can do without.
+pub const SHORT_RETRY_LIMIT: Duration = Duration::from_secs(5);
+/// Enough to ask other bootstrap servers. A cluster that has never answered is more likely misconfigured than restarting.
+const FIRST_ANSWER_LIMIT: Duration = Duration::from_millis(300);
+
+/// Makes a new client survive restarts.
+pub async fn enable(client: &mut Client) -> Result<(), ClientError> {
+    client.set_retry_limit(FIRST_ANSWER_LIMIT);
+    // From now on, it also knows the brokers that are not bootstrap servers.
+    client.cluster(Some(&[])).await?;
+    client.set_retry_limit(RETRY_LIMIT);
+    client.on_long_wait(|error| note_wait(error));
+    Ok(())
+}
+
+/// Tells the user why nothing happens.
+pub fn note_wait(why: &dyn Display) {
+    note(format_args!("Still trying: {why}"));
+}
+
+/// Requests whose results a command can do without. They share one limit, or each offline partition would add to the wait.
+pub struct Optional {
+    left: Duration,
+}
+
+impl Optional {
+    pub fn within(limit: Duration) -> Optional {
+        Optional { left: limit }
     }
-}
 
-/// Whether the request has not reached any leader.
-pub fn was_not_sent(error: &ClientError) -> bool {
-    matches!(error, ClientError::Connect { .. } | ClientError::NoLeader { .. })
-}
-
-/// Whether a change of the leader explains the error. The request may have had its effect.
-pub fn is_leader_change(error: &ClientError) -> bool {
-    use ResponseError::*;
-    match error {
-        ClientError::Refused(refusal) => matches!(
-            ResponseError::try_from_code(refusal.code),
-            Some(NotLeaderOrFollower | LeaderNotAvailable | OffsetNotAvailable)
-        ),
-        other => was_not_sent(other) || matches!(other, ClientError::Io { .. }),
+    pub async fn get<T>(
+        &mut self,
+        client: &mut Client,
+        request: impl AsyncFnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Option<T> {
+        let (usual, began) = (client.set_retry_limit(self.left), Instant::now());
+        let result = request(&mut *client).await;
+        client.set_retry_limit(usual);
+        if result.is_err() {
+            self.left = self.left.saturating_sub(began.elapsed());
+        }
+        result.ok()
     }
 }

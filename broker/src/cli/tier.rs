@@ -7,13 +7,12 @@ mod verify;
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_client::Client;
-use chronik_server::admin::{DeletedTopicView, TierStatus, UndeleteRequest};
+use chronik_server::admin::{DeletedTopicView, Failure, TierStatus, UndeleteRequest};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 
 use self::store::{BackupOptions, StoreOptions};
-use super::cluster::admin::{AdminOptions, ClusterOptions};
+use super::cluster::admin::{AdminServer, ClusterOptions};
 use super::{DeferredErrorWriter, count, runtime};
 
 #[derive(Debug, Args)]
@@ -78,15 +77,14 @@ pub fn run(args: TierArgs) -> Result<()> {
 async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
     match command {
         Command::Status { topic, json, cluster } => {
-            let mut client = cluster.server.connect().await?;
-            let admin = cluster.admin.connect(&mut client).await?;
+            let mut admin = cluster.connect().await?;
             match topic {
-                Some(topic) => status::of_topic(&mut client, &admin, &topic, json, out).await,
-                None => status::of_cluster(&admin, json, out).await,
+                Some(topic) => status::of_topic(&mut admin, &topic, json, out).await,
+                None => status::of_cluster(&mut admin, json, out).await,
             }
         }
         Command::Undelete { topic, name, cluster } => {
-            undelete(&mut cluster.server.connect().await?, &cluster.admin, &topic, name, out).await
+            undelete(&mut cluster.connect().await?, &topic, name, out).await
         }
         Command::Clusters { json, store } => store::list_clusters(&*store.open()?, json, out).await,
         Command::Topics { json, backup } => store::list_topics(&backup.open().await?.1, json, out),
@@ -95,13 +93,11 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
 }
 
 async fn undelete(
-    client: &mut Client,
-    admin: &AdminOptions,
+    admin: &mut AdminServer,
     topic: &str,
     name: Option<String>,
     out: &mut impl Write,
 ) -> Result<()> {
-    let admin = admin.connect(client).await?;
     let mut found: Vec<DeletedTopicView> = admin.get::<TierStatus>("/v1/tier").await?.deleted_topics;
     found.retain(|deleted| deleted.name == topic || deleted.id == topic);
     let deleted = match &found[..] {
@@ -116,12 +112,25 @@ async fn undelete(
     };
     let request =
         UndeleteRequest { id: deleted.id.clone(), name: name.unwrap_or_else(|| deleted.name.clone()) };
-    let done: UndeleteRequest =
-        admin.call(Method::POST, "/v1/tier/undelete", serde_json::to_vec(&request)?).await?;
+    match admin
+        .call::<UndeleteRequest>(Method::POST, "/v1/tier/undelete", serde_json::to_vec(&request)?)
+        .await
+    {
+        // This is the refusal of a repetition.
+        Err(error) if error.is::<Failure>() && is_undeleted(admin, &request).await => {}
+        result => drop(result?),
+    }
     let partitions = count(deleted.partitions, "partition");
     Ok(writeln!(
         out,
         "Topic {} is back with {partitions}, but without the offsets of its consumer groups.",
-        done.name
+        request.name
     )?)
+}
+
+async fn is_undeleted(admin: &mut AdminServer, request: &UndeleteRequest) -> bool {
+    admin.get::<TierStatus>("/v1/tier").await.is_ok_and(|status| {
+        status.deleted_topics.iter().all(|deleted| deleted.id != request.id)
+            && status.topics.iter().any(|topic| topic.name == request.name)
+    })
 }

@@ -114,7 +114,7 @@ enum Command {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: TopicsArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let mut client = args.server.connect().await?;
+        let mut client = args.server.connect_with_retries().await?;
         let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
         execute(&mut client, args.command, &mut out).await?;
         Ok(out.finish()?)

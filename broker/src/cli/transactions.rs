@@ -47,7 +47,7 @@ enum Command {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: TransactionsArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let mut client = args.server.connect().await?;
+        let mut client = args.server.connect_with_retries().await?;
         let mut out = std::io::stdout().lock();
         match args.command {
             Command::List { state, json } => list(&mut client, state.as_deref(), json, &mut out).await,

@@ -70,7 +70,7 @@ pub fn run(args: UsersArgs) -> Result<()> {
     runtime()?.block_on(async {
         match args.command {
             Command::List { json } => {
-                let mut users = args.server.connect().await?.users().await?;
+                let mut users = args.server.connect_with_retries().await?.users().await?;
                 users.retain(|(_, mechanism, _)| mechanisms.contains(mechanism));
                 let rows = users.into_iter().map(|(user, mechanism, iterations)| {
                     [user.into(), mechanism.name().into(), iterations.into()]
@@ -102,14 +102,14 @@ pub fn run(args: UsersArgs) -> Result<()> {
                         dir.display()
                     )?);
                 }
-                let mut client = args.server.connect().await?;
+                let mut client = args.server.connect_with_retries().await?;
                 for new in salted {
                     client.set_password(&name, new).await?;
                 }
                 Ok(writeln!(out, "Set the password of {name}.")?)
             }
             Command::Delete { name } => {
-                let mut client = args.server.connect().await?;
+                let mut client = args.server.connect_with_retries().await?;
                 let mut found = client.users().await?;
                 found.retain(|(user, mechanism, _)| *user == name && mechanisms.contains(mechanism));
                 ensure!(!found.is_empty(), "there is no such user; see `chronik users list`");

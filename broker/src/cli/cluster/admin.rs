@@ -2,27 +2,32 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
-use chronik_client::{Broker, Client};
+use chronik_client::{Broker, Client, Cluster};
 use chronik_server::admin::{Failure, read_token};
-use chronik_service::http_client;
+use chronik_service::http_client::{self, HttpError};
 use clap::Args;
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::error::Elapsed;
+use tokio::time::{sleep, timeout};
 
+use crate::cli::retry::{RETRY_LIMIT, note_wait};
 use crate::cli::{ClientConfig, Server};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// After this time, the user learns what a request waits for.
+const LONG_WAIT: Duration = Duration::from_secs(3);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// How to reach an admin server.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct AdminOptions {
     /// Admin server of any broker, with https:// if it uses TLS [default: chronik.admin.listen of the brokers]
     #[arg(long, value_name = "HOST:PORT")]
@@ -43,8 +48,23 @@ pub struct ClusterOptions {
     pub admin: AdminOptions,
 }
 
-/// The admin server of one broker.
+impl ClusterOptions {
+    pub async fn connect(&self) -> Result<AdminServer> {
+        self.admin.connect(self.server.connect_with_retries().await?).await
+    }
+}
+
+/// An admin server of a cluster. If its broker stops, that of another one takes its place.
 pub struct AdminServer {
+    pub client: Client,
+    options: AdminOptions,
+    /// The broker whose admin server it has to be.
+    only: Option<i32>,
+    endpoint: Endpoint,
+}
+
+/// The admin server of one broker.
+struct Endpoint {
     address: String,
     token: Option<Vec<u8>>,
     scheme: &'static str,
@@ -53,24 +73,43 @@ pub struct AdminServer {
 
 impl AdminOptions {
     /// Finds an admin server of the client's cluster.
-    pub async fn connect(&self, client: &mut Client) -> Result<AdminServer> {
-        self.find(client, None).await
+    pub async fn connect(&self, client: Client) -> Result<AdminServer> {
+        self.open(client, None).await
     }
 
     /// Finds the admin server of this broker.
-    pub async fn connect_to(&self, client: &mut Client, broker: i32) -> Result<AdminServer> {
-        self.find(client, Some(broker)).await
+    pub async fn connect_to(&self, client: Client, broker: i32) -> Result<AdminServer> {
+        self.open(client, Some(broker)).await
     }
 
-    async fn find(&self, client: &mut Client, only: Option<i32>) -> Result<AdminServer> {
+    async fn open(&self, mut client: Client, only: Option<i32>) -> Result<AdminServer> {
+        let endpoint = self.find(&mut client, only, 0).await?;
+        Ok(AdminServer { client, options: self.clone(), only, endpoint })
+    }
+
+    /// Tries each broker once, beginning with the one whose `turn` it is.
+    async fn find(&self, client: &mut Client, only: Option<i32>, turn: usize) -> Result<Endpoint> {
         let cluster = client.cluster(Some(&[])).await?;
+        let usual = client.set_retry_limit(Duration::ZERO);
+        let found = self.find_in(&cluster, client, only, turn).await;
+        client.set_retry_limit(usual);
+        found
+    }
+
+    async fn find_in(
+        &self,
+        cluster: &Cluster,
+        client: &mut Client,
+        only: Option<i32>,
+        turn: usize,
+    ) -> Result<Endpoint> {
         let token = self.token_file.as_deref().map(read_token).transpose().map_err(anyhow::Error::msg)?;
         let config = self.client_config.clone().unwrap_or_default();
         let check = async |url: String| {
             let (scheme, address) =
                 url.trim_end_matches('/').split_once("://").unwrap_or(("http", url.trim_end_matches('/')));
             let tls = config.tls(!scheme.eq_ignore_ascii_case("http")).map_err(anyhow::Error::msg)?;
-            let server = AdminServer {
+            let server = Endpoint {
                 address: address.to_owned(),
                 token: token.clone(),
                 scheme: if tls.is_some() { "https" } else { "http" },
@@ -78,7 +117,7 @@ impl AdminOptions {
                 http: http_client::internal(tls.as_deref()).pool_max_idle_per_host(0).build()?,
             };
             // A loopback address may belong to another cluster on this machine.
-            let found: Value = server.get("/v1/identity").await?;
+            let found: Value = server.call(Method::GET, "/v1/identity", Vec::new()).await?;
             ensure!(
                 found["clusterId"].as_str() == cluster.id.as_deref(),
                 "the admin server at {} belongs to another cluster",
@@ -94,7 +133,9 @@ impl AdminOptions {
         }
         let mut last =
             only.map_or_else(|| anyhow!("no broker is running"), |id| anyhow!("broker {id} is not running"));
-        for broker in cluster.brokers.values().filter(|broker| only.is_none_or(|id| id == broker.id)) {
+        let brokers =
+            Vec::from_iter(cluster.brokers.values().filter(|broker| only.is_none_or(|id| id == broker.id)));
+        for broker in brokers.iter().cycle().skip(turn).take(brokers.len()) {
             match async { check(admin_address(client, broker).await?).await }.await {
                 Ok(server) => return Ok(server),
                 Err(e) => last = e,
@@ -124,12 +165,73 @@ fn reachable(listen: &str, advertised: &str) -> Option<String> {
 }
 
 impl AdminServer {
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+    pub async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T> {
         self.call(Method::GET, path, Vec::new()).await
     }
 
-    /// An error response is returned as a [`Failure`].
-    pub async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {
+    /// Sends a request that can be repeated without harm. An error response is returned as a [`Failure`].
+    pub async fn call<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<T> {
+        self.repeat(is_transient, method, path, body).await
+    }
+
+    /// Posts a request that must not arrive twice.
+    pub async fn post_once<T: DeserializeOwned>(&mut self, path: &str, body: Vec<u8>) -> Result<T> {
+        match self.repeat(was_not_sent, Method::POST, path, body).await {
+            Err(error) if is_transient(&error) && !was_not_sent(&error) => {
+                Err(error.context("the request may have had its effect, and was not repeated"))
+            }
+            result => result,
+        }
+    }
+
+    async fn repeat<T: DeserializeOwned>(
+        &mut self,
+        may_repeat: fn(&anyhow::Error) -> bool,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<T> {
+        let (mut first_failure, mut is_noted, mut turn) = (None, false, 0);
+        loop {
+            let error = match self.endpoint.call(method.clone(), path, body.clone()).await {
+                Err(error) if may_repeat(&error) => error,
+                result => return result,
+            };
+            let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
+            if waited >= RETRY_LIMIT {
+                return Err(error);
+            }
+            if waited >= LONG_WAIT && !std::mem::replace(&mut is_noted, true) {
+                note_wait(&error);
+            }
+            sleep(RETRY_PAUSE).await;
+            // The brokers take turns, since one may answer although it is cut off from the controller.
+            turn += 1;
+            if let Ok(other) = self.options.find(&mut self.client, self.only, turn).await {
+                self.endpoint = other;
+            }
+        }
+    }
+}
+
+fn was_not_sent(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref::<HttpError>(), Some(HttpError::Connect(_)))
+}
+
+/// Whether the restart of a broker explains the error.
+fn is_transient(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref::<HttpError>(), Some(HttpError::Connect(_) | HttpError::Failed(_)))
+        || error.is::<Elapsed>()
+        || error.downcast_ref::<Failure>().is_some_and(|it| it.status == StatusCode::SERVICE_UNAVAILABLE)
+}
+
+impl Endpoint {
+    async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {
         let address = &self.address;
         let exchanged = async { timeout(CALL_TIMEOUT, self.exchange(method, path, body)).await? };
         let (status, body) =
@@ -157,6 +259,22 @@ impl AdminServer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_without_a_response_may_have_arrived() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = Endpoint {
+            address: listener.local_addr().unwrap().to_string(),
+            token: None,
+            scheme: "http",
+            http: http_client::internal(None).build().unwrap(),
+        };
+        let read_and_close = async { listener.accept().await.unwrap().0.readable().await.unwrap() };
+        let (result, ()) =
+            tokio::join!(endpoint.call::<Value>(Method::POST, "/", Vec::new()), read_and_close);
+        let error = result.unwrap_err();
+        assert!(is_transient(&error) && !was_not_sent(&error), "{error:#}");
+    }
 
     #[test]
     fn a_wildcard_address_is_that_of_the_brokers_host() {

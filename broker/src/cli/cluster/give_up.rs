@@ -7,7 +7,6 @@ use chronik_client::{Client, Partition};
 use chronik_core::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_server::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
 use clap::{ArgGroup, Args};
-use reqwest::Method;
 
 use super::admin::AdminOptions;
 use crate::cli::{Table, find_topic};
@@ -55,10 +54,10 @@ impl GiveUpArgs {
     }
 }
 
-pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -> Result<()> {
+pub async fn run(mut client: Client, args: &GiveUpArgs, out: &mut impl Write) -> Result<()> {
     let cluster = client.cluster(None).await?;
     let topics = match &args.topic {
-        Some(name) => vec![find_topic(client, name).await?],
+        Some(name) => vec![find_topic(&mut client, name).await?],
         None => cluster.topics,
     };
     let all = topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (&topic.name, p)));
@@ -86,7 +85,7 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
             "\nNothing was changed. If the disks are lost permanently, add --accept-loss."
         )?);
     }
-    let server = args.admin.connect(client).await?;
+    let mut server = args.admin.connect(client).await?;
     let mut refused = 0;
     writeln!(out)?;
     for some in offline.chunks(PARTITIONS_MAX) {
@@ -96,7 +95,8 @@ pub async fn run(client: &mut Client, args: &GiveUpArgs, out: &mut impl Write) -
         };
         let request = GiveUpRequest { partitions: some.iter().map(name).collect(), broker: args.broker };
         let body = serde_json::to_vec(&request)?;
-        let response: GiveUpResponse = server.call(Method::POST, "/v1/partitions/give-up", body).await?;
+        // A repetition could find a partition offline again, and give up more records.
+        let response: GiveUpResponse = server.post_once("/v1/partitions/give-up", body).await?;
         for (name, why) in request.partitions.iter().zip(response.errors) {
             if let Some(why) = why {
                 refused += 1;

@@ -48,7 +48,7 @@ struct Job<'a> {
 }
 
 pub async fn run(
-    client: &mut Client,
+    client: Client,
     operation: Operation,
     args: &MaintenanceArgs,
     out: &mut impl Write,
@@ -63,7 +63,7 @@ pub async fn run(
         return job.preview(&before, out);
     }
     job.renew().await?;
-    let result = job.execute(client, out).await;
+    let result = job.execute(out).await;
     // If this fails, the lease expires.
     let release = format!("{LEASE}?lease={}", job.lease);
     let _ = job.server.call::<LeaseResponse>(Method::DELETE, &release, Vec::new()).await;
@@ -93,7 +93,7 @@ impl Job<'_> {
         Ok(())
     }
 
-    async fn execute(&mut self, client: &mut Client, out: &mut impl Write) -> Result<()> {
+    async fn execute(&mut self, out: &mut impl Write) -> Result<()> {
         let (id, name) = (self.args.broker, self.operation.name());
         let method = if self.args.undo { Method::DELETE } else { Method::PUT };
         let path = format!("{}?lease={}", self.path, self.lease);
@@ -106,7 +106,7 @@ impl Job<'_> {
             if self.args.no_wait {
                 return Ok(());
             }
-            progress = self.wait(client, out).await?;
+            progress = self.wait(out).await?;
         }
         print_unavoidable(&progress, out)?;
         let next = match self.operation {
@@ -119,7 +119,7 @@ impl Job<'_> {
         Ok(writeln!(out, "Broker {id} is {name}ed. {next}.")?)
     }
 
-    async fn wait(&mut self, client: &mut Client, out: &mut impl Write) -> Result<Progress> {
+    async fn wait(&mut self, out: &mut impl Write) -> Result<Progress> {
         let (mut meter, mut renewed) = (Meter::new(), Instant::now());
         loop {
             meter.pause().await;
@@ -139,12 +139,7 @@ impl Job<'_> {
                     let cause = first.unwrap_or_else(|| progress.reasons.join("; "));
                     meter.report(progress.pending_count, progress.bytes_left, &cause, out)?;
                 }
-                Err(e) => {
-                    meter.tolerate(e)?;
-                    if let Ok(other) = self.args.admin.connect(client).await {
-                        self.server = other;
-                    }
-                }
+                Err(e) => meter.tolerate(e)?,
             }
         }
     }

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::io::Write;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use chronik_client::{Client, Move, Placed, Placement, Plan, Resource, Sizes, readable};
@@ -202,6 +203,7 @@ pub async fn replicate(
 /// Warns of settings that suit a single broker, but not a cluster. This is only advice, so brokers that do not respond are skipped.
 async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &mut impl Write) -> Result<()> {
     const SEEDS: &str = "controller.quorum.bootstrap.servers";
+    client.set_retry_limit(Duration::ZERO);
     let mut reported = HashSet::new();
     for id in current.hosts.keys().map(|id| id.0).filter(|id| factor > 1 && !current.stopped.contains(id)) {
         let mut lacks = async |name: &str| {

@@ -59,7 +59,7 @@ pub async fn run(client: &mut Client, args: &ReassignmentsArgs, out: &mut impl W
         };
         match client.reassign(&Vec::from_iter(moving.into_iter().map(cancel))).await {
             Err(e) if is_refused(&e, ResponseError::NoReassignmentInProgress.code()) => {
-                writeln!(out, "Some reassignments had already completed. The others are cancelled.")?;
+                writeln!(out, "Some reassignments had already ended. The others are cancelled.")?;
             }
             Err(e) => return Err(e.into()),
             Ok(()) => writeln!(out, "Cancelled {counted}.")?,

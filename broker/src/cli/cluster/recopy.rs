@@ -6,7 +6,6 @@ use anyhow::{Result, ensure};
 use chronik_client::Client;
 use chronik_server::admin::RecopyResponse;
 use clap::Args;
-use reqwest::Method;
 
 use super::admin::AdminOptions;
 use super::progress::Meter;
@@ -31,14 +30,14 @@ pub struct RecopyArgs {
     admin: AdminOptions,
 }
 
-pub async fn run(client: &mut Client, args: &RecopyArgs, out: &mut impl Write) -> Result<()> {
+pub async fn run(mut client: Client, args: &RecopyArgs, out: &mut impl Write) -> Result<()> {
     let RecopyArgs { topic, partition, broker, admin } = args;
-    let known = find_topic(client, topic).await?.partitions;
+    let known = find_topic(&mut client, topic).await?.partitions;
     let has_replica = known.iter().any(|known| known.index == *partition && known.replicas.contains(broker));
     ensure!(has_replica, "broker {broker} has no replica of {topic}-{partition}");
-    let server = admin.connect_to(client, *broker).await?;
+    let mut server = admin.connect_to(client, *broker).await?;
     let path = format!("/v1/replicas/{topic}/{partition}/recopy");
-    let mut state: Result<RecopyResponse> = Ok(server.call(Method::POST, &path, Vec::new()).await?);
+    let mut state: Result<RecopyResponse> = Ok(server.post_once(&path, Vec::new()).await?);
     writeln!(out, "Broker {broker} is resynchronizing {topic}-{partition} from the leader.")?;
     let mut meter = Meter::new();
     loop {

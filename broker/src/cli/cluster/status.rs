@@ -19,14 +19,14 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than [`ADMIN_TIMEOUT`], because the admin server asks all other brokers for the state of the tier.
 const TIER_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub async fn run(client: &mut Client, admin: &AdminOptions, json: bool, out: &mut impl Write) -> Result<()> {
-    let mut status = Status::of(client).await?;
+pub async fn run(mut client: Client, admin: &AdminOptions, json: bool, out: &mut impl Write) -> Result<()> {
+    let mut status = Status::of(&mut client).await?;
     let details = async {
-        let admin = admin.connect(client).await.ok()?;
+        let mut admin = admin.connect(client).await.ok()?;
         status.details = Some(admin.get("/v1/cluster").await.ok()?);
         Some(admin)
     };
-    if let Ok(Some(admin)) = timeout(ADMIN_TIMEOUT, details).await
+    if let Ok(Some(mut admin)) = timeout(ADMIN_TIMEOUT, details).await
         && status.details.as_ref().is_some_and(|cluster| cluster.has_tier)
         && let Ok(Ok(tier)) = timeout(TIER_TIMEOUT, admin.get::<TierStatus>("/v1/tier")).await
     {
@@ -63,7 +63,13 @@ impl Status {
     async fn of(client: &mut Client) -> Result<Status, ClientError> {
         let members = client.members().await?;
         let topics = client.cluster(None).await?.topics;
-        let quorum = client.quorum().await;
+        // A missing controller is to be shown, not waited for. Only a broker that has just stopped is replaced by another.
+        let usual = client.set_retry_limit(Duration::ZERO);
+        let quorum = match client.quorum().await {
+            Err(ClientError::Io { .. } | ClientError::Connect { .. }) => client.quorum().await,
+            answered => answered,
+        };
+        client.set_retry_limit(usual);
         let mut status = Status {
             members,
             quorum,

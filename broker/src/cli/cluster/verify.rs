@@ -18,6 +18,7 @@ use clap::Args;
 
 use self::compare::{Cleanup, Difference, Pair};
 use self::reader::Replicas;
+use crate::cli::retry::Optional;
 use crate::cli::{count, find_topic};
 
 /// The maximum size of one fetch.
@@ -45,6 +46,7 @@ pub struct VerifyArgs {
 /// Reads from the brokers at a limited rate, and prints the progress.
 struct Source<'a, W> {
     client: &'a mut Client,
+    optional: Optional,
     out: &'a mut W,
     topic: String,
     partition: i32,
@@ -110,8 +112,12 @@ pub async fn run(client: &mut Client, args: &VerifyArgs, out: &mut impl Write) -
             bail!(ClientError::NoPartition { topic: topic.name.clone(), partition });
         }
     }
+    let wait = Duration::from_secs(args.wait.into());
+    // The comparison has retries of its own, which follow `--wait`.
+    client.set_retry_limit(Duration::ZERO);
     let mut source = Source {
         client,
+        optional: Optional::within(wait),
         out,
         topic: String::new(),
         partition: 0,
@@ -123,7 +129,7 @@ pub async fn run(client: &mut Client, args: &VerifyArgs, out: &mut impl Write) -
     };
     let mut findings = Findings::default();
     for topic in &topics {
-        verify_topic(&mut source, topic, Duration::from_secs(args.wait.into()), &mut findings).await?;
+        verify_topic(&mut source, topic, wait, &mut findings).await?;
     }
     findings.conclude(source.read_bytes, source.out)
 }
@@ -146,12 +152,18 @@ async fn verify_topic(
     findings: &mut Findings,
 ) -> Result<()> {
     source.topic.clone_from(&topic.name);
+    source.client.set_retry_limit(wait);
     let cleanup = cleanup_of(source.client, &topic.name).await;
+    source.client.set_retry_limit(Duration::ZERO);
     for partition in &topic.partitions {
         source.partition = partition.index;
         let name = format!("{}-{}", topic.name, partition.index);
         let first = partition.leader.or(partition.replicas.first().copied()).unwrap_or_default();
-        let from = source.client.local_start(&topic.name, partition.index).await.unwrap_or(0);
+        let from = source
+            .optional
+            .get(source.client, async |client| client.local_start(&topic.name, partition.index).await)
+            .await
+            .unwrap_or(0);
         let (mut differs, mut is_unverified) = (false, false);
         for other in partition.replicas.iter().copied().filter(|other| *other != first) {
             let brokers = [first, other];

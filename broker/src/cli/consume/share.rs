@@ -8,6 +8,7 @@ use chronik_client::{Client, ClientError, ShareMember, Verdict};
 use chronik_server::run::Signals;
 
 use super::{ConsumeArgs, Format, show};
+use crate::cli::retry::SHORT_RETRY_LIMIT;
 use crate::cli::{find_topic, note};
 
 const RECORDS_PER_FETCH: u64 = 500;
@@ -29,9 +30,15 @@ pub(super) async fn consume(
         () = signals.any() => Ok(()),
     };
     // Without leaving, the member's partitions would get no other member until its session expires.
-    let left = member.leave(client).await;
+    client.set_retry_limit(SHORT_RETRY_LIMIT);
+    let left = tokio::select! {
+        left = member.leave(client) => left,
+        () = signals.any() => Ok(()),
+    };
     result?;
-    left?;
+    if let Err(error) = left {
+        note(format_args!("The group keeps this member until its session expires: {error}"));
+    }
     Ok(shown)
 }
 
@@ -55,8 +62,9 @@ async fn work(
             out.flush()?;
             (*shown, last_record) = (*shown + records.len() as u64, Instant::now());
             match member.acknowledge(client, &acquired, |_| Verdict::Accept).await {
-                Err(ClientError::Refused(refusal)) => {
-                    note(format_args!("These records may be delivered again: {refusal}"))
+                // It cannot be repeated: the locks end with the connection, and with the leadership.
+                Err(error) if error.is_transient() || matches!(error, ClientError::Refused(_)) => {
+                    note(format_args!("These records may be delivered again: {error}"))
                 }
                 result => result?,
             }

@@ -13,7 +13,7 @@ use regex::Regex;
 use reqwest::Method;
 use tokio::time::{Duration, Instant, sleep};
 
-use super::{LinkClient, connect};
+use super::LinkClient;
 use crate::cli::cluster::progress::duration;
 use crate::cli::count;
 
@@ -67,7 +67,7 @@ pub async fn run(
     let mut reasons = std::mem::take(&mut status.waiting_for);
     if !is_over {
         let cancelled = tokio::select! {
-            cancelled = cancel(&link, &selection) => cancelled,
+            cancelled = cancel(&mut link, &selection) => cancelled,
             () = signals.any() => Err(anyhow!("interrupted again")),
         };
         status = cancelled.with_context(|| unknown_outcome(&link))?;
@@ -127,13 +127,12 @@ async fn wait(
         match link.status().await {
             Ok(next) => (*status, answered) = (next, Instant::now()),
             Err(e) if answered.elapsed() > NO_RESPONSE_TIMEOUT => return Err(e),
-            // The admin server's broker may have stopped, so look for another one.
-            Err(_) => connect(&link.target.cluster).await.into_iter().for_each(|admin| link.admin = admin),
+            Err(_) => {}
         }
     }
 }
 
-async fn cancel(link: &LinkClient, selection: &Selection) -> Result<LinkStatus> {
+async fn cancel(link: &mut LinkClient, selection: &Selection) -> Result<LinkStatus> {
     if let Ok(status) = link.call(Method::POST, "/cancel", selection).await {
         return Ok(status);
     }

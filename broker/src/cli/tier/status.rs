@@ -3,14 +3,15 @@
 use std::io::Write;
 
 use anyhow::Result;
-use chronik_client::{Client, Position, readable};
+use chronik_client::{Position, readable};
 use chronik_server::admin::{TierStatus, TieredPartition};
 use serde_json::{Value, json};
 
 use crate::cli::cluster::admin::AdminServer;
+use crate::cli::retry::{Optional, SHORT_RETRY_LIMIT};
 use crate::cli::{Table, count, find_topic, time};
 
-pub async fn of_cluster(admin: &AdminServer, json: bool, out: &mut impl Write) -> Result<()> {
+pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Write) -> Result<()> {
     let status: TierStatus = admin.get("/v1/tier").await?;
     if json {
         return Ok(writeln!(out, "{:#}", json!(status))?);
@@ -89,19 +90,18 @@ pub async fn of_cluster(admin: &AdminServer, json: bool, out: &mut impl Write) -
     Table::new(["DELETED TOPIC", "ID", "IN THE TIER", "DELETED", "KEPT UNTIL"], deleted).print(out)
 }
 
-pub async fn of_topic(
-    client: &mut Client,
-    admin: &AdminServer,
-    name: &str,
-    json: bool,
-    out: &mut impl Write,
-) -> Result<()> {
-    find_topic(client, name).await?;
-    let mut rows = Vec::new();
-    for tiered in admin.get::<Vec<TieredPartition>>(&format!("/v1/tier/topics/{name}")).await? {
+pub async fn of_topic(admin: &mut AdminServer, name: &str, json: bool, out: &mut impl Write) -> Result<()> {
+    find_topic(&mut admin.client, name).await?;
+    let partitions: Vec<TieredPartition> = admin.get(&format!("/v1/tier/topics/{name}")).await?;
+    let (mut rows, mut optional) = (Vec::new(), Optional::within(SHORT_RETRY_LIMIT));
+    for tiered in partitions {
+        let index = tiered.partition;
         // A partition without a leader is still in the tier.
-        let local_start = client.local_start(name, tiered.partition).await.ok();
-        let end = client.list_offset(name, tiered.partition, Position::Latest).await.ok();
+        let local_start =
+            optional.get(&mut admin.client, async |client| client.local_start(name, index).await).await;
+        let end = optional
+            .get(&mut admin.client, async |client| client.list_offset(name, index, Position::Latest).await)
+            .await;
         rows.push([
             json!(tiered.partition),
             json!(tiered.start),

@@ -1,16 +1,15 @@
 //! Reads the records of one replica in order, while its log start moves and its broker may restart.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use chronik_client::{Batch, ClientError, Record, ReplicaFetched, ResponseError, batches};
 
+use crate::cli::aborted::Aborted;
 use crate::cli::is_refused;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// The key of a marker that aborts: version 0, type 0.
-const ABORT_MARKER_KEY: &[u8] = &[0; 4];
 
 /// The replicas of one partition.
 pub trait Replicas {
@@ -101,15 +100,13 @@ pub struct Reader {
     pub start: i64,
     batches: VecDeque<Batch>,
     entries: VecDeque<Entry>,
-    /// The aborted transactions of the last fetch that have not begun yet, and the producers of those that have.
-    aborted: Vec<(i64, i64)>,
-    aborting: HashSet<i64>,
+    aborted: Aborted,
 }
 
 impl Reader {
     pub fn new(broker: i32, from: i64, end: i64, wait: Duration) -> Reader {
-        let (batches, entries, aborted, aborting) = Default::default();
-        Reader { broker, wait, position: from, end, start: from, batches, entries, aborted, aborting }
+        let (batches, entries, aborted) = Default::default();
+        Reader { broker, wait, position: from, end, start: from, batches, entries, aborted }
     }
 
     /// The next entry, if there is one below the end.
@@ -128,21 +125,12 @@ impl Reader {
         self.entries.pop_front_if(|entry| entry.record.offset == offset)
     }
 
-    /// Decodes a batch, and recognises aborted records as Kafka's consumers do.
     fn decode(&mut self, batch: &Batch) -> Result<()> {
-        let begun = self.aborted.extract_if(.., |(_, first)| *first < batch.next_offset);
-        self.aborting.extend(begun.map(|(producer, _)| producer));
-        let producer = batch.producer.filter(|_| batch.is_transactional()).map_or(-1, |p| p.id);
         let records = batch.records()?;
-        let kind = if batch.is_control() {
-            if records.iter().any(|record| record.key.as_deref() == Some(ABORT_MARKER_KEY)) {
-                self.aborting.remove(&producer);
-            }
-            Kind::Marker
-        } else if self.aborting.contains(&producer) {
-            Kind::Aborted
-        } else {
-            Kind::Visible
+        let kind = match self.aborted.covers(batch)? {
+            true => Kind::Aborted,
+            false if batch.is_control() => Kind::Marker,
+            false => Kind::Visible,
         };
         let wanted = records.into_iter().filter(|record| record.offset >= self.position);
         self.entries.extend(wanted.map(|record| Entry { record, kind }));
@@ -158,8 +146,7 @@ impl Reader {
                 Ok(answer) => {
                     self.batches = batches(answer.fetched.records).collect::<Result<_, _>>()?;
                     if self.batches.back().is_some_and(|last| last.next_offset > position) {
-                        self.aborted = answer.aborted;
-                        self.aborting.clear();
+                        self.aborted = Aborted::new(answer.aborted);
                         return Ok(());
                     }
                     self.batches.clear();
